@@ -1,7 +1,7 @@
 """Compare the cost of one sample on a node with one scrape of node_exporter.
 
-Needs `prometheus-node-exporter` or `node_exporter` in PATH, and starts it on a loopback port. CPU covers the probe shell with its children
-and the exporter with its HTTP server, but neither sshd nor TLS.
+Needs `prometheus-node-exporter` or `node_exporter` in PATH, and starts it on a loopback port. The CPU time covers the
+probe's shell with its children, and the exporter with its HTTP server, but neither sshd nor TLS.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing
+from typing import NamedTuple
 
 from benchmarks import measure
 from gridtui.monitor import probes
@@ -28,14 +29,16 @@ class Loop:
     """The probe loop on this machine."""
 
     def __init__(self) -> None:
-        self.decoder = probes.Decoder(nonce := probes.new_nonce())
-        self.reading = probes.Sampler("here")
+        nonce = probes.new_nonce()
+        self.decoder = probes.Decoder(nonce)
+        self.sampler = probes.Sampler("here")
         self.process = subprocess.Popen(
             ["/bin/sh", "-c", probes.COMMAND], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
         )
         assert self.process.stdin is not None
         assert self.process.stdout is not None
-        self.input, self.output = self.process.stdin, self.process.stdout
+        self.input = self.process.stdin
+        self.output = self.process.stdout
         self.input.write(probes.script(nonce))
 
     def ask(self, tier: probes.Tier) -> int:
@@ -46,7 +49,7 @@ class Loop:
             data = self.output.read(1 << 16)
             assert data, "the loop ended"
             for block in self.decoder.feed(data):
-                return self.reading.sample(block, time.time(), sent).cost.bytes
+                return self.sampler.sample(block, time.time(), sent).cost.bytes
 
     def close(self) -> None:
         self.input.close()
@@ -66,6 +69,9 @@ class Exporter:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
+        self._wait_until_ready()
+
+    def _wait_until_ready(self) -> None:
         give_up = time.monotonic() + 20
         while True:
             try:
@@ -90,13 +96,48 @@ class Exporter:
         self.process.wait(timeout=10)
 
 
-def cost(pid: int, run: Callable[[], int], times: int) -> tuple[float, float]:
-    """Seconds of CPU and bytes of one `run`, over `times` of them."""
+class Cost(NamedTuple):
+    """What one sample or scrape costs: seconds of CPU, and bytes."""
+
+    cpu: float
+    size: float
+
+
+def measure_cost(pid: int, run: Callable[[], int], times: int) -> Cost:
+    """Call `run` this many times, and return the mean cost of one call to the process `pid`. `run` returns bytes."""
     start = measure.process_cpu(pid)
     size = 0
     for _ in range(times):
         size += run()
-    return (measure.process_cpu(pid) - start) / times, size / times
+    return Cost((measure.process_cpu(pid) - start) / times, size / times)
+
+
+def measure_medians(loop: Loop, exporter: Exporter) -> dict[str, Cost]:
+    """Return the median cost of a scrape, a fast sample and a slow sample."""
+    loop.ask(probes.Tier.SLOW)
+    rounds: dict[str, list[Cost]] = {"node_exporter": [], "fast sample": [], "slow sample": []}
+    # Interleaved, so that background load affects all equally.
+    for _ in range(ROUNDS):
+        rounds["node_exporter"].append(measure_cost(exporter.process.pid, exporter.scrape, SCRAPES))
+        rounds["fast sample"].append(measure_cost(loop.process.pid, lambda: loop.ask(probes.Tier.FAST), SAMPLES))
+        rounds["slow sample"].append(measure_cost(loop.process.pid, lambda: loop.ask(probes.Tier.SLOW), SLOW_SAMPLES))
+    return {name: sorted(costs)[ROUNDS // 2] for name, costs in rounds.items()}
+
+
+def print_results(costs: dict[str, Cost]) -> None:
+    """Print each cost relative to a scrape, and check the target for a fast sample."""
+    scrape = costs["node_exporter"]
+    fast = costs["fast sample"]
+    slow = costs["slow sample"]
+    print(f"\n  {'':14} {'CPU ms':>8} {'ratio':>8} {'bytes':>8} {'ratio':>8}")
+    for name, (cpu, size) in costs.items():
+        print(f"  {name:14} {cpu * 1000:8.2f} {cpu / scrape.cpu:7.2f}x {size:8.0f} {size / scrape.size:7.2f}x")
+
+    # Default intervals: a sample every 2 s, every fifteenth of them slow. Prometheus scrapes every 15 s.
+    ours = (14 * fast.cpu + slow.cpu) / 30
+    theirs = scrape.cpu / 15
+    print(f"\n  of a core, watched every 2 s and 30 s: {ours:.3%}; node_exporter scraped every 15 s: {theirs:.3%}")
+    measure.check_target("CPU of a fast sample relative to a scrape", fast.cpu / scrape.cpu, 0.25)
 
 
 def main() -> None:
@@ -104,30 +145,9 @@ def main() -> None:
     if program is None:
         sys.exit("node_exporter is not installed: apt-get install prometheus-node-exporter")
     print(f"One sample of the probe against one scrape of node_exporter. {measure.machine()}")
-    loop = Loop()
-    try:
-        exporter = Exporter(program)
-        try:
-            loop.ask(probes.Tier.SLOW)
-            found: dict[str, list[tuple[float, float]]] = {"node_exporter": [], "fast sample": [], "slow sample": []}
-            # Interleaved, so that background load affects all equally.
-            for _ in range(ROUNDS):
-                found["node_exporter"].append(cost(exporter.process.pid, exporter.scrape, SCRAPES))
-                found["fast sample"].append(cost(loop.process.pid, lambda: loop.ask(probes.Tier.FAST), SAMPLES))
-                found["slow sample"].append(cost(loop.process.pid, lambda: loop.ask(probes.Tier.SLOW), SLOW_SAMPLES))
-        finally:
-            exporter.close()
-    finally:
-        loop.close()
-    middle = {name: sorted(costs)[ROUNDS // 2] for name, costs in found.items()}
-    cpu, size = middle["node_exporter"]
-    print(f"\n  {'':14} {'CPU ms':>8} {'ratio':>8} {'bytes':>8} {'ratio':>8}")
-    for name, (seconds, count) in middle.items():
-        print(f"  {name:14} {seconds * 1000:8.2f} {seconds / cpu:7.2f}x {count:8.0f} {count / size:7.2f}x")
-    # Default intervals: a sample every 2 s, every fifteenth of them slow. Prometheus scrapes every 15 s.
-    ours = (14 * middle["fast sample"][0] + middle["slow sample"][0]) / 30
-    print(f"\n  of a core, watched every 2 s and 30 s: {ours:.3%}; node_exporter scraped every 15 s: {cpu / 15:.3%}")
-    measure.check_target("CPU of a fast sample relative to a scrape", middle["fast sample"][0] / cpu, 0.25)
+    with closing(Loop()) as loop, closing(Exporter(program)) as exporter:
+        costs = measure_medians(loop, exporter)
+    print_results(costs)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""The simulated probe loop and the tool output in its sections.
+"""The probe loop of a simulated node. monitor/probes/frame.py describes the protocol.
 
-The script is only searched for its nonce and probe fragments. Sections imitate `grep . FILES`, `stat -f`, `who`, `systemctl list-units` and
-`nvidia-smi`; probes without an entry in `SECTIONS` get empty output.
+The real loop is a shell script. Here it is not run, but only searched for its nonce and for the probes that it has.
+Each function in `SECTIONS` imitates what one section of the real output would be for a simulated machine. Other
+sections stay empty.
 """
 
 from __future__ import annotations
@@ -24,124 +25,148 @@ _INODE = 16384  # bytes per inode, the default of mke2fs(8)
 
 
 def devices(machine: Machine) -> str:
-    """The real interfaces and disks: those with a driver."""
-    return _devices(machine.profile.hardware)
+    """Return a line for each physical interface and disk."""
+    return _list_devices(machine.profile.hardware)
 
 
 @functools.lru_cache(maxsize=64)
-def _devices(hardware: Hardware) -> str:
+def _list_devices(hardware: Hardware) -> str:
     nets = [f"net {name}\n" for name, _ in hardware.nics if not name.startswith("wg")]
-    return "".join([*nets, *(f"disk {name}\n" for name in hardware.disks)])
+    disks = [f"disk {name}\n" for name in hardware.disks]
+    return "".join(nets + disks)
 
 
 def filesystems(machine: Machine) -> str:
-    """Device, type, mode and mount point of each local file system."""
-    return "".join(
-        f"259:{index + 1} {volume.kind} rw {volume.mount}\n"
-        for index, volume in enumerate(machine.profile.hardware.volumes)
-    )
+    """Return the device, type, mode and mount point of each local file system."""
+    volumes = enumerate(machine.profile.hardware.volumes, start=1)
+    return "".join(f"259:{minor} {volume.kind} rw {volume.mount}\n" for minor, volume in volumes)
 
 
 def figures(machine: Machine) -> str:
-    """`stat -f -c '%S %b %f %a %c %d %n'`: block size, blocks, free, free to users, inodes, free inodes, name. ext4 keeps 5 % for root."""
+    """Imitate `stat -f`: block size, blocks, free blocks, those free for users, inodes, free inodes, mount point."""
     rows = []
     for volume in machine.profile.hardware.volumes:
         blocks = volume.size // _BLOCK * 98 // 100
-        reserved = blocks // 20 if volume.kind == "ext4" else 0
+        reserved = blocks // 20 if volume.kind == "ext4" else 0  # ext4 keeps 5 % for root
         free = int((blocks - reserved) * (1 - proc.usage(machine, volume)))
         inodes = volume.size // _INODE
-        rows.append(
-            f"{_BLOCK} {blocks} {free + reserved} {free} {inodes} {int(inodes * (1 - volume.inodes))} {volume.mount}\n"
-        )
+        free_inodes = int(inodes * (1 - volume.inodes))
+        rows.append(f"{_BLOCK} {blocks} {free + reserved} {free} {inodes} {free_inodes} {volume.mount}\n")
     return "".join(rows)
 
 
 def nvidia(machine: Machine) -> str:
-    """`nvidia-smi --query-gpu=index,uuid,name,utilization.gpu,memory.total,memory.used,memory.free,temperature.gpu,power.draw`, and its status."""
+    """Imitate `nvidia-smi --query-gpu`, followed by its exit status. Without a card, the text is empty.
+
+    The fields are index, UUID, name, load, total, used and free MiB, temperature and power.
+    """
     rows = []
     for index, gpu in enumerate(machine.profile.hardware.gpus):
-        name, used, works = use_gpu(machine, index)
-        share = min(1.0, machine.gpu * (1 if index == 0 else 0.82)) * works
+        card_uuid, used, is_working = use_gpu(machine, index)
+        share = 0.0
+        if is_working:
+            share = min(1.0, machine.gpu if index == 0 else machine.gpu * 0.82)
         reserved = gpu.memory // 90
+        free = gpu.memory - reserved - used
         watts = gpu.watts * (0.1 + 0.88 * share)
         celsius = machine.gpu_temperature(index) if share else 34 + index
         rows.append(
-            f"{index}, {name}, {gpu.name}, {share * 100:.0f}, {gpu.memory}, {used}, {gpu.memory - reserved - used},"
+            f"{index}, {card_uuid}, {gpu.name}, {share * 100:.0f}, {gpu.memory}, {used}, {free},"
             f" {celsius:.0f}, {watts:.2f}\n"
         )
-    return "".join(rows) + "status 0\n" * bool(rows)
+    if rows:
+        rows.append("status 0\n")
+    return "".join(rows)
 
 
 def use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
-    """Return a card's UUID, the MiB in use, and whether it works."""
+    """Return a card's UUID, the MiB in use, and whether it computes. A notebook only holds memory."""
+    card_uuid = uuid.uuid5(uuid.NAMESPACE_OID, f"{machine.profile.name} {index}")
     process = machine.gpu_process(index)
     memory = machine.profile.hardware.gpus[index].memory
-    works = process is not None and process.command != NOTEBOOK
-    used = int(memory * min(0.95, 0.15 + 0.7 * machine.gpu_heat)) if works else memory // 3 if process else 0
-    return f"GPU-{uuid.uuid5(uuid.NAMESPACE_OID, f'{machine.profile.name} {index}')}", used, works
+    is_working = process is not None and process.command != NOTEBOOK
+    if is_working:
+        used = int(memory * min(0.95, 0.15 + 0.7 * machine.gpu_heat))
+    elif process:
+        used = memory // 3
+    else:
+        used = 0
+    return f"GPU-{card_uuid}", used, is_working
 
 
 def gpu_apps(machine: Machine) -> str:
-    """`nvidia-smi --query-compute-apps=gpu_uuid,pid,used_memory,process_name`."""
-    cards = [(use_gpu(machine, at), machine.gpu_process(at)) for at in range(len(machine.profile.hardware.gpus))]
-    return "".join(
-        f"{name}, {process.pid}, {used}, {process.command}\n" for (name, used, _), process in cards if process
-    )
+    """Imitate `nvidia-smi --query-compute-apps=gpu_uuid,pid,used_memory,process_name`."""
+    rows = []
+    for index in range(len(machine.profile.hardware.gpus)):
+        card_uuid, used, _ = use_gpu(machine, index)
+        process = machine.gpu_process(index)
+        if process:
+            rows.append(f"{card_uuid}, {process.pid}, {used}, {process.command}\n")
+    return "".join(rows)
 
 
 def gpu_owners(machine: Machine) -> str:
-    """`ps -o pid=,user=,etimes=,args=`, and the claims of jobs."""
-    jobs = machine.spool.attempts.values() if machine.profile.hardware.gpus else ()
-    claims = "".join(
-        f"claim 0,{attempt.key},demo,1,1,0,0,{attempt.gpus}\n" for attempt in jobs if attempt.gpus and not attempt.ended
-    )
-    return claims + "".join(
-        f"{process.pid} {process.user} {machine.uptime % (20_000 * 7**at):.0f} {command_line(process.command)}\n"
-        for at, process in enumerate(map(machine.gpu_process, range(len(machine.profile.hardware.gpus))))
-        if process
-    )
+    """Return a line for each job that has reserved cards, and imitate `ps -o pid=,user=,etimes=,args=`."""
+    gpus = machine.profile.hardware.gpus
+    if not gpus:
+        return ""
+
+    holders = [attempt for attempt in machine.spool.attempts.values() if attempt.gpus and not attempt.ended]
+    rows = [f"claim 0,{attempt.key},demo,1,1,0,0,{attempt.gpus}\n" for attempt in holders]
+    for index in range(len(gpus)):
+        process = machine.gpu_process(index)
+        if process:
+            age = machine.uptime % (20_000 * 7**index)  # a different one on each card
+            command = command_line(process.command)
+            rows.append(f"{process.pid} {process.user} {age:.0f} {command}\n")
+    return "".join(rows)
 
 
 def reboot(machine: Machine) -> str:
-    """`file` if a reboot is required, then `ok`. Rebooting clears it."""
+    """Return the line `file` if a reboot is required, and then `ok`."""
     return "file\nok\n" if chores.needs_reboot(machine) else "ok\n"
 
 
 def temperatures(machine: Machine) -> str:
-    """Lines `PATH:VALUE` of hwmon, or of a board's thermal zone. Millidegrees."""
+    """Return lines `PATH:VALUE` for the sensors of the CPU and of NVMe disks, or for a board's thermal zone.
+
+    Temperatures are in millidegrees. The lines have the order of the real ones: names, values, labels, limits.
+    """
     hardware = machine.profile.hardware
     if not hardware.sensors:
         return ""
-    heat = int(machine.temperature * 1000)
+    cpu_heat = int(machine.temperature * 1000)
     if hardware.arch == "aarch64":
-        return f"/sys/class/thermal/thermal_zone0/type:cpu-thermal\n/sys/class/thermal/thermal_zone0/temp:{heat}\n"
-    amd = "AMD" in hardware.cpu_model
-    name, label = ("k10temp", "Tctl") if amd else ("coretemp", "Package id 0")
-    rows = [f"/sys/class/hwmon/hwmon1/name:{name}\n"]
-    disks = [disk for disk in hardware.disks if disk.startswith("nvme")]
-    rows += [f"/sys/class/hwmon/hwmon{index + 2}/name:nvme\n" for index in range(len(disks))]
-    rows.append(f"/sys/class/hwmon/hwmon1/temp1_input:{heat}\n")
-    rows += [
-        f"/sys/class/hwmon/hwmon{index + 2}/temp1_input:{33850 + int(12000 * machine.io60) + 1000 * index}\n"
-        for index in range(len(disks))
-    ]
-    rows.append(f"/sys/class/hwmon/hwmon1/temp1_label:{label}\n")
-    rows += [f"/sys/class/hwmon/hwmon{index + 2}/temp1_label:Composite\n" for index in range(len(disks))]
-    if not amd:
-        rows.append("/sys/class/hwmon/hwmon1/temp1_crit:100000\n")
-    rows += [f"/sys/class/hwmon/hwmon{index + 2}/temp1_crit:84850\n" for index in range(len(disks))]
+        zone = "/sys/class/thermal/thermal_zone0"
+        return f"{zone}/type:cpu-thermal\n{zone}/temp:{cpu_heat}\n"
+
+    chips: list[dict[str, str | int]] = []
+    if "AMD" in hardware.cpu_model:
+        chips.append({"name": "k10temp", "temp1_input": cpu_heat, "temp1_label": "Tctl"})
+    else:
+        chips.append({"name": "coretemp", "temp1_input": cpu_heat, "temp1_label": "Package id 0", "temp1_crit": 100000})
+    nvme_disks = [disk for disk in hardware.disks if disk.startswith("nvme")]
+    for index in range(len(nvme_disks)):
+        disk_heat = 33850 + int(12000 * machine.io60) + 1000 * index
+        chips.append({"name": "nvme", "temp1_input": disk_heat, "temp1_label": "Composite", "temp1_crit": 84850})
+
+    rows = []
+    for file in ("name", "temp1_input", "temp1_label", "temp1_crit"):
+        for number, chip in enumerate(chips, start=1):
+            if file in chip:
+                rows.append(f"/sys/class/hwmon/hwmon{number}/{file}:{chip[file]}\n")
     return "".join(rows)
 
 
 def units(machine: Machine) -> str:
-    """`systemctl list-units --state=failed --plain --no-legend`, and its status."""
+    """Imitate `systemctl list-units --state=failed --plain --no-legend`, followed by its exit status."""
     if get_units(machine)["backup.service"].state == "failed":
         return "backup.service loaded failed failed Nightly backup of /srv to the storage node\nstatus 0\n"
     return "status 0\n"
 
 
 def ids(machine: Machine) -> str:
-    """The current time and a clean intrusion detection status."""
+    """Return the current time, and a status file in which intrusion detection has found nothing."""
     now = int(machine.now)
     return (
         f"now {now}\nschema=1\ntime={now - now % 120}\nbans=0\nfailed_logins=0\nchanged=0\n"
@@ -150,20 +175,21 @@ def ids(machine: Machine) -> str:
 
 
 def who(machine: Machine) -> str:
-    """The utmp marker and the output of `who`."""
-    rows = [
-        f"{session.user:8} {session.tty:12} {time.strftime('%Y-%m-%d %H:%M', time.gmtime(session.since))} ({session.origin})\n"
-        for session in machine.sessions()
-    ]
-    return "".join(["utmp yes\n", *rows])
+    """Say that the node has a utmp file, and imitate `who`."""
+    rows = ["utmp yes\n"]
+    for session in machine.sessions():
+        since = time.strftime("%Y-%m-%d %H:%M", time.gmtime(session.since))
+        rows.append(f"{session.user:8} {session.tty:12} {since} ({session.origin})\n")
+    return "".join(rows)
 
 
 def terminals(machine: Machine) -> str:
-    """The time now, and `stat -c '%X %u %n'` of the terminals: access time, owner, name."""
-    rows = [
-        f"{session.active:.0f} {1000 + index} /dev/{session.tty}\n" for index, session in enumerate(machine.sessions())
-    ]
-    return "".join([f"now {machine.now:.0f}\n", *rows, f"{machine.booted:.0f} 0 /dev/tty1\n"])
+    """Return the current time, and the time of the last input, the owner and the path of each terminal."""
+    rows = [f"now {machine.now:.0f}\n"]
+    for uid, session in enumerate(machine.sessions(), start=1000):
+        rows.append(f"{session.active:.0f} {uid} /dev/{session.tty}\n")
+    rows.append(f"{machine.booted:.0f} 0 /dev/tty1\n")
+    return "".join(rows)
 
 
 SECTIONS: dict[str, Callable[[Machine], str]] = {
@@ -184,16 +210,22 @@ SECTIONS: dict[str, Callable[[Machine], str]] = {
 
 
 _MAX_LINE = 1 << 18
-"""Maximum bytes in an input line."""
+"""Maximum bytes of the script, or of any other line of input."""
 _NONCE = re.compile(rb"[0-9a-f]{32}")
 _TICK = re.compile(rb"(\d{1,18}) (fast|gpu|slow)")
 _SEPARATOR = probes.SEPARATOR.decode()
 _END_OF_SCRIPT = END_MARK.encode()
 _OVERHEAD = "/proc/self/stat"
+_INCLUDED_TIERS = {
+    probes.Tier.FAST: (probes.Tier.FAST,),
+    probes.Tier.GPU: (probes.Tier.FAST, probes.Tier.GPU),
+    probes.Tier.SLOW: (probes.Tier.FAST, probes.Tier.GPU, probes.Tier.SLOW),
+}
+"""The tiers of the probes that run for a request of each tier."""
 
 
 class SimProbeLoop:
-    """Reads the script, then replies to each tick with a block."""
+    """A `CommandHandler` that reads the loop's script, and then answers each request ("tick") with a block."""
 
     wake_at: float | None = None
     drops_requests = True
@@ -210,69 +242,76 @@ class SimProbeLoop:
         self._sections: dict[probes.Tier, tuple[str, ...]] = {}
 
     def feed(self, data: bytes) -> bytes:
+        """Take input from the controller, and return the answers to the ticks that are now complete."""
         self._buffer += data
         *lines, self._buffer = self._buffer.split(b"\n")
         if len(self._script) + len(self._buffer) > _MAX_LINE:
             self.status = 2
             self._script = b""
             self._buffer = b""
+
         replies = []
         for line in lines:
             if not self._nonce:
-                self._script += line
-                if line.endswith(_END_OF_SCRIPT):
-                    self._start(self._script)
-                    self._script = b""
-            elif tick := _TICK.fullmatch(line):
-                replies.append(self._block(int(tick[1]), probes.Tier(tick[2].decode())))
+                self._read_script_line(line)
+            elif match := _TICK.fullmatch(line):
+                number, tier = match.groups()
+                replies.append(self._build_block(int(number), probes.Tier(tier.decode())))
         return "".join(replies).encode()
 
     def end_input(self) -> bytes:
+        """End the loop, as the real one does at the end of its input."""
         self.status = 0
         return b""
 
+    def _read_script_line(self, line: bytes) -> None:
+        """Collect the lines of the script, and start the loop after the last one."""
+        self._script += line
+        if line.endswith(_END_OF_SCRIPT):
+            self._start(self._script)
+            self._script = b""
+
     def _start(self, script: bytes) -> None:
+        """Find the nonce in the script, and the sections that it would print for each tier."""
         nonce = _NONCE.search(script)
         if nonce is None:
             self.status = 2
             self.stderr = b"sh: 1: Syntax error\n"
             return
         self._nonce = nonce[0].decode()
-        text = script.decode("ascii", "replace")
-        for tier in probes.Tier:
-            self._sections[tier] = tuple(
-                section
-                for probe in probes.PROBES
-                if probe.tier in _INCLUDED_TIERS[tier] and f"{probe.function}()" in text
-                for section in probe.sections
-            )
 
-    def _block(self, number: int, tier: probes.Tier) -> str:
+        defined = [probe for probe in probes.PROBES if f"{probe.function}()".encode() in script]
+        for tier, included_tiers in _INCLUDED_TIERS.items():
+            sections: list[str] = []
+            for probe in defined:
+                if probe.tier in included_tiers:
+                    sections += probe.sections
+            self._sections[tier] = tuple(sections)
+
+    def _build_block(self, number: int, tier: probes.Tier) -> str:
+        """Advance the machine to the current time, and return the answer to one tick."""
         machine = self._machine
         nonce = self._nonce
         machine.advance(self._clock())
         self._blocks += 1
+
         clock = f"{machine.now:.9f}" if tier is probes.Tier.SLOW else "-"
-        fast = _SEPARATOR.join(
-            [
-                proc.overhead(machine, self._blocks)
-                if path == _OVERHEAD
-                else proc.FILES.get(path, proc.nothing)(machine)
-                for path in probes.FAST_FILES
-            ]
-        )
-        parts = [f"@{nonce} begin {number} {tier.value} {clock}\n{fast}"]
+        parts = [f"@{nonce} begin {number} {tier.value} {clock}\n", self._read_fast_files()]
+        # The first block has its sections even in the fast tier.
         if tier is not probes.Tier.FAST or self._blocks == 1:
-            parts += [
-                f"@{nonce} {section}\n{SECTIONS.get(section, proc.nothing)(machine)}"
-                for section in self._sections[tier]
-            ]
+            for section in self._sections[tier]:
+                imitate = SECTIONS.get(section, proc.nothing)
+                parts.append(f"@{nonce} {section}\n" + imitate(machine))
         parts.append(f"@{nonce} end {number}\n")
         return "".join(parts)
 
-
-_INCLUDED_TIERS = {
-    probes.Tier.FAST: (probes.Tier.FAST,),
-    probes.Tier.GPU: (probes.Tier.FAST, probes.Tier.GPU),
-    probes.Tier.SLOW: (probes.Tier.FAST, probes.Tier.GPU, probes.Tier.SLOW),
-}
+    def _read_fast_files(self) -> str:
+        """Return the texts of the files that every block begins with, joined by their separator."""
+        texts = []
+        for path in probes.FAST_FILES:
+            if path == _OVERHEAD:
+                texts.append(proc.overhead(self._machine, self._blocks))
+            else:
+                imitate = proc.FILES.get(path, proc.nothing)
+                texts.append(imitate(self._machine))
+        return _SEPARATOR.join(texts)

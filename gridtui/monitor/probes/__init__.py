@@ -1,7 +1,10 @@
-"""Probes: shell fragments that measure a node, the loop that runs them, and parsers for their output.
+"""Probes: shell scripts that measure a node, the loop that runs them, and parsers for their output.
 
-Output is untrusted: numbers are bounded digits, names are sanitised and lists are truncated. Malformed or unavailable data becomes
-`Unsupported`, never zero, and affects only its own probe. Connections and history are in `monitor`.
+Start with loop.sh, which runs on the node. `frame` splits its output into blocks, and `sampler` turns a block into a
+sample. Most other modules are one probe each. Connections and history are in `monitor`.
+
+A node's output is not trusted: numbers have a limited number of digits, names are sanitised, and lists are cut off.
+Data that is malformed or unavailable becomes `Unsupported`, never zero, and affects only its own probe.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The probe registry. To add a probe, write a module that defines `PROBE` and list it here."""
+"""The list of all probes. To add a probe, write a module that defines `PROBE`, and name it here."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The node's clock offset, taken from the block header.
+"""The offset of a node's clock, from the time in the header of a block, which is the node's reply to a request.
 
-As in NTP (RFC 5905, section 8), the timestamp is assumed to lie midway between sending the tick and receiving the header. The error is at
-most half of that time plus half the clock's resolution.
+As in NTP (RFC 5905, section 8), we assume that the node read its clock midway between our request and the arrival of
+the header. The error is at most half of that time, plus half of the clock's resolution.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .frame import Block
 
 @dataclass(frozen=True, slots=True)
 class ClockOffset:
-    """Seconds."""
+    """How far a node's clock is ahead of ours, in seconds."""
 
     offset: float
     """Node minus controller."""
@@ -24,14 +24,17 @@ class ClockOffset:
 
 
 def measure(block: Block, sent: float) -> ClockOffset | Unsupported:
-    """The offset, from a tick that was sent at `sent` by the controller's wall clock."""
+    """Return the offset that a block shows. `sent` is the time of its request, by the controller's wall clock."""
     if block.clock is None:
         return Unsupported("not read")
-    if not 0 <= block.began - sent <= 3600:
+    round_trip = block.began - sent
+    if not 0 <= round_trip <= 3600:
         return Unsupported("the controller's clock changed during the measurement")
-    half = (block.began - sent) / 2
-    # A clock without fractions is truncated, by half a second on average.
-    return ClockOffset(block.clock + block.clock_step / 2 - (sent + half), half + block.clock_step / 2)
+
+    # A clock without fractions is rounded down, by half a second on average.
+    node_time = block.clock + block.clock_step / 2
+    our_time = sent + round_trip / 2
+    return ClockOffset(offset=node_time - our_time, error=round_trip / 2 + block.clock_step / 2)
 
 
 def metrics(value: ClockOffset) -> Mapping[str, float]:

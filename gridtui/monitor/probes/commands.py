@@ -1,7 +1,11 @@
-"""Disks, containers, mounts and custom checks: the calls of `commands.sh`, and parsers for its output.
+"""Disks, containers, mounts and custom checks: the calls of commands.sh, and parsers for its output.
+
+Each of these queries feeds a rule of the monitor, such as `smart.state`, with a reading for each object, such as a
+disk. A reading is a number, which is 0 if all is well, and a text. NaN means that the object exists but was not
+measured. A "blind spot" tells the user that something is not watched, why, and what to do. `before` is always the
+previous result of the same query.
 
 Formats: `State` of `docker inspect` and `podman inspect`; the monitoring-plugins guidelines, "Plugin Output".
-A reading of NaN means that the object exists but was not measured. `before` is the previous result.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from ..._base.scripts import read_stripped_script
 from ...model import Reading, clean
 from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
 from ..health.report import BlindSpot
-from .filesystems import unescape
+from .filesystems import decode_point
 from .restarts import WINDOW
 from .smart import Counts, evaluate_disk
 
@@ -39,10 +43,31 @@ _STOPPED = (0, 130, 137, 143)
 """Exit statuses after `docker stop`, `docker kill` or Ctrl-C."""
 _NOT_STARTED = (126, 127, 128)
 """Exit statuses that Docker records when it cannot start a container."""
+# One value of a check's performance data, such as `time=120ms` or `'free space'=2,5GB`. The groups are the quoted
+# label, the bare label, the number and the unit.
 _DATUM = re.compile(r"(?:'((?:[^'=]|'')+)'|([^\s'=]+))=(-?(?:\d+[.,]?\d*|\.\d+)(?:[eE][-+]?\d+)?)([A-Za-z%]*)", re.A)
-_FACTORS = {"ms": 1e-3, "us": 1e-6, "ns": 1e-9} | {
-    f"{prefix}{unit}": 1024.0**power for power, prefix in enumerate("kmgt", 1) for unit in ("b", "ib")
+_FACTORS = {
+    "ms": 1e-3,
+    "us": 1e-6,
+    "ns": 1e-9,
+    "kb": 1024.0,
+    "kib": 1024.0,
+    "mb": 1024.0**2,
+    "mib": 1024.0**2,
+    "gb": 1024.0**3,
+    "gib": 1024.0**3,
+    "tb": 1024.0**4,
+    "tib": 1024.0**4,
 }
+"""The seconds or bytes in each unit."""
+
+_BAD_JSON = (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError)
+"""What reading a node's JSON raises if it is invalid, or has another shape than we expect."""
+
+# The values of a reading, which are also the exit statuses of a custom check. 0 is OK.
+_WARNING = 1.0
+_CRITICAL = 2.0
+_UNKNOWN = 3.0
 
 UNMEASURED = Reading(math.nan)
 
@@ -58,9 +83,9 @@ class Result:
     """Performance data, or the time at which each container was stopped."""
     blind_spots: tuple[BlindSpot, ...] = ()
     sources: Mapping[str, str] = field(default_factory=dict)
-    """The list that each container is in, or the kind of each disk. They tell whether an absent one is gone or hidden."""
+    """The list that each container is in, or the kind of each disk. It tells if an absent one is gone or hidden."""
     stamp: str = ""
-    """That of the command."""
+    """The stamp of the command that has given this result. If the stamp changes, the result is out of date."""
     is_measured: bool = True
     """Whether the rule has a value."""
 
@@ -95,216 +120,354 @@ def strip_noise(stdout: bytes) -> bytes | None:
 
 
 def _suggest_access(output: bytes) -> str:
+    """Return the fix for a query that needs root."""
     if b"@confined\n" in output:  # as in the unit of `watch`
         return "NoNewPrivileges forbids sudo here; if this is the controller, let the inventory reach it over SSH"
     return PLAYBOOK
 
 
+# ---- Disks ----
+
+
 def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Result:
-    """A sleeping disk keeps its previous reading. A virtual one is expected to answer only if it did before. Updates `counts`."""
+    """Parse the query `disks` into a reading of each disk's health. Updates `counts`, the history of their defects.
+
+    The output has a line `@device PATH KIND` for each disk, whose kind is `fixed`, `usb` or `virtual`. Then each line
+    `@disk NAME` is followed by smartctl's reply. A disk behind a RAID controller has a name like `/dev/sda megaraid,0`.
+    """
     head, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
-    kinds = {clean(name): clean(kind) for name, kind in re.findall(rb"^@device (\S{1,100}) (\w{1,9})$", head, re.M)}
-    if cause := re.search(rb"^@(denied|missing) ", head, re.M):
-        text = f"disks are not watched: smartctl {'needs root' if cause[1] == b'denied' else 'is not installed'}"
-        is_expected = before.readings or set(kinds.values()) - {"virtual"}
-        return (
-            before.hide(BlindSpot("smart.state", "", text, _suggest_access(output))) if is_expected else before.hide()
-        )
-    replies = dict(zip(map(clean, pieces[::2]), pieces[1::2], strict=True))
+    devices = re.findall(rb"^@device (\S{1,100}) (\w{1,9})$", head, re.M)
+    kinds = {clean(name): clean(kind) for name, kind in devices}
+
+    if obstacle := re.search(rb"^@(denied|missing) ", head, re.M):
+        has_real_disks = any(kind != "virtual" for kind in kinds.values())
+        if not has_real_disks and not before.readings:
+            return before.hide()
+        why = "needs root" if obstacle[1] == b"denied" else "is not installed"
+        text = f"disks are not watched: smartctl {why}"
+        return before.hide(BlindSpot("smart.state", "", text, _suggest_access(output)))
+
+    replies = {clean(name): reply for name, reply in zip(pieces[::2], pieces[1::2], strict=True)}
     kinds = dict.fromkeys(replies, "fixed") | kinds
+    readings, errors = _read_disks(kinds, replies, before, counts, now)
+    for name in _find_lost_disks(kinds, before.sources):
+        kinds[name] = "fixed"
+        errors[name] = "it has disappeared"
+
+    spots = []
+    for name, error in errors.items():
+        fix = "check the disk and its cable, or " + suggest_ignoring("smart.state", name)
+        spots.append(BlindSpot("smart.state", name, f"{name} is not watched: {error}", fix))
+    is_measured = any(not math.isnan(reading.value) for reading in readings.values())
+    return Result(readings=readings, blind_spots=tuple(spots), sources=kinds, is_measured=is_measured)
+
+
+def _read_disks(
+    kinds: Mapping[str, str], replies: Mapping[str, bytes], before: Result, counts: Counts, now: float
+) -> tuple[dict[str, Reading], dict[str, str]]:
+    """Return the reading of each disk, and the error of each disk that should have answered but has not."""
+    has_raid_members = any("," in name for name in replies)
     readings = {}
     errors = {}
     for name, kind in kinds.items():
         reading, error = _read_disk(name, replies.get(name, b""), counts, now)
-        reading = reading or (None if error else before.readings.get(name))
+        # The volume of a RAID controller has no SMART, but its disks are read.
+        may_be_raid_volume = has_raid_members and "," not in name
+
         if reading:
             readings[name] = reading
-        elif error and name in before.readings:
+        elif not error:
+            # A sleeping disk keeps its previous reading.
+            if name in before.readings:
+                readings[name] = before.readings[name]
+        elif name in before.readings:
             readings[name] = UNMEASURED
             errors[name] = error
-        # The volume of a RAID controller has no SMART, but its disks are read.
-        elif error and kind != "virtual" and ("," in name or not any("," in other for other in replies)):
+        elif kind != "virtual" and not may_be_raid_volume:
             errors[name] = error
-    fixed, earlier = ({name for name in disks if disks[name] == "fixed"} for disks in (kinds, before.sources))
-    if len(fixed) < len(earlier):  # a replacement may have another name
-        for name in sorted(earlier - kinds.keys()):
-            kinds[name] = "fixed"
-            errors[name] = "it has disappeared"
-    spots = tuple(
-        BlindSpot(
-            "smart.state",
-            name,
-            f"{name} is not watched: {error}",
-            f"check the disk and its cable, or {suggest_ignoring('smart.state', name)}",
-        )
-        for name, error in errors.items()
-    )
-    is_measured = any(not math.isnan(reading.value) for reading in readings.values())
-    return Result(readings=readings, blind_spots=spots, sources=kinds, is_measured=is_measured)
+    return readings, errors
 
 
 def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Reading | None, str]:
-    """Return a reading or an error; neither if the disk sleeps."""
+    """Turn smartctl's reply into either a reading or an error. If the disk sleeps, return neither: (None, "")."""
     try:
         disk = json.loads(reply)
         reading = evaluate_disk(name, disk, counts, now)
         if reading:
             return reading, ""
         message = "; ".join(entry["string"] for entry in disk.get("smartctl", {}).get("messages", ()))
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
-        return None, "smartctl is older than version 7" if b"UNRECOGNIZED" in reply else "no reply from smartctl"
+    except _BAD_JSON:
+        if b"UNRECOGNIZED" in reply:
+            return None, "smartctl is older than version 7"
+        return None, "no reply from smartctl"
+
     if re.search("Device is in .{1,40} mode", message):
         return None, ""
     return None, clean(message, 150) or "it reports no SMART data"
 
 
+def _find_lost_disks(kinds: Mapping[str, str], earlier_kinds: Mapping[str, str]) -> list[str]:
+    """Return the fixed disks that have disappeared. Both arguments have the kind of each disk, by its name."""
+    fixed = {name for name, kind in kinds.items() if kind == "fixed"}
+    earlier_fixed = {name for name, kind in earlier_kinds.items() if kind == "fixed"}
+    if len(fixed) >= len(earlier_fixed):  # a replacement may have another name
+        return []
+    return sorted(earlier_fixed - kinds.keys())
+
+
+# ---- Containers ----
+
+
 def parse_containers(output: bytes, before: Result, now: float, uptime: float = math.inf) -> Result:
-    """List the containers that have a problem, except those of jobs. `now` is the node's time."""
+    """Parse the query `containers` into a reading for each container that has a problem, except those of jobs.
+
+    `now` is the node's time. A container that had a problem before and is not listed now stays, as not measured, unless
+    its list is complete.
+    """
+    stop_times = _parse_stop_times(output, before, now)
+    report = _parse_container_report(output)
+
     readings = dict.fromkeys(before.readings, UNMEASURED)
     sources = dict(before.sources)
-    source = ""
-    complete = set()
-    spots = []
-    # Docker soon forgets its events, and all of them at a reboot.
+    for container in report.containers:
+        name = container.name
+        if name in before.readings:
+            recent = REMEMBERED
+        elif container.has_terminal:
+            recent = 0  # a shell exits with the status of its last command
+        else:
+            recent = min(RECENT, uptime)
+        try:
+            problem = container.find_problem(now, recent, stop_times.get(name, 0.0))
+        except _BAD_JSON:
+            continue
+
+        if problem and not name.startswith("gridtui-"):
+            readings[name] = Reading(_WARNING, f"container {name} {problem}")
+            sources[name] = container.source
+        elif readings.get(name) is UNMEASURED and sources.get(name, container.source) == container.source:
+            del readings[name]  # it has recovered
+
+    for name, reading in list(readings.items()):
+        if reading is UNMEASURED and report.is_complete(sources.get(name, "")):
+            del readings[name]  # it was removed
+    return Result(
+        readings=readings,
+        values=stop_times,
+        blind_spots=tuple(dict.fromkeys(report.blind_spots)),
+        sources={name: source for name, source in sources.items() if name in readings},
+    )
+
+
+def _parse_stop_times(output: bytes, before: Result, now: float) -> dict[str, float]:
+    """Return when somebody has last stopped each container.
+
+    We also keep the earlier times for a while, because Docker soon forgets its events, and all of them at a reboot.
+    """
+    stop_times = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
     events = re.findall(rb"^@stopped (\S{1,100}) (\d{1,11})$", output, re.M)
-    stops = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
-    stops |= {clean(name): float(time) for name, time in events[-1000:]}
+    for name, time in events[-1000:]:
+        stop_times[clean(name)] = float(time)
+    return stop_times
+
+
+@dataclass(frozen=True, slots=True)
+class _Container:
+    """One container, as its engine describes it."""
+
+    name: str
+    source: str
+    """The list that it is in, such as `root-docker`."""
+    restarts: int
+    has_terminal: bool
+    policy: str
+    """Its restart policy, such as `always` or `on-failure:3`. The script of an older release omits the number."""
+    state: dict[str, Any]
+    """The JSON object `State`. It is not validated, so the methods may raise any of `_BAD_JSON`."""
+
+    def find_problem(self, now: float, recent: float, stop_time: float) -> str:
+        """Return what is wrong with it, such as `is unhealthy`, or "" if nothing is.
+
+        Without a restart policy, an exit counts for `recent` seconds. `stop_time` is that of the last `docker stop`.
+        """
+        status = self.state["Status"]
+        exit_code = int(self.state["ExitCode"])
+        if status == "restarting":
+            return self._describe_restarts()
+        if status == "running":
+            return self._judge_running(now)
+
+        has_exited = status in ("exited", "stopped", "dead")
+        if not has_exited or self.state.get("StoppedByUser") or exit_code == 0:
+            return ""
+        exit_time = self._read_time("FinishedAt")
+        if abs(exit_time - stop_time) < 5:
+            return ""
+        return self._judge_exit(exit_code, now - exit_time, recent)
+
+    def _judge_running(self, now: float) -> str:
+        """Return the problem of a running container, or ""."""
+        if self.restarts > 2 and now - self._read_time("StartedAt") < WINDOW:
+            return self._describe_restarts()
+        health = self.state.get("Health") or self.state.get("Healthcheck") or {}
+        return "is unhealthy" if health.get("Status") == "unhealthy" else ""
+
+    def _judge_exit(self, exit_code: int, age: float, recent: float) -> str:
+        """Return the problem of a container that exited with an error `age` seconds ago, or ""."""
+        if self.policy in ("", "no"):
+            if age >= recent:  # people leave failed experiments behind
+                return ""
+        elif self._has_restarts_left():
+            if self.restarts > 2 and age < 5:  # podman has no status for the moment between two runs
+                return self._describe_restarts()
+            cannot_start = self.state["Status"] == "dead" or exit_code in _NOT_STARTED or self.state.get("Error")
+            if not cannot_start and not self.state.get("OOMKilled"):
+                return ""  # it would be running, had nobody stopped it
+
+        if self.state.get("OOMKilled"):
+            return "was killed for memory"
+        if exit_code in _STOPPED:
+            return ""
+        return f"crashed with exit status {exit_code}"
+
+    def _describe_restarts(self) -> str:
+        return f"keeps restarting ({self.restarts} restarts)"
+
+    def _has_restarts_left(self) -> bool:
+        """Whether its restart policy allows another restart. Only `on-failure` has a limit, and 0 means none."""
+        name, _, limit = self.policy.partition(":")
+        return name != "on-failure" or limit == "0" or self.restarts < int(limit or 1)
+
+    def _read_time(self, key: str) -> float:
+        """Return a time in `state` as seconds since 1970."""
+        return datetime.fromisoformat(self.state[key]).timestamp()
+
+
+@dataclass(slots=True)
+class _ContainerReport:
+    """The parsed output of the query `containers`. It has several lists, or "sources", such as `root-docker`."""
+
+    containers: list[_Container] = field(default_factory=list)
+    complete_sources: set[str] = field(default_factory=set)
+    blind_spots: list[BlindSpot] = field(default_factory=list)
+
+    def is_complete(self, source: str) -> bool:
+        """Whether we have seen all containers of this source."""
+        if source in self.complete_sources:
+            return True
+        # Older releases stored no source. Such a container could be in any list.
+        return not source and bool(self.complete_sources) and not self.blind_spots
+
+
+def _parse_container_report(output: bytes) -> _ContainerReport:
+    """Parse the lines of the query `containers`. That of a container is `NAME RESTARTS HAS_TERMINAL =POLICY JSON`."""
+    report = _ContainerReport()
+    source = ""
     for line in output.decode(errors="replace").split("\n"):
         match line.split(" ", 4):
             case ["@source", name]:
                 source = clean(name, 20)
             case ["@complete"]:
-                complete.add(source)
+                report.complete_sources.add(source)
             case ["@denied", "docker" | "podman" as engine]:
-                spots.append(
-                    (f"root's {engine} containers are not watched: {engine} needs root", _suggest_access(output))
-                )
+                text = f"root's {engine} containers are not watched: {engine} needs root"
+                report.blind_spots.append(BlindSpot("containers.failed", "", text, _suggest_access(output)))
             case ["@failed", "docker" | "podman" as engine]:
-                command = f"`{'sudo ' * source.startswith('root')}{engine} ps -a`"
-                spots.append((f"containers are not watched: {command} fails", f"run {command} on the node to see why"))
-            case [name, restarts, terminal, policy, text]:
-                with suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+                command = f"sudo {engine} ps -a" if source.startswith("root") else f"{engine} ps -a"
+                text = f"containers are not watched: `{command}` fails"
+                fix = f"run `{command}` on the node to see why"
+                report.blind_spots.append(BlindSpot("containers.failed", "", text, fix))
+            case [name, restarts, has_terminal, policy, state]:
+                with suppress(*_BAD_JSON):
                     name = clean(name.removeprefix("/"), 100)
-                    container = _Container(json.loads(text), int(restarts), policy[1:], now)
-                    recent = REMEMBERED if name in before.readings else 0 if terminal == "true" else min(RECENT, uptime)
-                    problem = container.find_problem(recent, stops.get(name, 0.0))
-                    if problem and not name.startswith("gridtui-"):
-                        readings[name] = Reading(1.0, f"container {name} {problem}")
-                        sources[name] = source
-                    elif readings.get(name) is UNMEASURED and sources.get(name, source) == source:
-                        del readings[name]
-    if complete and not spots:
-        complete.add("")  # older releases stored no source
-    readings = {
-        name: reading
-        for name, reading in readings.items()
-        if reading is not UNMEASURED or sources.get(name, "") not in complete
-    }
-    return Result(
-        readings=readings,
-        values=stops,
-        blind_spots=tuple(BlindSpot("containers.failed", "", *spot) for spot in dict.fromkeys(spots)),
-        sources={name: source for name, source in sources.items() if name in readings},
-    )
+                    report.containers.append(
+                        _Container(name, source, int(restarts), has_terminal == "true", policy[1:], json.loads(state))
+                    )
+    return report
 
 
-@dataclass(frozen=True, slots=True)
-class _Container:
-    state: dict[str, Any]
-    restarts: int
-    policy: str
-    """Such as `always` or `on-failure:3`. The script of an older release omits the number."""
-    now: float
-
-    def find_problem(self, recent: float, stopped: float) -> str:
-        """Without a restart policy, an exit counts for `recent` seconds. `stopped` is the time of the last `docker stop`."""
-        status = self.state["Status"]
-        code = int(self.state["ExitCode"])
-        restarting = f"keeps restarting ({self.restarts} restarts)"
-        if status == "restarting" or (status == "running" and self.restarts > 2 and self._age("StartedAt") < WINDOW):
-            return restarting
-        if status == "running":
-            health = self.state.get("Health") or self.state.get("Healthcheck") or {}
-            return "is unhealthy" if health.get("Status") == "unhealthy" else ""
-        if status not in ("exited", "stopped", "dead") or self.state.get("StoppedByUser") or not code:
-            return ""
-        ended = self._age("FinishedAt")
-        if abs(self.now - ended - stopped) < 5:
-            return ""
-        if self.policy in ("", "no"):
-            # People leave failed experiments behind, and a shell exits with the status of its last command.
-            if ended >= recent:
-                return ""
-        elif self._has_restarts_left():
-            if self.restarts > 2 and ended < 5:  # podman has no status for the moment between two runs
-                return restarting
-            if (
-                status != "dead"
-                and code not in _NOT_STARTED
-                and not (self.state.get("Error") or self.state.get("OOMKilled"))
-            ):
-                return ""  # it would be running, had nobody stopped it
-        if self.state.get("OOMKilled"):
-            return "was killed for memory"
-        return "" if code in _STOPPED else f"crashed with exit status {code}"
-
-    def _has_restarts_left(self) -> bool:
-        name, _, limit = self.policy.partition(":")
-        return name != "on-failure" or limit == "0" or self.restarts < int(limit or 1)
-
-    def _age(self, field: str) -> float:
-        return self.now - datetime.fromisoformat(self.state[field]).timestamp()
+# ---- Mounts ----
 
 
 def parse_space(output: bytes, points: Iterable[str]) -> Result:
-    """The text of each reading has the numbers of `stat -f` for one of the mount points."""
-    rows = {clean(name, 256): numbers for numbers, name in re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)}
-    why = "`stat -f` fails"
-    fix = FIND_HANG
+    """Parse the query `space`, in which root has run `stat -f`, for these mount points.
+
+    The text of each reading has the six numbers of `stat -f`. A mount point without them gets a blind spot.
+    """
+    rows = re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)
+    numbers_by_point = {clean(point, 256): numbers.decode().strip() for numbers, point in rows}
     if b"@denied stat\n" in output:
         why = "the login cannot reach it"
         fix = _suggest_access(output)
+    else:
+        why = "`stat -f` fails"
+        fix = FIND_HANG
+
     readings = {}
     spots = []
     for point in points:
-        if point in rows:
-            readings[point] = Reading(0.0, rows[point].decode().strip())
+        if point in numbers_by_point:
+            readings[point] = Reading(0.0, numbers_by_point[point])
         else:
             spots.append(BlindSpot("disk", point, f"{point} is not watched: {why}", fix))
     return Result(readings=readings, blind_spots=tuple(spots))
 
 
 def parse_mounts(output: bytes) -> Result:
+    """Parse the query `mounts`, whose lines are `missing POINT OPTION`, `hung POINT` or `failed POINT ERROR`."""
     readings = {}
     spots = []
     for kind, point, detail in re.findall(rb"^(missing|hung|failed) (/\S*) ?(.*)$", output, re.M):
-        name = clean(unescape(point), 256).rstrip("/") or "/"
+        name = decode_point(point)
+        error = clean(detail, 80)
         if kind == b"missing":
-            readings[name] = Reading(1.0 if detail == b"nofail" else 2.0, f"{name} is in /etc/fstab, but not mounted")
+            value = _WARNING if detail == b"nofail" else _CRITICAL
+            readings[name] = Reading(value, f"{name} is in /etc/fstab, but not mounted")
         elif kind == b"hung":
-            readings[name] = Reading(2.0, f"{name} hangs: no reply within 5 s")
-        elif re.search(rb"ermission denied|not permitted|[Kk]ey ", detail):
-            fix = f"give the login access to it, or {suggest_ignoring('mounts.state', name)}"
+            readings[name] = Reading(_CRITICAL, f"{name} hangs: no reply within 5 s")
+        elif re.search(rb"ermission denied|not permitted|[Kk]ey ", detail):  # such as `Key has expired`, of Kerberos
+            fix = "give the login access to it, or " + suggest_ignoring("mounts.state", name)
             readings[name] = UNMEASURED
-            spots.append(BlindSpot("mounts.state", name, f"{name} is not watched: {clean(detail, 80)}", fix))
-        elif b"No such file" not in detail:  # just unmounted
-            readings[name] = Reading(2.0, f"{name} cannot be read: {clean(detail, 80)}")
+            spots.append(BlindSpot("mounts.state", name, f"{name} is not watched: {error}", fix))
+        elif b"No such file" not in detail:  # that would mean that it was just unmounted
+            readings[name] = Reading(_CRITICAL, f"{name} cannot be read: {error}")
     return Result(readings=readings, blind_spots=tuple(sorted(spots)))
 
 
+# ---- Custom checks ----
+
+
 def parse_plugin(name: str, status: int, output: bytes, stderr: bytes) -> tuple[Reading, dict[str, float]]:
-    """Return a custom check's result, and its performance data in seconds, bytes or its own unit."""
+    """Return a custom check's result, and its performance data in seconds, bytes or its own unit.
+
+    The first line of a check's output is `TEXT | DATA`. After a second `|` in the later lines, more data may follow.
+    """
     _, started, output = output.partition(b"@started\n")
-    first, _, rest = output[: 1 << 16].decode(errors="replace").strip().partition("\n")
-    text, _, data = first.partition("|")
-    text = clean(text.strip() or stderr.strip().partition(b"\n")[0], 300)
+    first_line, _, later_lines = output[: 1 << 16].decode(errors="replace").strip().partition("\n")
+    summary, _, data = first_line.partition("|")
+    _, _, more_data = later_lines.partition("|")
+    first_error, _, _ = stderr.strip().partition(b"\n")
+    text = clean(summary.strip() or first_error, 300)
+
     if not started:
-        return Reading(3.0, f"check {name} cannot run: {text or f'exit status {status}'}"), {}
-    if status not in (0, 1, 2, 3) or not text:
-        text = f"{text} (exit status {status})" if text else f"exit status {status}"
+        reason = text or f"exit status {status}"
+        return Reading(_UNKNOWN, f"check {name} cannot run: {reason}"), {}
+
+    is_valid_status = status in (0, 1, 2, 3)
+    if not text:
+        text = f"exit status {status}"
+    elif not is_valid_status:
+        text = f"{text} (exit status {status})"
+    value = float(status) if is_valid_status else _UNKNOWN
+    return Reading(value, f"check {name}: {text}"), _parse_performance_data(f"{data} {more_data}")
+
+
+def _parse_performance_data(text: str) -> dict[str, float]:
+    """Return the values of a custom check by their labels, which are reduced to letters, digits and underscores."""
     values = {}
-    for quoted, bare, number, unit in _DATUM.findall(f"{data} {rest.partition('|')[2]}")[:MAX_PERFORMANCE_DATA]:
+    for quoted_label, bare_label, number, unit in _DATUM.findall(text)[:MAX_PERFORMANCE_DATA]:
         value = float(number.replace(",", ".")) * _FACTORS.get(unit.lower(), 1.0)
+        label = re.sub(r"\W+", "_", quoted_label or bare_label, flags=re.A).strip("_")[:64]
         if math.isfinite(value):
-            values[re.sub(r"\W+", "_", quoted or bare, flags=re.A).strip("_")[:64] or "root"] = value
-    return Reading(float(status if 0 <= status <= 3 else 3), f"check {name}: {text}"), values
+            values[label or "root"] = value  # nothing is left of the label `/`
+    return values

@@ -1,6 +1,6 @@
-"""List docker and podman containers on demand. Format: `ps` with a tab-separated template.
+"""List the containers of Docker and podman on demand, with containers.sh. Format: `ps` with a tab-separated template.
 
-Not part of a sample: a hung daemon would block the probe loop.
+This is not part of a sample, because a hung daemon would block the probe loop. "Engine" means `docker` or `podman`.
 """
 
 from __future__ import annotations
@@ -16,12 +16,16 @@ CONTAINERS_LIMIT = 512 * 1024
 MAX_CONTAINERS = 500
 """Per engine."""
 
-_MARKER = re.compile(rb"@([0-9a-f]{16}) (docker|podman|end) ?(own|root|hidden)? ?(\d{1,3})?")
+# `@NONCE ENGINE own|root STATUS` begins a list. `@NONCE ENGINE hidden` stands for one that we may not ask for.
+_MARKER = re.compile(
+    rb"@(?P<nonce>[0-9a-f]{16}) (?P<engine>docker|podman|end) ?(?P<whose>own|root|hidden)? ?(?P<status>\d{1,3})?"
+)
 _DENIED = re.compile(
     rb"permission denied|connect: operation not permitted|a password is required|sudo: .*not allowed|may not run sudo"
     rb"|authentication is required|I'm afraid I can|is not in the sudoers|sudo: command not found|sudo: not found",
     re.I,
 )
+# `= ID IS_TEMPORARY RESTART_POLICY`
 _SETTINGS = re.compile(rb"^= ([0-9a-f]{12})[0-9a-f]{0,52} (true|false) ([a-z-]{0,20})$", re.M)
 _ABSENT = re.compile(rb"cannot connect to the docker daemon|is the docker daemon running", re.I)
 
@@ -69,8 +73,28 @@ class Containers:
         return tuple(error for error in self.errors if error not in self.denials)
 
 
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """One part of the script's output: what an engine has answered the login or root."""
+
+    engine: str
+    """`end` after the last part."""
+    whose: str
+    """`own`, `root`, or `hidden` if we have not asked."""
+    has_failed: bool
+    lines: list[bytes]
+
+    @property
+    def is_denied(self) -> bool:
+        """Whether it has failed for lack of permission."""
+        return self.has_failed and bool(_DENIED.search(b"\n".join(self.lines)))
+
+
 def containers_command(nonce: str, *, sudo: bool = False) -> str:
-    """Build the command. `nonce` (16 hex digits) prefixes its markers. With `sudo`, root's containers are listed through `sudo -n`."""
+    """Return the command that lists the containers. With `sudo`, it also lists root's, through `sudo -n`.
+
+    `nonce` is 16 hexadecimal digits, which mark the script's own lines.
+    """
     if not re.fullmatch(r"[0-9a-f]{16}", nonce):
         raise ValueError(f"invalid nonce {nonce!r}")
     variables = {"nonce": nonce, "MAY_USE_SUDO": int(sudo), "MAX_CONTAINERS": MAX_CONTAINERS}
@@ -79,75 +103,101 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
 
 def parse_containers(nonce: str, stdout: bytes) -> Containers:
     """Parse the command's output. Never raises; truncated output is reported in `errors`."""
-    containers: dict[tuple[str, str], Container] = {}
-    engines: list[str] = []
-    errors: dict[str, str] = {}
-    engine = ""
-    failed = complete = needs_root = False
-    hidden: set[str] = set()
-    denied: set[str] = set()
-    output: list[bytes] = []
+    listings = _split_listings(nonce, stdout[:CONTAINERS_LIMIT])
+    answers = [listing for listing in listings if listing.engine != "end" and listing.whose != "hidden"]
+    successes = [listing for listing in answers if not listing.has_failed]
+    engines = tuple(dict.fromkeys(listing.engine for listing in successes))
 
-    def close() -> None:
-        is_denied = failed and bool(_DENIED.search(b"\n".join(output)))
-        if is_denied and needs_root:
-            hidden.add(engine)
-        if not engine or not failed or engine in engines:
-            return
-        if not is_denied:
-            errors[engine] = _explain_failure(engine, output)
+    # An engine that has answered either the login or root has no error.
+    errors, denied = _explain_failures([listing for listing in answers if listing.engine not in engines])
+    messages = list(errors.values())
+    if not any(listing.engine == "end" for listing in listings):
+        messages.append("incomplete reply from the node")
+
+    # podman has a separate list for root. Docker has only one, so it is hidden only if the login was denied too.
+    hidden = _find_hidden_engines(listings)
+    is_partial = "podman" in hidden or ("docker" in hidden and "docker" in denied)
+    return Containers(
+        found=_collect_containers(successes, stdout),
+        engines=engines,
+        errors=tuple(messages),
+        is_partial=is_partial,
+        denials=tuple(errors[engine] for engine in denied),
+    )
+
+
+def _split_listings(nonce: str, stdout: bytes) -> list[_Listing]:
+    """Split the script's output at the markers that have our nonce."""
+    listings: list[_Listing] = []
+    for line in stdout.split(b"\n"):
+        marker = _MARKER.fullmatch(line)
+        if marker and marker["nonce"].decode() == nonce:
+            whose = marker["whose"] or b""
+            has_failed = marker["status"] not in (b"0", None)
+            listings.append(_Listing(marker["engine"].decode(), whose.decode(), has_failed, lines=[]))
+        elif listings:
+            listings[-1].lines.append(line)
+    return listings
+
+
+def _find_hidden_engines(listings: list[_Listing]) -> set[str]:
+    """Return the engines for which we have not seen root's list, because we may not use sudo or it has refused."""
+    hidden = set()
+    for listing in listings:
+        if listing.whose == "hidden" or (listing.whose == "root" and listing.is_denied):
+            hidden.add(listing.engine)
+    return hidden
+
+
+def _explain_failures(failures: list[_Listing]) -> tuple[dict[str, str], set[str]]:
+    """Return one error for each engine, and the engines whose error only says that permission was denied."""
+    errors = {}
+    denied: set[str] = set()
+    for listing in failures:
+        engine = listing.engine
+        if not listing.is_denied:
+            errors[engine] = f"{engine}: " + _find_cause(listing.lines)
             denied.discard(engine)
         elif engine not in errors:  # prefer the engine's error to sudo's
             errors[engine] = f"{engine}: permission denied"
             denied.add(engine)
+    return errors, denied
 
-    for line in stdout[:CONTAINERS_LIMIT].split(b"\n"):
-        marker = _MARKER.fullmatch(line)
-        if marker and marker[1].decode() == nonce:
-            close()
-            engine = marker[2].decode()
-            output = []
-            failed, needs_root = marker[4] not in (b"0", None), marker[3] == b"root"
-            if marker[3] == b"hidden":
-                hidden.add(engine)
-                engine = ""
-            elif engine == "end":
-                complete = True
-                engine = ""
-            elif not failed:
-                engines += [engine] if engine not in engines else []
-                errors.pop(engine, None)
-                denied.discard(engine)
-        elif engine and not failed:
-            container = _container(engine, line, needs_root)
+
+def _find_cause(output: list[bytes]) -> str:
+    """Say why an engine has failed, from its output. If it has printed no error, its time has run out."""
+    if _ABSENT.search(b"\n".join(output)):
+        return "the daemon is not running"
+    errors = [line for line in output if line.strip() and b"level=warning" not in line]
+    message = clean(errors[0], 200) if errors else ""
+    return message or "timed out after 10 s"
+
+
+def _collect_containers(listings: list[_Listing], stdout: bytes) -> tuple[Container, ...]:
+    """Return each container of these lists once, running ones first, with the settings that `stdout` has for it."""
+    unique: dict[tuple[str, str], Container] = {}
+    for listing in listings:
+        for line in listing.lines:
+            container = _parse_container(listing.engine, line, needs_root=listing.whose == "root")
             if container:
-                containers.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
-        elif engine:
-            output.append(line)
-    close()
-    if not complete:
-        errors["answer"] = "incomplete reply from the node"
-    settings = {id.decode(): (policy.decode(), removes == b"true") for id, removes, policy in _SETTINGS.findall(stdout)}
-    ordered = []
-    for container in sorted(containers.values(), key=lambda other: not other.running):
+                unique.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
+
+    settings = {}
+    for container_id, is_temporary, policy in _SETTINGS.findall(stdout):
+        settings[container_id.decode()] = (policy.decode(), is_temporary == b"true")
+
+    containers = []
+    for container in sorted(unique.values(), key=lambda container: not container.running):
         policy, is_temporary = settings.get(container.id, ("", False))
-        ordered.append(replace(container, restart_policy=policy, is_temporary=is_temporary))
-    is_partial = "podman" in hidden or ("docker" in hidden and "docker" in denied)
-    denials = tuple(errors[engine] for engine in denied)
-    return Containers(tuple(ordered), tuple(engines), tuple(errors.values()), is_partial, denials)
+        containers.append(replace(container, restart_policy=policy, is_temporary=is_temporary))
+    return tuple(containers)
 
 
-def _container(engine: str, line: bytes, needs_root: bool) -> Container | None:
+def _parse_container(engine: str, line: bytes, needs_root: bool) -> Container | None:
+    """Parse a line with the id, name, image, status and perhaps ports, between tabs. None for any other line."""
     fields = line.split(b"\t")
     if len(fields) < 4 or not re.fullmatch(rb"[0-9a-f]{6,64}", fields[0]):
         return None
-    id, name, image, status, ports = (clean(text, 200) for text in (*fields, b"")[:5])
-    return Container(engine, id[:12], name, image, status, ports, needs_root)
-
-
-def _explain_failure(engine: str, output: list[bytes]) -> str:
-    complete = b"\n".join(output)
-    if _ABSENT.search(complete):
-        return f"{engine}: the daemon is not running"
-    message = next((clean(line, 200) for line in output if line.strip() and b"level=warning" not in line), "")
-    return f"{engine}: {message}" if message else f"{engine}: timed out after 10 s"
+    container_id, name, image, status = (clean(text, 200) for text in fields[:4])
+    ports = clean(fields[4], 200) if len(fields) > 4 else ""
+    return Container(engine, container_id[:12], name, image, status, ports, needs_root)

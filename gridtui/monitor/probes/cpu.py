@@ -13,10 +13,12 @@ from .probe import Probe, malformed
 
 FILE = "/proc/stat"
 CORES = 4096
+"""The most logical CPUs that are counted."""
 
 Times = tuple[int, ...]
-"""user, nice, system, idle, iowait, irq, softirq, steal. Guest time is included in user."""
+"""Clock ticks since the boot: user, nice, system, idle, iowait, irq, softirq, steal. Guest time is included in user."""
 
+# `cpu  ` or `cpu7 `, the eight times, and up to four newer ones.
 # Kernels before 2.6.11 lack steal, but their sshd is too old to log in to anyway.
 _TOTAL = re.compile(rb"cpu +" + rb" ".join([rb"([0-9]{1,19}+)"] * 8) + rb"(?: [0-9]{1,19}+){0,4}\n")
 _CORE = re.compile(rb"^cpu(\d{1,5}) " + rb" ".join([rb"(\d{1,19})"] * 8) + rb"(?: \d{1,19}){0,4}$", re.M)
@@ -33,7 +35,7 @@ class Core:
 
 @dataclass(frozen=True, slots=True)
 class Cpu:
-    """Percent of time since the previous sample; None in the first one."""
+    """The usage of all CPUs, in percent of the time since the previous sample. It is None in the first sample."""
 
     count: int
     """Logical CPUs online."""
@@ -46,13 +48,13 @@ class Cpu:
 
 
 def totals(text: bytes) -> Times | None:
-    """The first line's times, or None."""
+    """Return the times of all CPUs together, from the first line of /proc/stat. None if that is malformed."""
     match = _TOTAL.match(text)
     return tuple(map(int, match.groups())) if match else None
 
 
 def cores(text: bytes) -> dict[int, tuple[int, int]]:
-    """Core number to (ticks in use, all ticks)."""
+    """Parse /proc/stat into (ticks in use, all ticks) by the number of the core."""
     ticks_by_core: dict[int, tuple[int, int]] = {}
     for groups in _CORE.findall(text)[:CORES]:
         number, user, nice, system, idle, iowait, irq, softirq, steal = map(int, groups)
@@ -67,7 +69,7 @@ def count(text: bytes) -> int:
 
 
 def measure(out: MutableMapping[str, float], before: Times, after: Times) -> None:
-    """Write usage between two samples into `out`. Times that decrease (iowait can, see proc(5)) count as 0."""
+    """Write the usage between two samples into `out`. A time that has decreased, as iowait can, counts as 0."""
     user, nice, system, idle, iowait, irq, softirq, steal = [
         ticks if ticks > 0 else 0 for ticks in map(sub, after, before)
     ]
@@ -84,30 +86,37 @@ def shares(before: Mapping[int, tuple[int, int]], after: Mapping[int, tuple[int,
     """Return percent in use by core number, omitting cores whose counters did not advance."""
     percentages: dict[int, float] = {}
     for number, (busy, total) in after.items():
-        old = before.get(number)
-        if old is not None and total > old[1]:
-            percentages[number] = min(100.0, max(0.0, 100.0 * (busy - old[0]) / (total - old[1])))
+        if number not in before:
+            continue
+        old_busy, old_total = before[number]
+        if total > old_total:
+            percent = 100.0 * (busy - old_busy) / (total - old_total)
+            percentages[number] = min(100.0, max(0.0, percent))
     return percentages
 
 
 def parse(text: bytes, before: tuple[Times, Mapping[int, tuple[int, int]]] | None = None) -> Cpu | Unsupported:
-    now = totals(text)
-    if now is None:
+    """Parse /proc/stat. `before` has the results of `totals` and `cores` for the previous sample."""
+    times = totals(text)
+    if times is None:
         return malformed(text) if text else Unsupported("no /proc/stat")
-    out: dict[str, float] = {}
-    part: dict[int, float] = {}
-    present = cores(text)
+    core_ticks = cores(text)
+
+    usage: dict[str, float] = {}
+    core_shares: dict[int, float] = {}
     if before is not None:
-        measure(out, before[0], now)
-        part = shares(before[1], present)
+        old_times, old_core_ticks = before
+        measure(usage, old_times, times)
+        core_shares = shares(old_core_ticks, core_ticks)
+
     return Cpu(
-        count(text),
-        out.get("cpu"),
-        out.get("cpu.user"),
-        out.get("cpu.system"),
-        out.get("cpu.iowait"),
-        out.get("cpu.steal"),
-        tuple(Core(number, part.get(number)) for number in sorted(present)),
+        count=count(text),
+        share=usage.get("cpu"),
+        user=usage.get("cpu.user"),
+        system=usage.get("cpu.system"),
+        iowait=usage.get("cpu.iowait"),
+        steal=usage.get("cpu.steal"),
+        cores=tuple(Core(number, core_shares.get(number)) for number in sorted(core_ticks)),
     )
 
 

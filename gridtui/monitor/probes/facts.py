@@ -1,8 +1,8 @@
-"""A node's hardware, system and capabilities, collected once per connection.
+"""A node's hardware, system and capabilities, collected once per connection by facts.sh.
 
-Uses only world-readable files and read-only commands. Works in containers, on boards without DMI (through the device tree) and with a
-restricted /proc; unknown values are '' or 0. Each section starts with `@gridtui-facts NAME`. Formats: os-release(5), proc(5), sysfs,
-systemd-detect-virt(1).
+That script uses only files that everybody can read, and commands that change nothing. It works in containers, on boards
+without a DMI table, and with a restricted /proc. Unknown values are '' or 0. Each section of its output starts with
+`@gridtui-facts NAME`. Formats: os-release(5), proc(5), sysfs, systemd-detect-virt(1).
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 from types import MappingProxyType
+from typing import NamedTuple
 
 from ...model import Facts, Unsupported, clean
 from . import memory, uptime
@@ -21,7 +22,7 @@ from .shell import build_command, read_as_line
 FACTS_LIMIT = 256 * 1024
 """Output limit in bytes."""
 
-_GPUS = 256
+_MAX_GPUS = 256
 
 PROGRAMS: tuple[str, ...] = (
     "systemctl",
@@ -66,7 +67,7 @@ PROGRAMS: tuple[str, ...] = (
     "zypper",
     "tpm2_quote",
 )
-"""Each installed program is a capability of the same name, unless `_CAPABILITY_NAMES` renames it."""
+"""Each installed program is a capability of the same name, unless `_CAPABILITY_NAMES` renames or drops it."""
 
 _CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
     {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
@@ -82,68 +83,118 @@ def facts_command() -> str:
 
 
 def parse_facts(node: str, text: bytes, now: float) -> Facts:
-    """Parse possibly incomplete output. Never raises on invalid output."""
-    parts = _sections(text[:FACTS_LIMIT])
+    """Parse the output of `facts_command`, which may be incomplete. Never raises on invalid output."""
+    sections = _split_sections(text[:FACTS_LIMIT])
 
-    def first(name: str, limit: int = 128) -> str:
-        return clean(next((line.strip() for line in lines(parts.get(name, b""), 64) if line.strip()), b""), limit)
+    def read(name: str) -> bytes:
+        return sections.get(name, b"")
 
-    names = [clean(line.strip(), 128) for line in lines(parts.get("uname", b"").strip(b"\n"), 3)] + ["", "", ""]
-    release = _assignments(parts.get("os", b""))
-    dmi = _assignments(parts.get("dmi", b""))
-    cpu = _CpuInfo(parts.get("cpu", b""), parts.get("topology", b""), first("online"))
-    ram = memory.parse(parts.get("memory", b"").strip(b"\n"))
-    boot = uptime.parse(parts.get("boot", b""), b"0.00 ")
-    capabilities = _capabilities(parts)
+    hostname, kernel, arch = _parse_uname(read("uname"))
+    release = _parse_assignments(read("os"))
+    dmi = _parse_assignments(read("dmi"))
+    cpu = _parse_cpu(read("cpu"), read("topology"), _first_line(read("online")))
+    ram = memory.parse(read("memory").strip(b"\n"))
+    boot = uptime.parse(read("boot"), b"0.00 ")  # we only want it to check the boot id
+    container = _first_line(read("container"), 32)
+    capabilities = _find_capabilities(sections)
     extra = {
-        name: value
-        for name, value in (
-            ("container", first("container", 32)),
-            ("confidential", next((f"{kind} (unverified)" for kind in ("sev-snp", "tdx") if kind in capabilities), "")),
-            ("network.cards", parse_cards(parts.get("net", b""))),
-            ("product.version", drop_placeholder(dmi.get("product_version", ""))),
-        )
-        if value
+        "container": container,
+        "confidential": _describe_confidentiality(capabilities),
+        "network.cards": parse_cards(read("net")),
+        "product.version": drop_placeholder(dmi.get("product_version", "")),
     }
     return Facts(
         node=node,
         time=now,
-        hostname=names[0],
+        hostname=hostname,
         os=release.get("ID", ""),
         os_version=release.get("VERSION_ID", ""),
         os_name=release.get("PRETTY_NAME", ""),
-        kernel=names[1],
-        arch=names[2],
-        virt=_virt(first("virt", 32), extra.get("container", ""), dmi, parts.get("flags", b"")),
+        kernel=kernel,
+        arch=arch,
+        virt=_identify_virtualisation(_first_line(read("virt"), 32), container, dmi, read("flags")),
         vendor=drop_placeholder(dmi.get("sys_vendor", "")),
-        product=drop_placeholder(dmi.get("product_name", "")) or first("board"),
+        product=drop_placeholder(dmi.get("product_name", "")) or _first_line(read("board")),
         cpu_model=cpu.model,
         cpus=cpu.logical,
         cores=cpu.cores,
         sockets=cpu.sockets,
         memory=0 if isinstance(ram, Unsupported) else ram.total,
-        gpus=_gpus(parts),
+        gpus=(*_list_nvidia_gpus(read("nvidia")), *_list_other_gpus(read("pci"))),
         boot_id="" if isinstance(boot, Unsupported) else boot.boot_id,
         capabilities=capabilities,
-        shell=first("shell"),
-        extra=MappingProxyType(extra),
-        interfaces=parse_interfaces(parts.get("net", b"")),
+        shell=_first_line(read("shell")),
+        extra=MappingProxyType({name: value for name, value in extra.items() if value}),
+        interfaces=parse_interfaces(read("net")),
     )
+
+
+def _split_sections(text: bytes) -> dict[str, bytes]:
+    """Return the text of each section by its name. If a name is repeated, the first section counts."""
+    _, *pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
+    sections: dict[str, bytes] = {}
+    for name, body in zip(pieces[::2], pieces[1::2], strict=True):
+        sections.setdefault(name.decode("ascii"), body)
+    return sections
+
+
+def _first_line(text: bytes, limit: int = 128) -> str:
+    """Return the first line that is not blank, sanitised and cut to `limit` characters, or "" if there is none."""
+    for line in lines(text, 64):
+        if line.strip():
+            return clean(line.strip(), limit)
+    return ""
+
+
+def _parse_uname(text: bytes) -> list[str]:
+    """Return the host name, the kernel's release and the architecture. Those that are missing are empty."""
+    values = [clean(line.strip(), 128) for line in lines(text.strip(b"\n"), 3)]
+    return [*values, "", "", ""][:3]
+
+
+def _describe_confidentiality(capabilities: frozenset[str]) -> str:
+    """Name the kind of confidential virtual machine that the node claims to be, or return "" if it is none."""
+    for kind in ("sev-snp", "tdx"):
+        if kind in capabilities:
+            return f"{kind} (unverified)"
+    return ""
+
+
+_MAC = r"((?:[0-9a-f]{2}:){5}[0-9a-f]{2})"
+_INTERFACE_FOLDER = r"/sys/class/net/([\w.-]{1,15})/"
+# A line of `ip -o addr` with a lasting, global address, such as `2: eth0 inet 192.0.2.4/24 brd ... scope global eth0`.
+_ADDRESS = re.compile(
+    r"^\d+: ([\w.-]{1,15}) +inet6? ([0-9a-f.:]{2,45})(/\d{1,3}| peer) .*scope global(?!.* (?:temporary|deprecated))",
+    re.M,
+)
+# `login CLIENT PORT SERVER PORT`, from $SSH_CONNECTION. The group is the node's address.
+_LOGIN = re.compile(r"^login \S+ \d+ (?:::ffff:)?([0-9a-f.:]{2,45}) ", re.M)
 
 
 def parse_interfaces(text: bytes) -> tuple[str, ...]:
-    """Turn the output of `INTERFACES` into `Facts.interfaces`."""
+    """Turn the output of `INTERFACES` into `Facts.interfaces`, whose entries are `NAME MAC ADDRESS/PREFIX`.
+
+    The address of our login comes first. Unknown values are `-`.
+    """
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
-    macs = dict(re.findall(r"^/sys/class/net/([^/]+)/address:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M))
-    rows = re.findall(
-        r"^\d+: ([\w.-]{1,15}) +inet6? ([0-9a-f.:]{2,45})(/\d{1,3}| peer) .*scope global(?!.* (?:temporary|deprecated))",
-        listing,
-        re.M,
-    )
-    login = next(iter(re.findall(r"^login \S+ \d+ (?:::ffff:)?([0-9a-f.:]{2,45}) ", listing, re.M)), "")
-    rows.sort(key=lambda entry: entry[1] != login)
-    entries = (f"{name} {macs.get(name, '-')} {ip}{prefix.removesuffix(' peer')}" for name, ip, prefix in rows[:32])
-    return tuple(entries) or ((f"- - {login}",) if login else ())
+    macs = dict(re.findall(rf"^/sys/class/net/([^/]+)/address:{_MAC}$", listing, re.M))
+    login = _LOGIN.search(listing)
+    login_address = login[1] if login else ""
+
+    login_entries = []
+    other_entries = []
+    for name, address, prefix in _ADDRESS.findall(listing):
+        mac = macs.get(name, "-")
+        entry = f"{name} {mac} {address}" + prefix.removesuffix(" peer")
+        if address == login_address:
+            login_entries.append(entry)
+        else:
+            other_entries.append(entry)
+
+    entries = login_entries + other_entries
+    if not entries and login_address:
+        return (f"- - {login_address}",)
+    return tuple(entries[:32])
 
 
 def parse_cards(text: bytes) -> str:
@@ -152,56 +203,61 @@ def parse_cards(text: bytes) -> str:
     A card in a bond has two addresses: the bond's, and its own, to which it returns when the node is off.
     """
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
-    path = r"/sys/class/net/([\w.-]{1,15})/"
-    hardware = set(re.findall(path + "device", listing))
-    links = [link for link in re.findall(path + r"lower_([\w.-]{1,15})", listing) if link[0] not in hardware]
+    cards = set(re.findall(_INTERFACE_FOLDER + "device", listing))
+    all_links = re.findall(_INTERFACE_FOLDER + r"lower_([\w.-]{1,15})", listing)
+    links = [(upper, lower) for upper, lower in all_links if upper not in cards]
     # In a container, a card has no device.
-    hardware |= {lower for _, lower in links if re.fullmatch(r"eth\d+", lower)}
-    macs = sorted(set(re.findall(path + r"[\w/]{1,32}:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M)))
+    cards |= {lower for _, lower in links if re.fullmatch(r"eth\d+", lower)}
+    macs = sorted(set(re.findall(_INTERFACE_FOLDER + r"[\w/]{1,32}:" + _MAC + "$", listing, re.M)))
+
     words = []
-    for name in dict.fromkeys(line.split()[0] for line in parse_interfaces(text)):
-        level = {name}
-        cards = set()
-        for _ in range(8):  # the kernel's limit of nesting
-            level = {lower for upper, lower in links if upper in level}
-            cards |= level & hardware
-        words += [f"{name},{card},{mac}" for card, mac in macs if card in cards][:16]
+    names = dict.fromkeys(entry.split()[0] for entry in parse_interfaces(text))
+    for name in names:
+        own_cards = _find_interfaces_below(name, links) & cards
+        words += [f"{name},{card},{mac}" for card, mac in macs if card in own_cards][:16]
     return " ".join(words)
 
 
-def _sections(text: bytes) -> dict[str, bytes]:
-    pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
-    sections: dict[str, bytes] = {}
-    for name, body in zip(pieces[1::2], pieces[2::2], strict=True):
-        sections.setdefault(name.decode("ascii"), body)
-    return sections
+def _find_interfaces_below(name: str, links: list[tuple[str, str]]) -> set[str]:
+    """Return all interfaces that this one lies on, directly or not. `links` has pairs of an upper and a lower one."""
+    below = set()
+    level = {name}
+    for _ in range(8):  # the kernel's limit of nesting
+        level = {lower for upper, lower in links if upper in level}
+        below |= level
+    return below
 
 
 _ASSIGNMENT = re.compile(rb"([A-Za-z_]{1,32})=(.*)")
 
 
-def _assignments(text: bytes) -> dict[str, str]:
+def _parse_assignments(text: bytes) -> dict[str, str]:
     """Parse `NAME=value` lines, with the shell quoting of os-release(5)."""
     values: dict[str, str] = {}
     for line in lines(text, 128):
         if match := _ASSIGNMENT.fullmatch(line.strip()):
             value = match[2].strip()
-            if len(value) >= 2 and value[:1] == value[-1:] and value[:1] in b"\"'":
+            is_quoted = len(value) >= 2 and value[:1] == value[-1:] and value[:1] in b"\"'"
+            if is_quoted:
+                # Drop the quotes, and each backslash that protects a special character.
                 value = re.sub(rb"\\([$\"`\\])", rb"\1", value[1:-1])
             values[match[1].decode("ascii")] = clean(value, 128)
     return values
 
 
 # Placeholders that board vendors leave in DMI tables.
-_EMPTY = re.compile(
-    r"(?i)to be filled by o\.?e\.?m\.?|system (?:manufacturer|product name|version)|default string|not specified|none|o\.e\.m\.|0+|n/a|unknown"
+_PLACEHOLDER = re.compile(
+    r"(?i)to be filled by o\.?e\.?m\.?|system (?:manufacturer|product name|version)|default string"
+    r"|not specified|none|o\.e\.m\.|0+|n/a|unknown"
 )
 
 
 def drop_placeholder(text: str) -> str:
-    return "" if _EMPTY.fullmatch(text) else text
+    """Return a value of the DMI table, or "" if it is only a placeholder."""
+    return "" if _PLACEHOLDER.fullmatch(text) else text
 
 
+# A word in the DMI table of a virtual machine, and the name that systemd-detect-virt has for it.
 _GUESTS = (
     ("kvm", "kvm"),
     ("qemu", "qemu"),
@@ -213,8 +269,12 @@ _GUESTS = (
 )
 
 
-def _virt(detected: str, container: str, dmi: Mapping[str, str], flags: bytes) -> str:
-    """Use `systemd-detect-virt`, which prefers a container to a VM, or else container marker files, DMI and CPU flags."""
+def _identify_virtualisation(detected: str, container: str, dmi: Mapping[str, str], flags: bytes) -> str:
+    """Return the kind of container or virtual machine, `none` for real hardware, or "" if that is unknown.
+
+    `detected` is the answer of systemd-detect-virt, which prefers a container to a virtual machine. Without it, we use
+    the container's marker files, the DMI table and the CPU's flags.
+    """
     if re.fullmatch(r"[a-z0-9-]{2,32}", detected):
         return detected
     if container:
@@ -228,90 +288,119 @@ def _virt(detected: str, container: str, dmi: Mapping[str, str], flags: bytes) -
     return "none" if flags and product.strip() else ""
 
 
-class _CpuInfo:
-    """CPU model and topology, combined from /proc/cpuinfo and /sys because either can be incomplete."""
+class _Cpu(NamedTuple):
+    """The model of a node's processors, and how many logical CPUs, cores and sockets it has. Unknown numbers are 0."""
 
-    def __init__(self, info: bytes, topology: bytes, online: str) -> None:
-        model = ""
-        logical = 0
-        physical: set[bytes] = set()
-        packages: set[bytes] = set()
-        package = b""
-        for line in lines(info, 65536):
-            key, _, value = line.partition(b":")
-            key = key.strip()
-            value = value.strip()
-            if key == b"processor":
-                logical += 1
-            elif key in (b"model name", b"cpu model", b"Model", b"Hardware", b"uarch") and not model:
-                model = clean(value, 128)
-            elif key == b"physical id":
-                package = value[:16]
-                packages.add(package)
-            elif key == b"core id":
-                physical.add(package + b"/" + value[:16])
-        counts = [
-            int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), 3)
-        ] + [0, 0, 0]
-        count = int(online) if re.fullmatch(r"[0-9]{1,5}", online) else 0
-        self.model = model
-        self.logical = min(logical or count, CORES)
-        self.cores = counts[0] or counts[1] or len(physical) or 0
-        self.sockets = counts[2] or len(packages)
+    model: str
+    logical: int
+    cores: int
+    sockets: int
+
+
+def _parse_cpu(cpuinfo: bytes, topology: bytes, online: str) -> _Cpu:
+    """Combine /proc/cpuinfo with the counts from /sys and getconf, because each of them can be incomplete.
+
+    `topology` has three numbers: the cores, counted by a new and by an old file in /sys, and the sockets.
+    """
+    info = _parse_cpuinfo(cpuinfo)
+    counts = [int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), 3)]
+    cores, cores_by_old_file, sockets = [*counts, 0, 0, 0][:3]
+    online_count = int(online) if re.fullmatch(r"[0-9]{1,5}", online) else 0
+    return _Cpu(
+        model=info.model,
+        logical=min(info.logical or online_count, CORES),
+        cores=cores or cores_by_old_file or info.cores,
+        sockets=sockets or info.sockets,
+    )
+
+
+def _parse_cpuinfo(text: bytes) -> _Cpu:
+    """Parse the lines `KEY : VALUE` of /proc/cpuinfo. The key for the model differs between architectures."""
+    model = ""
+    logical = 0
+    cores: set[bytes] = set()
+    sockets: set[bytes] = set()
+    socket = b""
+    for line in lines(text, 65536):
+        key, _, value = line.partition(b":")
+        key = key.strip()
+        value = value.strip()
+        if key == b"processor":
+            logical += 1
+        elif key in (b"model name", b"cpu model", b"Model", b"Hardware", b"uarch") and not model:
+            model = clean(value, 128)
+        elif key == b"physical id":
+            socket = value[:16]
+            sockets.add(socket)
+        elif key == b"core id":
+            cores.add(socket + b"/" + value[:16])
+    return _Cpu(model, logical, len(cores), len(sockets))
 
 
 _DRM = re.compile(rb"/sys/class/drm/(card\d{1,3})/device/(vendor|device|product_name):(.{1,128})")
 _VENDORS = {b"0x1002": "AMD", b"0x8086": "Intel"}
+# nvidia-smi prints its errors on standard output too. Unlike a name, they may have a colon or end in a full stop.
+_NVIDIA_ERROR = re.compile(rb"NVIDIA-SMI|No devices|NVML|^\[|:|\.\s*$")
 
 
-def _gpus(parts: Mapping[str, bytes]) -> tuple[str, ...]:
-    models = [
-        clean(line.strip(), 64)
-        for line in lines(parts.get("nvidia", b""), _GPUS)
-        # nvidia-smi prints errors on standard output too.
-        if line.strip() and not re.search(rb"NVIDIA-SMI|No devices|NVML|^\[|:|\.\s*$", line)
-    ]
+def _list_nvidia_gpus(text: bytes) -> list[str]:
+    """Return the names of the cards that nvidia-smi has listed."""
+    names = [line for line in lines(text, _MAX_GPUS) if not _NVIDIA_ERROR.search(line)]
+    return [clean(name.strip(), 64) for name in names if name.strip()]
+
+
+def _list_other_gpus(text: bytes) -> list[str]:
+    """Return the names of the cards of AMD and Intel, from lines `PATH:VALUE`."""
     cards: dict[bytes, dict[bytes, bytes]] = {}
-    for line in lines(parts.get("pci", b""), _GPUS):
+    for line in lines(text, _MAX_GPUS):
         if match := _DRM.fullmatch(line):
-            cards.setdefault(match[1], {})[match[2]] = match[3].strip()
-    models += [
-        clean(card.get(b"product_name", b""), 64) or f"{vendor} GPU {clean(card.get(b'device', b''), 16)}"
-        for card in cards.values()
-        if (vendor := _VENDORS.get(card.get(b"vendor", b"")))
-    ]
-    return tuple(models)
+            card, file, value = match.groups()
+            cards.setdefault(card, {})[file] = value.strip()
+
+    names = []
+    for files in cards.values():
+        vendor = _VENDORS.get(files.get(b"vendor", b""))
+        if vendor:
+            product = clean(files.get(b"product_name", b""), 64)
+            device_id = clean(files.get(b"device", b""), 16)
+            names.append(product or f"{vendor} GPU {device_id}")
+    return names
 
 
 _WORD = re.compile(rb"[a-z0-9][a-z0-9_.+-]{0,31}")
 
 
-def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
+def _find_capabilities(sections: Mapping[str, bytes]) -> frozenset[str]:
+    """Return the words for what a node has: programs, devices, security modules and features of its CPU."""
     capabilities: set[str] = set()
-    known = {name.encode() for name in PROGRAMS}
-    for line in lines(parts.get("programs", b""), 256):
-        if line in known:
-            word = line.decode("ascii")
-            capabilities.add(_CAPABILITY_NAMES.get(word, word))
-    for line in lines(parts.get("has", b""), 256):
+    known_programs = {name.encode() for name in PROGRAMS}
+    for line in lines(sections.get("programs", b""), 256):
+        if line in known_programs:
+            program = line.decode("ascii")
+            capabilities.add(_CAPABILITY_NAMES.get(program, program))
+    capabilities.discard("")
+
+    for line in lines(sections.get("has", b""), 256):
         if _WORD.fullmatch(line):
             capabilities.add(line.decode("ascii"))
-    modules = parts.get("lsm", b"").strip().split(b",")
-    capabilities |= {name for name in ("landlock", "selinux", "apparmor") if name.encode() in modules}
-    flags = set(parts.get("flags", b"").split())
-    if flags & {b"tdx_guest"}:
+
+    security_modules = sections.get("lsm", b"").strip().split(b",")
+    capabilities |= {name for name in ("landlock", "selinux", "apparmor") if name.encode() in security_modules}
+
+    cpu_flags = set(sections.get("flags", b"").split())
+    if b"tdx_guest" in cpu_flags:
         capabilities.add("tdx")
-    # Guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
-    kind = parts.get("cvm", b"").strip()
-    if kind in (b"sev-snp", b"tdx"):
-        capabilities.add(kind.decode())
-    if flags & {b"vmx", b"svm"}:
+    if b"vmx" in cpu_flags or b"svm" in cpu_flags:
         capabilities.add("hardware-virtualisation")
-    capabilities.discard("")
+
+    # Confidential guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
+    confidential_kind = sections.get("cvm", b"").strip()
+    if confidential_kind in (b"sev-snp", b"tdx"):
+        capabilities.add(confidential_kind.decode())
     return _share(frozenset(capabilities))
 
 
 @lru_cache(256)
 def _share(capabilities: frozenset[str]) -> frozenset[str]:
-    """Return an equal set that another node already has, if any."""
+    """Return an equal set that another node already has, if any, to save memory. The cache does the work."""
     return capabilities

@@ -1,7 +1,10 @@
 """Faults that the kernel shows in files: read-only or damaged file systems, degraded RAID, under-voltage.
 
-Formats: the kernel's Documentation/admin-guide/{ext4,md}.rst and hwmon/raspberrypi-hwmon.rst; btrfs(5), "SYSFS INTERFACE"; fstab(5);
-zpoolconcepts(7), "Device Failure and Recovery".
+Each kind of fault is a rule, such as `raid.state`. It has a reading for each object, such as an array. A reading is a
+number, which is 0 if all is well, and the text that is shown if it is not.
+
+Formats: the kernel's Documentation/admin-guide/{ext4,md}.rst and hwmon/raspberrypi-hwmon.rst; btrfs(5), "SYSFS
+INTERFACE"; fstab(5); zpoolconcepts(7), "Device Failure and Recovery".
 """
 
 from __future__ import annotations
@@ -11,120 +14,190 @@ from collections.abc import Iterator
 
 from ...model import Reading, Unsupported, clean
 from ..blind_spots import suggest_ignoring
-from .filesystems import list_mounts, unescape
+from .filesystems import decode_point, list_mounts
 from .frame import Tier
 from .probe import Probe, RuleReadings, find_maxima, lines
 
 NETWORK_TYPES = "nfs|nfs4|cifs|smb3|ceph|lustre|beegfs|gpfs|9p|fuse.glusterfs|fuse.sshfs|fuse.ceph-fuse"
+"""The types of network file systems. queries.sh has the same list."""
 _SYNOLOGY = "/proc/sys/kernel/syno_hw_version"
+"""A file that exists only on a NAS of Synology."""
+
+# The values of the rule `raid.state`.
+_HEALTHY = 0.0
+_REBUILDING = 1.0
+_DEGRADED = 2.0
 
 Files = dict[str, str]
-"""Path to content."""
-Found = Iterator[tuple[str, str, Reading]]
+"""The content of files, by their path."""
+Findings = Iterator[tuple[str, str, Reading]]
 """Rule, object and reading."""
 
 
 def parse(mounts: bytes, sysfs: bytes) -> RuleReadings | Unsupported:
-    """Parse the mounts of `filesystems` with lines `ro DEVICE...` and `fstab MODE POINT`; and lines `PATH:VALUE`."""
-    files: Files = {}
-    for line in lines(sysfs, 20_000):
-        path, _, value = clean(line, 300).partition(":")
-        files[path] = f"{files[path][:300]} {value}" if path in files else value
-    points = {device: point for device, point, _ in reversed(list_mounts(mounts))}
+    """Parse the two sections that faults.sh prints.
+
+    `mounts` has the list of the probe `filesystems`, a line `ro DEVICE...`, and lines `fstab MODE POINT`.
+    `sysfs` has lines `PATH:VALUE`.
+    """
+    files = _parse_files(sysfs)
+    findings = [
+        *_find_read_only(mounts),
+        *_find_ext4_errors(files, _find_first_points(mounts)),
+        *_find_btrfs_faults(files),
+        *_find_degraded_arrays(files),
+        *_find_degraded_pools(files),
+        *_find_undervoltage(files),
+    ]
+
     readings: dict[str, dict[str, Reading]] = {}
-    for rule, name, reading in (*_find_read_only(mounts), *_find_errors(files, points), *_find_degraded(files)):
+    for rule, name, reading in findings:
         readings.setdefault(rule, {})[name] = reading
-    for chip, alarm in _match(files, "/sys/class/hwmon/([^/]+)/in0_lcrit_alarm"):
-        if files.get(f"/sys/class/hwmon/{chip}/name") == "rpi_volt":
-            readings["power.undervoltage"] = {
-                "": Reading(float(alarm == "1"), "under-voltage: the power supply is too weak")
-            }
     return readings or Unsupported("not reported")
 
 
-def _match(files: Files, pattern: str) -> list[tuple[str, ...]]:
-    """Return the groups and the content of each matching path."""
-    return [(*match.groups(), value) for path, value in files.items() if (match := re.fullmatch(pattern, path))]
+def _parse_files(text: bytes) -> Files:
+    """Parse lines `PATH:VALUE`. Several lines of one file are joined by spaces."""
+    files: Files = {}
+    for line in lines(text, 20_000):
+        path, _, value = clean(line, 300).partition(":")
+        if path in files:
+            value = files[path][:300] + " " + value
+        files[path] = value
+    return files
 
 
-def _find_read_only(text: bytes) -> Found:
-    """A reading of 0 with a text is read-only, but may be meant to be. Only its history can tell."""
-    stopped = set(b" ".join(re.findall(rb"^ro (.*)", text, re.M)).decode(errors="replace").split())
-    wanted = {
-        clean(unescape(point), 256).rstrip("/") or "/": mode == b"rw"
-        for mode, point in re.findall(rb"^fstab (r[ow]) (\S+)", text, re.M)
-    }
-    # These never turn read-only after an error. ZFS mounts its snapshots `rw`, and the fstab of Fedora Atomic says so of its image.
-    stopped -= {device.decode() for device in re.findall(rb"^(\d+:\d+) (?:zfs|overlay) ", text, re.M)}
-    mounts = list_mounts(text)
-    writable = {device for device, _, is_writable in mounts if is_writable}
-    for device, point in {device: point for device, point, _ in reversed(mounts)}.items():
-        # After an error, the kernel changes the file system and leaves the mounts `rw`.
-        if device in stopped and (device in writable or wanted.get(point, True)):
-            yield (
-                "fs.readonly",
-                point,
-                Reading(float(device in writable or point in wanted), f"{point} has turned read-only"),
-            )
-        else:
-            yield "fs.readonly", point, Reading(0.0)
+def _match_files(files: Files, pattern: str) -> list[tuple[str, ...]]:
+    """For each path that matches `pattern`, return the groups of the match, followed by the file's content."""
+    matches = []
+    for path, content in files.items():
+        if match := re.fullmatch(pattern, path):
+            matches.append((*match.groups(), content))
+    return matches
 
 
-def _count(text: str) -> int:
+def _sum_numbers(text: str) -> int:
+    """Add up all whole numbers in a text, such as `write_errs 1 read_errs 2`."""
     return sum(map(int, re.findall(r"\b[0-9]{1,15}\b", text)))
 
 
-def _find_errors(files: Files, points: dict[str, str]) -> Found:
-    """Linux 6.12 still shows ext4 as `rw` after an error. Both counts are stored on the disk."""
-    for device, text in _match(files, "/sys/fs/ext4/([^/]+)/errors_count"):
-        name = points.get(files.get(f"/sys/class/block/{device}/dev", ""), f"/dev/{device}")
-        count = _count(text)
-        problem = f"{name} has {count} file system error{'s' * (count != 1)}; run e2fsck on /dev/{device}"
+def _find_first_points(mounts: bytes) -> dict[str, str]:
+    """Return the first mount point of each device, by its number such as `8:1`."""
+    return {device: point for device, point, _ in reversed(list_mounts(mounts))}
+
+
+def _find_read_only(mounts: bytes) -> Findings:
+    """Find the file systems that are read-only although they should be writable.
+
+    A reading of 0 with a text means that it is read-only, but may be meant to be. Only its history can tell.
+    """
+    read_only_devices = _list_read_only_devices(mounts)
+    mounted_writable = {device for device, _, is_writable in list_mounts(mounts) if is_writable}
+    fstab_modes = {}
+    for mode, escaped_point in re.findall(rb"^fstab (r[ow]) (\S+)", mounts, re.M):
+        fstab_modes[decode_point(escaped_point)] = mode
+
+    for device, point in _find_first_points(mounts).items():
+        problem = f"{point} has turned read-only"
+        if device not in read_only_devices:
+            reading = Reading(0.0)
+        # After an error, the kernel makes the file system read-only, but leaves its mounts `rw`.
+        elif device in mounted_writable or fstab_modes.get(point) == b"rw":
+            reading = Reading(1.0, problem)
+        elif point not in fstab_modes:
+            reading = Reading(0.0, problem)
+        else:
+            reading = Reading(0.0)
+        yield "fs.readonly", point, reading
+
+
+def _list_read_only_devices(mounts: bytes) -> set[str]:
+    """Return the devices whose file system is read-only, and may have become so after an error."""
+    listed = b" ".join(re.findall(rb"^ro (.*)", mounts, re.M)).decode(errors="replace").split()
+    # These two types never turn read-only after an error, and would give false alarms. ZFS mounts its snapshots `rw`,
+    # and the fstab of Fedora Atomic says `rw` of its image.
+    harmless = {device.decode() for device in re.findall(rb"^(\d+:\d+) (?:zfs|overlay) ", mounts, re.M)}
+    return set(listed) - harmless
+
+
+def _find_ext4_errors(files: Files, points: dict[str, str]) -> Findings:
+    """Report the error count of each ext4 file system. `points` has the mount point of each device number.
+
+    The count is stored on the disk. We need it because Linux 6.12 still shows ext4 as `rw` after an error.
+    """
+    for device, text in _match_files(files, "/sys/fs/ext4/([^/]+)/errors_count"):
+        device_number = files.get(f"/sys/class/block/{device}/dev", "")
+        name = points.get(device_number, f"/dev/{device}")
+        count = _sum_numbers(text)
+        errors = "error" if count == 1 else "errors"
+        problem = f"{name} has {count} file system {errors}; run e2fsck on /dev/{device}"
         yield "fs.errors", name, Reading(float(count), problem)
-    pools: dict[str, dict[str, int]] = {}
-    for uuid, file, text in _match(files, "/sys/fs/btrfs/([^/]+)/devinfo/[^/]+/(error_stats|missing)"):
-        counts = pools.setdefault(uuid, {})
-        counts[file] = counts.get(file, 0) + _count(text)
-    for uuid, counts in pools.items():
+
+
+def _find_btrfs_faults(files: Files) -> Findings:
+    """Report the errors and the missing disks of each btrfs file system. The error count is stored on the disks."""
+    counts_by_uuid: dict[str, dict[str, int]] = {}
+    for uuid, file, text in _match_files(files, "/sys/fs/btrfs/([^/]+)/devinfo/[^/]+/(error_stats|missing)"):
+        counts = counts_by_uuid.setdefault(uuid, {})
+        counts[file] = counts.get(file, 0) + _sum_numbers(text)
+
+    for uuid, counts in counts_by_uuid.items():
         name = files.get(f"/sys/fs/btrfs/{uuid}/label") or uuid
         if "error_stats" in counts:
             count = counts["error_stats"]
-            problem = f"btrfs {name} has {count} device error{'s' * (count != 1)}; see `btrfs device stats`"
+            errors = "error" if count == 1 else "errors"
+            problem = f"btrfs {name} has {count} device {errors}; see `btrfs device stats`"
             yield "fs.errors", name, Reading(float(count), problem)
         if "missing" in counts:
-            yield (
-                "raid.state",
-                name,
-                Reading(2.0 * bool(counts["missing"]), f"btrfs {name} is degraded: a disk is missing"),
-            )
+            value = _DEGRADED if counts["missing"] else _HEALTHY
+            yield "raid.state", name, Reading(value, f"btrfs {name} is degraded: a disk is missing")
 
 
-def _find_degraded(files: Files) -> Found:
-    for array, state in _match(files, "/sys/block/([^/]+)/md/array_state"):
-        folder = f"/sys/block/{array}/md"
-        name = f"/dev/{array}"
-        missing = _count(files.get(f"{folder}/degraded", ""))
-        reading = Reading(0.0)
-        if state == "clear":
-            continue
-        # The container of a firmware RAID is always inactive.
-        if state == "broken" or (
-            state == "inactive" and "external:" not in files.get(f"{folder}/metadata_version", "")
-        ):
-            reading = Reading(2.0, f"RAID {name} is {state}")
-        elif missing and files.get(f"{folder}/sync_action") in ("recover", "reshape"):
-            reading = Reading(1.0, f"RAID {name} is degraded, and is being rebuilt")
-        elif missing:
-            text = f"RAID {name} is degraded: {missing} disk{'s' * (missing > 1)} failed or missing"
-            # The system arrays of these are mirrors with a slot for each disk that could be added.
-            if files.get(f"{folder}/level", "raid1") == "raid1" and (
-                missing > 1 or (_SYNOLOGY in files and array in ("md0", "md1"))
-            ):
-                text += f"; if it is a system array of Synology or QNAP, {suggest_ignoring('raid.state', name)}"
-            reading = Reading(2.0, text)
-        yield "raid.state", name, reading
-    for pool, state in _match(files, "/proc/spl/kstat/zfs/([^/]+)/state"):
-        yield "raid.state", pool, Reading(2.0 * (state != "ONLINE"), f"ZFS pool {pool} is {state.lower()}")
+def _find_degraded_arrays(files: Files) -> Findings:
+    """Report the state of each software RAID (md) that is in use."""
+    for array, state in _match_files(files, "/sys/block/([^/]+)/md/array_state"):
+        if state != "clear":
+            yield "raid.state", f"/dev/{array}", _judge_array(files, array, state)
+
+
+def _judge_array(files: Files, array: str, state: str) -> Reading:
+    """Return the reading of one software RAID, such as `md0`. `state` is the content of its file array_state."""
+    folder = f"/sys/block/{array}/md"
+    name = f"/dev/{array}"
+
+    # The container of a firmware RAID is always inactive.
+    is_firmware_raid = "external:" in files.get(f"{folder}/metadata_version", "")
+    if state == "broken" or (state == "inactive" and not is_firmware_raid):
+        return Reading(_DEGRADED, f"RAID {name} is {state}")
+
+    missing = _sum_numbers(files.get(f"{folder}/degraded", ""))
+    if not missing:
+        return Reading(_HEALTHY)
+    if files.get(f"{folder}/sync_action") in ("recover", "reshape"):
+        return Reading(_REBUILDING, f"RAID {name} is degraded, and is being rebuilt")
+
+    disks = "disk" if missing == 1 else "disks"
+    problem = f"RAID {name} is degraded: {missing} {disks} failed or missing"
+    # The system array of such a NAS is a mirror with a slot for each disk that could be added, so it looks degraded.
+    is_mirror = files.get(f"{folder}/level", "raid1") == "raid1"
+    is_synology_system = _SYNOLOGY in files and array in ("md0", "md1")
+    if is_mirror and (missing > 1 or is_synology_system):
+        problem += "; if it is a system array of Synology or QNAP, " + suggest_ignoring("raid.state", name)
+    return Reading(_DEGRADED, problem)
+
+
+def _find_degraded_pools(files: Files) -> Findings:
+    """Report the state of each ZFS pool."""
+    for pool, state in _match_files(files, "/proc/spl/kstat/zfs/([^/]+)/state"):
+        value = _HEALTHY if state == "ONLINE" else _DEGRADED
+        yield "raid.state", pool, Reading(value, f"ZFS pool {pool} is {state.lower()}")
+
+
+def _find_undervoltage(files: Files) -> Findings:
+    """Report whether a Raspberry Pi gets too little voltage."""
+    for chip, alarm in _match_files(files, "/sys/class/hwmon/([^/]+)/in0_lcrit_alarm"):
+        if files.get(f"/sys/class/hwmon/{chip}/name") == "rpi_volt":
+            yield "power.undervoltage", "", Reading(float(alarm == "1"), "under-voltage: the power supply is too weak")
 
 
 PROBE = Probe("faults", Tier.SLOW, parse, find_maxima, sections=("faults.mounts", "faults.files"))

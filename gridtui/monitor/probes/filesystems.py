@@ -1,8 +1,8 @@
 """Space and inodes of local file systems. Formats: proc(5), /proc/PID/mountinfo; stat(1) with `-f`.
 
-A hung network mount must not block the probe. Only known local types are queried, and only if their path crosses no mount that can hang.
-Bind mounts of one device count once, preferring a writable one. As in `df`, `percent` is used / (used + available), so space reserved for
-root is not free.
+filesystems.sh lists mounts in lines `DEVICE TYPE MODE POINT`, such as `8:1 ext4 rw /home`, and runs `stat -f` on them.
+A hung network mount must not block it. So it only asks about known local types, and only if their path crosses no mount
+that can hang. Bind mounts of one device count once, and a writable one is preferred.
 """
 
 from __future__ import annotations
@@ -17,17 +17,23 @@ from .probe import Probe, lines, malformed
 
 MAX_MOUNTS = 256
 RISKY = b"risky "
+"""Begins the line of a mount that was not measured, because its path crosses a mount that can hang."""
 
-LOCAL_TYPES = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
+LOCAL_TYPES = (
+    "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs"
+    "|jffs2|ufs"
+)
+"""The types of file systems on disks."""
 
-_MOUNT = re.compile(rb"(\d{1,7}:\d{1,7}) (\S{1,32}) (ro|rw) (/\S*)")
+_MOUNT = re.compile(rb"(?P<device>\d{1,7}:\d{1,7}) (?P<type>\S{1,32}) (?P<mode>ro|rw) (?P<point>/\S*)")
+# Block size, blocks, free blocks, those free for users, inodes, free inodes. The path follows.
 _STAT = re.compile(rb"(\d{1,10}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) ")
 _OCTAL = re.compile(rb"\\([0-3][0-7]{2})")
 
 
 @dataclass(frozen=True, slots=True)
 class FileSystem:
-    """One local file system. Bytes; None for inodes where the type has none (btrfs, vfat)."""
+    """One local file system. Sizes are in bytes. The inodes are None if the type has none, as btrfs and vfat."""
 
     mount: str
     type: str
@@ -43,90 +49,123 @@ class FileSystem:
 
     @property
     def percent(self) -> float:
-        """As `df`, not rounded up."""
-        return 100.0 * self.used / (self.used + self.free) if self.used + self.free else 0.0
+        """How full it is. As in `df`, the space that is reserved for root is not free. This is not rounded up."""
+        usable = self.used + self.free
+        return 100.0 * self.used / usable if usable else 0.0
 
     @property
     def inodes_percent(self) -> float | None:
+        """The share of the inodes that are in use, or None if it has none."""
         if not self.inodes or self.inodes_free is None:
             return None
         return 100.0 * (self.inodes - self.inodes_free) / self.inodes
 
 
 def unescape(point: bytes) -> bytes:
+    r"""Replace the octal escapes in a mount point, such as `\040` for a space."""
     return _OCTAL.sub(lambda octal: bytes([int(octal[1], 8)]), point)
+
+
+def decode_point(point: bytes) -> str:
+    """Return the sanitised name of a mount point from fstab, which may have escapes and a slash at its end."""
+    return clean(unescape(point), 256).rstrip("/") or "/"
+
+
+def _match_mounts(text: bytes) -> list[re.Match[bytes]]:
+    """Match each line with `_MOUNT`. Other lines, such as those of risky mounts, are left out."""
+    matches = map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS))
+    return [match for match in matches if match]
 
 
 def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
     """Return the device and mount point of each local mount on a disk, and whether it is mounted `rw`."""
-    matches = (match for match in map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS)) if match and match[2] != b"tmpfs")
-    return [(match[1].decode(), clean(unescape(match[4]), 256), match[3] == b"rw") for match in matches]
+    mounts = []
+    for mount in _match_mounts(text):
+        if mount["type"] != b"tmpfs":
+            point = clean(unescape(mount["point"]), 256)
+            mounts.append((mount["device"].decode(), point, mount["mode"] == b"rw"))
+    return mounts
 
 
 def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
-    """Match mount points with their `stat -f` lines, which have the same order but may have gaps."""
-    systems: list[FileSystem] = []
-    at = 0
-    listed = [match for line in lines(mounts, MAX_MOUNTS) if (match := _MOUNT.fullmatch(line))]
-    for match in listed:
-        device, kind, mode, escaped = match.groups()
-        name = unescape(escaped)
-        numbers = _STAT.match(figures, at)
-        # Match the known name literally, so that a newline in it cannot forge another line.
-        if numbers is None or not (figures + b"\n").startswith(name + b"\n", numbers.end()):
+    """Combine the list of mounts with their `figures`, the lines of `stat -f`."""
+    listed = _match_mounts(mounts)
+    if not listed:
+        return Unsupported("no local file system")
+    systems = _combine_with_figures(listed, figures)
+    if not systems:
+        return malformed(figures) if figures.strip() else Unsupported("`stat -f` returned no output")
+
+    writable_devices = {system.device for system in systems if not system.read_only}
+    return tuple(system for system in systems if not (system.read_only and system.device in writable_devices))
+
+
+def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list[FileSystem]:
+    """Return the mounts that have a size. The lines of `stat -f` are in the same order, but some may be missing."""
+    systems = []
+    figures += b"\n"
+    position = 0
+    for mount in mounts:
+        path = unescape(mount["point"])
+        numbers = _STAT.match(figures, position)
+        # Compare with the known path, and do not split lines, so that a newline in a path cannot forge another line.
+        if numbers is None or not figures.startswith(path + b"\n", numbers.end()):
             continue
-        at = numbers.end() + len(name) + 1
-        block, blocks, unused, free, inodes, inodes_free = map(int, numbers.groups())
+        position = numbers.end() + len(path) + 1
+
+        block_size, blocks, unused_blocks, free_blocks, inodes, inodes_free = map(int, numbers.groups())
         if not blocks:
             continue
-        systems.append(
-            FileSystem(
-                clean(name, 256),
-                clean(kind, 32),
-                device.decode("ascii"),
-                mode == b"ro",
-                blocks * block,
-                max(0, blocks - unused) * block,
-                free * block if free <= blocks else 0,  # underflows when root uses its reserve
-                inodes or None,
-                min(inodes_free, inodes) if inodes else None,
-            )
+        if free_blocks > blocks:  # the number underflows when root uses its reserve
+            free_blocks = 0
+        system = FileSystem(
+            mount=clean(path, 256),
+            type=clean(mount["type"], 32),
+            device=mount["device"].decode("ascii"),
+            read_only=mount["mode"] == b"ro",
+            size=blocks * block_size,
+            used=max(0, blocks - unused_blocks) * block_size,
+            free=free_blocks * block_size,
+            inodes=inodes or None,
+            inodes_free=min(inodes_free, inodes) if inodes else None,
         )
-    if not systems:
-        if listed:
-            return malformed(figures) if figures.strip() else Unsupported("`stat -f` returned no output")
-        return Unsupported("no local file system")
-    writable = {system.device for system in systems if not system.read_only}
-    return tuple(system for system in systems if not (system.read_only and system.device in writable))
+        systems.append(system)
+    return systems
 
 
 def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, bytes]:
-    """Return the lines of the writable mounts that lack figures, by mount point. A line begins with `RISKY` if none were asked for."""
-    devices = {system.device for system in measured}
-    return {
-        point: line
-        for line in lines(mounts, MAX_MOUNTS)
-        for device, point, is_writable in list_mounts(line.removeprefix(RISKY))
-        if is_writable and device not in devices
-    }
+    """Return the lines of the writable mounts that lack figures, by mount point.
+
+    A line begins with `RISKY` if the node has not even tried to measure it.
+    """
+    measured_devices = {system.device for system in measured}
+    unmeasured = {}
+    for line in lines(mounts, MAX_MOUNTS):
+        for device, point, is_writable in list_mounts(line.removeprefix(RISKY)):
+            if is_writable and device not in measured_devices:
+                unmeasured[point] = line
+    return unmeasured
 
 
 def parse_one(line: bytes, numbers: str) -> tuple[FileSystem, ...]:
-    """Combine a line of `find_unmeasured` with the numbers that root has read."""
-    systems = parse(line, f"{numbers} ".encode() + unescape(line.split(b" ")[-1]))
-    return systems if isinstance(systems, tuple) else ()
+    """Combine a line of `find_unmeasured` with the numbers that root has read. The result is empty if that fails."""
+    path = unescape(line.split(b" ")[-1])
+    systems = parse(line, numbers.encode() + b" " + path)
+    return () if isinstance(systems, Unsupported) else systems
 
 
 def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
+    """Return the metrics of the fullest file system, by space and by inodes."""
     # Read-only file systems (images, rescue partitions) are often full by design.
     writable = [system for system in value if not system.read_only]
     if not writable:
         return {}
     fullest = max(writable, key=lambda system: system.percent)
     out = {"disk": fullest.percent, "disk.free": float(fullest.free)}
-    inodes = [percent for system in writable if (percent := system.inodes_percent) is not None]
-    if inodes:
-        out["disk.inodes"] = max(inodes)
+
+    inode_shares = [system.inodes_percent for system in writable if system.inodes_percent is not None]
+    if inode_shares:
+        out["disk.inodes"] = max(inode_shares)
     return out
 
 

@@ -1,17 +1,18 @@
-"""Framing of the probe protocol: ticks from the controller, blocks from the node.
+"""The protocol of the probe loop: the controller sends requests ("ticks"), and the node answers each with a block.
 
-The node replies to each tick with one block, in order. The probes parse the sections.
+This module splits the node's output into blocks, and a block into sections. The probes parse the sections.
 
-    controller  <script>\\n                      once, see `loop.script`
-                <number> <tier>\\n               one tick
-    node        @<nonce> begin <number> <tier> <clock>\\n
+    controller  <script>\\n                                  once, see `loop.script`
+                <number> <tier>\\n                           one tick
+    node        @<nonce> begin <number> <tier> <clock>\\n    the header
                 ...the fast files...
-                @<nonce> <section>\\n            any number of further sections
+                @<nonce> <section>\\n                        any number of further sections
                 ...text...
-                @<nonce> end <number>\\n
+                @<nonce> end <number>\\n                     the trailer
 
-A unit separator (0x1f) in an answer stands for a newline. The nonce is 32 hexadecimal digits, chosen by the controller for each channel, so that no banner, profile noise or look-alike text
-on the node can be taken for a frame. `clock` is the node's wall clock (`date +%s.%N`, or `%s`), `-` where it was not read.
+The nonce is 32 hexadecimal digits, which the controller chooses for each channel. So no banner, output of a profile or
+similar text on the node can be mistaken for one of these lines. `clock` is the node's wall clock (`date +%s.%N`, or
+`%s`), or `-` if it was not read. A unit separator (0x1f) in an answer stands for a newline.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
+from typing import NamedTuple
 
 from ...errors import ProbeError
 
@@ -30,7 +32,10 @@ LIMIT = 256 * 1024
 """Maximum bytes in one block, and of stray output between two blocks."""
 
 COMMAND = "exec /bin/sh -c 'IFS= read -r s; eval \"$s\"'"
-"""Works in sh, csh, tcsh, zsh and fish. The loop itself is sent as the first line of input."""
+"""The command of a probe channel. It runs the first line of its input, and works in sh, csh, tcsh, zsh and fish.
+
+Installed copies of playbooks/roles/reboot/files/uses.sh recognise it by its text.
+"""
 
 FAST_SECTION = "fast"
 """Key in `Block.sections` of the text between the header and the first named section."""
@@ -38,11 +43,12 @@ FAST_SECTION = "fast"
 NEWLINE_SUBSTITUTE = b"\x1f"
 """Replaces newlines when bash sends a whole block as one line."""
 
-_HEADER = re.compile(rb"(\d{1,18}) ([a-z]{1,8}) (-|\d{1,11}(?:\.\d{1,9})?)\Z")
+# What follows `begin `: the number, the tier and the clock.
+_HEADER = re.compile(rb"(?P<number>\d{1,18}) (?P<tier>[a-z]{1,8}) (?P<clock>-|\d{1,11}(?:\.\d{1,9})?)\Z")
 _NUMBER = re.compile(rb"\d{1,18}\Z")
 _SECTION = re.compile(rb"[a-z][a-z0-9.]{0,31}\Z")
-_LINE = 160  # a marker line after its nonce: number, tier and clock take at most 52 bytes
-_SECTIONS = 64
+_MAX_LINE = 160  # bytes of a header or trailer after its nonce; number, tier and clock take at most 52
+_MAX_SECTIONS = 64
 
 NVIDIA_TIMEOUT = 30
 """Seconds. Without persistence mode, nvidia-smi needs up to 3 s to start each card."""
@@ -80,7 +86,7 @@ class Block:
 
 
 def new_nonce() -> str:
-    """A fresh nonce: 128 random bits as hexadecimal digits."""
+    """Return a fresh nonce: 128 random bits as hexadecimal digits."""
     return secrets.token_hex(16)
 
 
@@ -92,10 +98,21 @@ def tick(tier: Tier, number: int) -> bytes:
 _TIERS = {tier.value.encode(): tier for tier in Tier}
 
 
-class Decoder:
-    """Splits a channel's output into blocks, with memory bounded by `limit` plus one `feed`.
+class _Header(NamedTuple):
+    """The first line of a block. `size` is its bytes, and the other fields are those of `Block`."""
 
-    Output outside blocks is skipped. A malformed, unrequested or oversized block raises ProbeError, as do all later calls.
+    number: int
+    tier: Tier
+    clock: float | None
+    clock_step: float
+    size: int
+
+
+class Decoder:
+    """Encodes the requests of one channel, and splits its output into blocks.
+
+    Output outside blocks is skipped. A malformed, unrequested or oversized block raises ProbeError, and so do all later
+    calls of `feed`. The memory is bounded by `limit` plus the data of one `feed`.
     """
 
     def __init__(self, nonce: str, limit: int = LIMIT) -> None:
@@ -105,13 +122,19 @@ class Decoder:
         self._limit = limit
         self._buffer = bytearray()
         self._scanned = 0
+        """The position in the buffer up to which there is no trailer."""
         self._stray = 0
-        self._header: tuple[int, Tier, float | None, float, int] | None = None
+        """Bytes that were skipped since the last block."""
+        self._header: _Header | None = None
+        """That of the block which is being received."""
         self._began = 0.0
         self._requested = 0
         self._answered = 0
         self._error: str | None = None
-        self._gpu_wait: tuple[float, float | None] = 0.0, 0.0
+        self._gpu_wait_began = 0.0
+        """Monotonic time; 0 if the latest request has not waited for nvidia-smi."""
+        self._gpu_wait_ended: float | None = 0.0
+        """Monotonic time; None while it waits."""
 
     @property
     def waiting(self) -> int:
@@ -123,20 +146,26 @@ class Decoder:
         """The section being received, which identifies a hung probe. None between blocks."""
         if self._header is None:
             return None
-        _, mark, rest = bytes(self._buffer).rpartition(b"\n" + self._mark)
-        name = rest.partition(b"\n")[0]
-        return name.decode("ascii") if mark and _SECTION.match(name) else FAST_SECTION
+        _, mark, last_section = bytes(self._buffer).rpartition(b"\n" + self._mark)
+        name, _, _ = last_section.partition(b"\n")
+        if mark and _SECTION.match(name):
+            return name.decode("ascii")
+        return FAST_SECTION
 
     @property
     def gpu_wait(self) -> float:
-        """Seconds that the latest request has waited for nvidia-smi, which has a limit of its own. Add them to a timeout."""
-        began, ended = self._gpu_wait
-        return min((time.monotonic() if ended is None else ended) - began, 2 * NVIDIA_TIMEOUT + 5)
+        """Seconds that the latest request has waited for nvidia-smi.
+
+        Add them to a timeout, because nvidia-smi has a time limit of its own.
+        """
+        ended = time.monotonic() if self._gpu_wait_ended is None else self._gpu_wait_ended
+        return min(ended - self._gpu_wait_began, 2 * NVIDIA_TIMEOUT + 5)
 
     def tick(self, tier: Tier) -> bytes:
         """Encode the next request. Only requested blocks are accepted, once each and in order."""
         self._requested += 1
-        self._gpu_wait = 0.0, 0.0
+        self._gpu_wait_began = 0.0
+        self._gpu_wait_ended = 0.0
         return tick(tier, self._requested)
 
     def feed(self, data: bytes, now: float | None = None) -> list[Block]:
@@ -146,117 +175,158 @@ class Decoder:
         data = data.replace(NEWLINE_SUBSTITUTE, b"\n")
         now = time.time() if now is None else now
         try:
-            return self._read_whole(data, now) or self._feed(data, now)
+            return self._read_single_fast_block(data, now) or self._read_blocks(data, now)
         except ProbeError as error:
             self._error = error.message
             self._buffer.clear()
             raise
 
-    def _read_whole(self, data: bytes, now: float) -> list[Block] | None:
-        """A short path for data that is exactly the expected FAST block; None for any other."""
+    def _read_single_fast_block(self, data: bytes, now: float) -> list[Block] | None:
+        """Take a short cut if `data` is exactly the expected FAST block, as it usually is. Otherwise return None."""
         number = self._answered + 1
         if self._buffer or self._header or number > self._requested or len(data) > self._limit:
             return None
-        head = b"%s%d fast -\n" % (self._begin, number)
-        tail = b"%s%d\n" % (self._end, number)
-        if not data.startswith(head) or not data.endswith(tail) or b"@" in (body := data[len(head) : -len(tail)]):
+        header = b"%s%d fast -\n" % (self._begin, number)
+        trailer = b"%s%d\n" % (self._end, number)
+        if not data.startswith(header) or not data.endswith(trailer):
             return None
+        body = data[len(header) : -len(trailer)]
+        if b"@" in body:  # it may have further sections
+            return None
+
         self._answered = number
         self._stray = 0
-        return [Block(number, Tier.FAST, MappingProxyType({FAST_SECTION: body}), None, 0.0, now, now, len(data))]
+        sections = MappingProxyType({FAST_SECTION: body})
+        return [Block(number, Tier.FAST, sections, began=now, ended=now, size=len(data))]
 
-    def _feed(self, data: bytes, now: float) -> list[Block]:
-        buffer = self._buffer
-        buffer += data
+    def _read_blocks(self, data: bytes, now: float) -> list[Block]:
+        """Add data to the buffer, and take all complete blocks out of it."""
+        self._buffer += data
         blocks: list[Block] = []
-        while buffer:
-            if self._header is None and not self._find_header(now):
+        while self._buffer:
+            if self._header is None and not self._take_header(now):
                 break
-            block = self._find_end(now)
+            block = self._take_block(now)
             if block is None:
                 break
             blocks.append(block)
-        if buffer.endswith(self._mark + b"gpus.nvidia\n") and not self._gpu_wait[0]:
-            self._gpu_wait = time.monotonic(), None
-        elif self._gpu_wait[1] is None:
-            self._gpu_wait = self._gpu_wait[0], time.monotonic()
+        self._track_gpu_wait()
         return blocks
 
-    def _find_header(self, now: float) -> bool:
-        buffer = self._buffer
-        begin = self._begin
-        at = buffer.find(begin)
-        if at < 0:
-            spare = len(buffer) - len(begin) + 1
-            if spare > 0:
-                self._skip(spare)
+    def _track_gpu_wait(self) -> None:
+        """Note when the output stops at the start of the section for nvidia-smi, and when it goes on."""
+        if self._buffer.endswith(self._mark + b"gpus.nvidia\n") and not self._gpu_wait_began:
+            self._gpu_wait_began = time.monotonic()
+            self._gpu_wait_ended = None
+        elif self._gpu_wait_ended is None:
+            self._gpu_wait_ended = time.monotonic()
+
+    def _take_header(self, now: float) -> bool:
+        """Move the next header from the buffer to `_header`. Return False if it has not completely arrived."""
+        if not self._skip_to_header():
             return False
-        if at:
-            self._skip(at)
-        stop = buffer.find(b"\n", len(begin), len(begin) + _LINE)
-        if stop < 0:
-            if len(buffer) >= len(begin) + _LINE:
-                raise ProbeError("malformed probe output: unterminated header")
+        start = len(self._begin)
+        line_end = self._find_line_end(start, "header")
+        if line_end is None:
             return False
-        match = _HEADER.match(buffer, len(begin), stop)
-        if match is None or match[2] not in _TIERS:
-            raise ProbeError("malformed probe output: invalid header")
-        number = int(match[1])
-        if number != self._answered + 1 or number > self._requested:
-            raise ProbeError("probe output is out of sequence")
-        stamp = match[3]
-        clock = None if stamp == b"-" else float(stamp)
-        step = 0.0 if clock is None or b"." in stamp else 1.0
-        self._header = (number, _TIERS[match[2]], clock, step, stop)
+
+        self._header = self._parse_header(start, line_end)
         self._began = now
-        del buffer[:stop]  # the newline stays: it is part of every later marker
+        del self._buffer[:line_end]  # the newline stays: it is part of every later marker
         self._scanned = 0
         self._stray = 0
         return True
 
+    def _skip_to_header(self) -> bool:
+        """Drop the output before the next header. Return whether the buffer now starts with one."""
+        position = self._buffer.find(self._begin)
+        if position >= 0:
+            self._skip(position)
+            return True
+        # Keep the last bytes, which may be the start of a header.
+        self._skip(max(0, len(self._buffer) - len(self._begin) + 1))
+        return False
+
     def _skip(self, count: int) -> None:
+        """Drop bytes that belong to no block from the start of the buffer."""
         self._stray += count
         if self._stray > self._limit:
             raise ProbeError(f"the node sent more than {self._limit} bytes of unexpected output")
         del self._buffer[:count]
 
-    def _find_end(self, now: float) -> Block | None:
-        assert self._header is not None
-        buffer = self._buffer
-        end = self._end
-        at = buffer.find(end, self._scanned)
-        size = at if at >= 0 else len(buffer)
-        if size > self._limit:
-            raise ProbeError(f"probe output is longer than {self._limit} bytes")
-        if at < 0:
-            self._scanned = max(0, size - len(end) + 1)
-            return None
-        start = at + len(end)
-        stop = buffer.find(b"\n", start, start + _LINE)
-        if stop < 0:
-            if len(buffer) >= start + _LINE:
-                raise ProbeError("malformed probe output: unterminated trailer")
-            self._scanned = at
-            return None
-        number, tier, clock, step, header_size = self._header
-        match = _NUMBER.match(buffer, start, stop)
-        if match is None or int(match[0]) != number:
-            raise ProbeError("malformed probe output: mismatched trailer")
-        sections = self._split(bytes(buffer[1:at]))
-        del buffer[: stop + 1]
-        self._header = None
-        self._answered = number
-        self._scanned = 0
-        return Block(number, tier, sections, clock, step, self._began, now, header_size + stop + 1)
+    def _find_line_end(self, start: int, line_name: str) -> int | None:
+        """Return the position of the newline that ends a header or trailer, or None if it has not arrived yet."""
+        line_end = self._buffer.find(b"\n", start, start + _MAX_LINE)
+        if line_end >= 0:
+            return line_end
+        if len(self._buffer) >= start + _MAX_LINE:
+            raise ProbeError(f"malformed probe output: unterminated {line_name}")
+        return None
 
-    def _split(self, body: bytes) -> Mapping[str, bytes]:
+    def _parse_header(self, start: int, line_end: int) -> _Header:
+        """Parse `NUMBER TIER CLOCK` between these positions of the buffer, and check that this block is due."""
+        match = _HEADER.match(self._buffer, start, line_end)
+        if match is None or match["tier"] not in _TIERS:
+            raise ProbeError("malformed probe output: invalid header")
+        number = int(match["number"])
+        if number != self._answered + 1 or number > self._requested:
+            raise ProbeError("probe output is out of sequence")
+
+        clock = None
+        clock_step = 0.0
+        if match["clock"] != b"-":
+            clock = float(match["clock"])
+            clock_step = 0.0 if b"." in match["clock"] else 1.0
+        return _Header(number, _TIERS[match["tier"]], clock, clock_step, size=line_end)
+
+    def _take_block(self, now: float) -> Block | None:
+        """Take the rest of the block that `_header` has begun out of the buffer. None if its trailer is missing."""
+        header = self._header
+        assert header is not None
+        body_end = self._find_trailer()
+        if body_end is None:
+            return None
+        number_start = body_end + len(self._end)
+        line_end = self._find_line_end(number_start, "trailer")
+        if line_end is None:
+            self._scanned = body_end
+            return None
+        number = _NUMBER.match(self._buffer, number_start, line_end)
+        if number is None or int(number[0]) != header.number:
+            raise ProbeError("malformed probe output: mismatched trailer")
+
+        # The buffer begins with the newline of the header.
+        sections = self._split_sections(bytes(self._buffer[1:body_end]))
+        del self._buffer[: line_end + 1]
+        self._header = None
+        self._answered = header.number
+        self._scanned = 0
+        size = header.size + line_end + 1
+        return Block(header.number, header.tier, sections, header.clock, header.clock_step, self._began, now, size)
+
+    def _find_trailer(self) -> int | None:
+        """Return the position in the buffer at which the trailer begins, or None if it has not arrived yet."""
+        position = self._buffer.find(self._end, self._scanned)
+        body_size = position if position >= 0 else len(self._buffer)
+        if body_size > self._limit:
+            raise ProbeError(f"probe output is longer than {self._limit} bytes")
+        if position >= 0:
+            return position
+        # Next time, search the last bytes again, because they may be the start of the trailer.
+        self._scanned = max(0, body_size - len(self._end) + 1)
+        return None
+
+    def _split_sections(self, body: bytes) -> Mapping[str, bytes]:
+        """Split the text between a header and its trailer into `Block.sections`."""
         if self._mark not in body:
             return MappingProxyType({FAST_SECTION: body})
-        fast, *rest = (b"\n" + body).split(b"\n" + self._mark)
-        sections = {FAST_SECTION: fast[1:]}
-        if len(rest) > _SECTIONS:
+        # With a newline in front, a marker in the very first line is found too.
+        fast_text, *named_pieces = (b"\n" + body).split(b"\n" + self._mark)
+        if len(named_pieces) > _MAX_SECTIONS:
             raise ProbeError("malformed probe output: too many sections")
-        for piece in rest:
+
+        sections = {FAST_SECTION: fast_text[1:]}
+        for piece in named_pieces:
             name, _, text = piece.partition(b"\n")
             if _SECTION.match(name) is None:
                 raise ProbeError("malformed probe output: invalid section name")

@@ -1,7 +1,11 @@
 """GPUs, their faults and their processes: NVIDIA through `nvidia-smi`, AMD through amdgpu's files in /sys.
 
-Formats: `nvidia-smi --help-query-gpu` (CSV; MiB, °C, W, percent; missing values are `[N/A]` or `[Not Supported]`), `nvidia-smi -q -x`, and
-the kernel's Documentation/gpu/amdgpu (bytes, percent) and hwmon/sysfs-interface (millidegrees, microwatts).
+With MIG (Multi-Instance GPU), an NVIDIA card is split into instances, each of which counts as a GPU here. A "claim" is
+a job's reservation of a card.
+
+Formats: `nvidia-smi --help-query-gpu` (CSV; MiB, °C, W, percent; missing values are `[N/A]` or `[Not Supported]`),
+`nvidia-smi -q -x`, and the kernel's Documentation/gpu/amdgpu (bytes, percent) and hwmon/sysfs-interface (millidegrees,
+microwatts).
 """
 
 from __future__ import annotations
@@ -19,20 +23,25 @@ MAX_PROCESSES = 512
 BUSY_PERCENT = 20.0
 """Load above which a card is in use even without a known process."""
 MIN_WORKING_MEMORY = 64 << 20
-"""Bytes below which load is not a program's: a card that nvidia-smi has just started shows 100 % while it clears its memory."""
+"""Bytes in use below which the load does not come from a program.
+
+A card that nvidia-smi has just started shows 100 % while it clears its memory.
+"""
 IDLE_PERCENT = 2.0
+"""Load up to which a card counts as idle, although a process holds it."""
 DESKTOP_MEMORY = 4 << 30
 """Bytes that a desktop may use on a card that counts as free."""
 DESKTOP_PROCESS_MEMORY = 1 << 30
-"""Bytes up to which a process that also draws, of the type C+G, is part of the desktop."""
+"""Bytes up to which a process that computes and also draws (type C+G) is part of the desktop."""
 
 _MIB = 1024 * 1024
 _STATUS = re.compile(rb"status (\d{1,3})")
 _INDEX = re.compile(rb"\d{1,2}")
 _UUID = re.compile(rb"GPU-.*|[0-9a-f-]{36}|\[?N/A\]?")  # a Jetson's has no prefix
+# An address on the PCI bus, such as `0000:01:00.0`.
 _BUS = re.compile(rb"([0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}\.\d)", re.I)
 _MPS_SERVER = re.compile(r"(\S*/)?nvidia-cuda-mps-server( |$)")
-"""It only serves other processes, which are listed too."""
+"""The command of NVIDIA's Multi-Process Service. It only serves other processes, which are listed too."""
 _DRIVER_FAULTS = (
     (b"version mismatch", "the NVIDIA driver and its library differ in version; fix: reboot to load the new driver"),
     (
@@ -40,8 +49,15 @@ _DRIVER_FAULTS = (
         "the NVIDIA driver is not loaded; fix: install it for this kernel, then reboot",
     ),
 )
-_HUNG = f"nvidia-smi does not answer within {NVIDIA_TIMEOUT} s; fix: reboot, or start nvidia-persistenced if it is only slow"
+_HUNG = (
+    f"nvidia-smi does not answer within {NVIDIA_TIMEOUT} s; "
+    "fix: reboot, or start nvidia-persistenced if it is only slow"
+)
 _LOST = "does not respond; fix: reboot, and check its power and seating if it happens again"
+_UNLISTED = "is on the PCI bus, but nvidia-smi does not list it; fix: look for NVRM in dmesg, then reboot"
+_NO_INSTANCES = "has MIG on, but no instances; fix: create them with `nvidia-smi mig -cgi PROFILE -C`, or turn MIG off"
+_TIMED_OUT = (b"124", b"137")
+"""Exit statuses of `timeout`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,316 +115,461 @@ class Gpu:
 
     @property
     def number(self) -> int:
-        """Identifies the card among all of the node; see `name_gpu`."""
+        """The number that identifies the card among all of the node. `name_gpu` turns it into a name."""
         if self.instance is not None:
             return FIRST_MIG_GPU + 100 * self.index + self.instance
-        return self.index + FIRST_SECONDARY_GPU * self.secondary
+        return self._card_number
+
+    @property
+    def _card_number(self) -> int:
+        """The `number` of the whole card, also for a MIG instance."""
+        return FIRST_SECONDARY_GPU + self.index if self.secondary else self.index
 
     @property
     def key(self) -> str:
-        """Identifies the hardware even if other cards are removed. Empty for a fault of the whole driver."""
-        return self.bus or self.uuid or ("" if self.index < 0 else str(self.number))
+        """A text that identifies the hardware even if other cards are removed. Empty for a fault of the driver."""
+        if self.bus or self.uuid:
+            return self.bus or self.uuid
+        return "" if self.index < 0 else str(self.number)
 
     @property
     def title(self) -> str:
-        """Such as `GPU 1 (NVIDIA A10)`."""
+        """The card's name in messages, such as `GPU 1 (NVIDIA A10)`."""
         if self.index < 0:
             return f"GPU {self.bus}"
-        return f"GPU {name_gpu(self.index + FIRST_SECONDARY_GPU * self.secondary)} ({self.name})"
+        label = name_gpu(self._card_number)
+        return f"GPU {label} ({self.name})"
 
 
 def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> bool:
-    """Whether more memory is in use than a desktop needs. In a container, that is the only sign of the host's processes.
+    """Whether more of a card's memory is in use than a desktop needs. `is_shared` means that it is the main memory.
 
-    A card is free without `processes`, `is_loaded` and this. playbooks/roles/reboot/files/gpus.sh decides the same on a node.
+    In a container, that is the only sign of the host's processes. A card is free if it has no `processes`, and neither
+    `is_loaded` nor is filled. playbooks/roles/reboot/files/gpus.sh decides the same on a node.
     """
-    return not is_shared and memory is not None and free is not None and memory - free > min(memory / 2, DESKTOP_MEMORY)
+    if is_shared or memory is None or free is None:
+        return False
+    return memory - free > min(memory / 2, DESKTOP_MEMORY)
 
 
 def parse(
     nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b"", types: bytes = b""
 ) -> tuple[Gpu, ...] | Unsupported:
     """Parse the sections that gpus.sh prints. Each may be empty."""
-    gpus, reason = _parse_nvidia(nvidia, pci) if nvidia.strip() else ([], "no GPU")
-    gpus = _add_xml(gpus, apps) if b"<gpu id" in apps else _add_apps(gpus, apps)
-    gpus = _add_owners([*gpus, *_parse_amd(amd, secondary=bool(gpus))][:MAX_GPUS], owners)
-    gpus = _drop_desktop([_add_main_memory(gpu, pci) if gpu.unified else gpu for gpu in gpus], types + apps)
-    return tuple(gpus) or Unsupported(reason)
+    gpus: list[Gpu] = []
+    why_none = "no GPU"
+    if nvidia.strip():
+        gpus, why_none = _parse_nvidia(nvidia, pci)
+    is_xml = b"<gpu id" in apps
+    gpus = _add_xml(gpus, apps) if is_xml else _add_apps(gpus, apps)
+
+    gpus += _parse_amd(amd, secondary=bool(gpus))
+    gpus = _add_owners(gpus[:MAX_GPUS], owners)
+    gpus = [_add_main_memory(gpu, pci) if gpu.unified else gpu for gpu in gpus]
+    gpus = _drop_desktop(gpus, types + apps)
+    return tuple(gpus) or Unsupported(why_none)
 
 
 # ---- NVIDIA ----
 
 
 def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
-    """Return the cards, including broken ones, and the reason in case there is none."""
-    *listed, last = lines(text.rstrip(b"\n"), 2 * MAX_GPUS)
-    status = _STATUS.fullmatch(last)
-    if status is None or status[1] in (b"124", b"137"):
+    """Return the cards, including broken ones, and the reason in case there is none.
+
+    `text` is the output of nvidia-smi, followed by `status N`. `pci` lists NVIDIA's devices on the PCI bus.
+    """
+    *output, last_line = lines(text.rstrip(b"\n"), 2 * MAX_GPUS)
+    status = _STATUS.fullmatch(last_line)
+    if status is None or status[1] in _TIMED_OUT:
         return [_build_broken("", _HUNG)], ""
-    gpus = [gpu for line in listed[:MAX_GPUS] if (gpu := _parse_card(line))]
-    for line in listed:
-        if b"determine the device handle" in line:
-            bus = _find_bus(line)
-            gpus = [gpu for gpu in gpus if not bus or gpu.bus != bus]
-            gpus.append(_build_broken(bus, _LOST if bus else f"a GPU {_LOST}"))
-    # Cards for virtual machines or under nouveau are not the driver's business.
-    on_bus = {
-        bus.decode(): bool(started)
-        for bus, started in re.findall(rb"^([0-9a-f:.]{12}) 0x03\w+ (?:nvidia|-)( started)?$", pci, re.M)[:MAX_GPUS]
-    }
+    gpus = _parse_cards(output)
+    started_by_bus = _parse_pci(pci)
     # The reason is on standard output: `NVIDIA-SMI has failed because ...`, `No devices were found`.
-    message = clean(b" ".join(listed).strip(), 200) or f"nvidia-smi exited with status {status[1].decode()}"
-    if not gpus and (on_bus or b"version mismatch" in text) and not (b"No devices" in text and all(on_bus.values())):
-        other = f"nvidia-smi fails: {message.rstrip('.')}; fix: look for NVRM in dmesg, then reboot"
-        return [_build_broken("", next((fault for sign, fault in _DRIVER_FAULTS if sign in text), other))], ""
-    # A card that the driver has started is only hidden from this login, as by Slurm. One lost card can fail the query for all.
+    message = clean(b" ".join(output).strip(), 200) or "nvidia-smi exited with status " + status[1].decode()
+
+    # A card that the driver has started, but does not list, is only hidden from this login, as by Slurm.
+    if not gpus:
+        should_have_cards = bool(started_by_bus) or b"version mismatch" in text
+        are_all_hidden = b"No devices" in text and all(started_by_bus.values())
+        if should_have_cards and not are_all_hidden:
+            return [_build_broken("", _explain_driver_fault(text, message))], ""
+
+    # One lost card can fail the query for all. So a card only counts as missing if another one works.
     if all(gpu.bus for gpu in gpus) and any(not gpu.problem for gpu in gpus):
-        absent = "is on the PCI bus, but nvidia-smi does not list it; fix: look for NVRM in dmesg, then reboot"
-        known = {gpu.bus for gpu in gpus}
-        gpus += [_build_broken(bus, absent) for bus, started in on_bus.items() if not started and bus not in known]
+        listed = {gpu.bus for gpu in gpus}
+        for bus, is_started in started_by_bus.items():
+            if not is_started and bus not in listed:
+                gpus.append(_build_broken(bus, _UNLISTED))
     return gpus, message
 
 
+def _parse_cards(output: list[bytes]) -> list[Gpu]:
+    """Return the cards that nvidia-smi lists, and a broken one for each error that says that it has lost a card."""
+    cards = map(_parse_card, output[:MAX_GPUS])
+    gpus = [card for card in cards if card]
+    for line in output:
+        if b"determine the device handle" not in line:
+            continue
+        bus = _find_bus(line)
+        if bus:
+            gpus = [gpu for gpu in gpus if gpu.bus != bus]
+            gpus.append(_build_broken(bus, _LOST))
+        else:
+            gpus.append(_build_broken("", f"a GPU {_LOST}"))
+    return gpus
+
+
+def _parse_pci(text: bytes) -> dict[str, bool]:
+    """Return the address of each graphics card (class 0x03) on the PCI bus, and whether the driver has started it.
+
+    Cards that have another driver, such as nouveau or that for virtual machines, are left out.
+    """
+    rows = re.findall(rb"^([0-9a-f:.]{12}) 0x03\w+ (?:nvidia|-)( started)?$", text, re.M)
+    return {bus.decode(): bool(started) for bus, started in rows[:MAX_GPUS]}
+
+
+def _explain_driver_fault(output: bytes, message: str) -> str:
+    """Return the problem and its fix for an nvidia-smi that lists no card. `message` is its sanitised output."""
+    for sign, fault in _DRIVER_FAULTS:
+        if sign in output:
+            return fault
+    error = message.rstrip(".")
+    return f"nvidia-smi fails: {error}; fix: look for NVRM in dmesg, then reboot"
+
+
 def _build_broken(bus: str, problem: str) -> Gpu:
+    """Return a card that the driver does not list. Without a `bus`, it stands for a fault of the whole driver."""
     return Gpu("NVIDIA GPU", index=-1, bus=bus, state=State.CRITICAL, problem=problem)
 
 
 def _find_bus(text: bytes) -> str:
+    """Return the first PCI address in a text, or "" if it has none."""
     match = _BUS.search(text)
     return match[1].decode().lower() if match else ""
 
 
 def _parse_card(line: bytes) -> Gpu | None:
-    # Take the values from the end, in case a product name contains a comma.
+    """Parse a line of `nvidia-smi --query-gpu`. Return None if it is something else, such as an error.
+
+    It has nine fields: index, UUID, name and six values. Drivers from 450 on add five more. We count from the end,
+    because a name may contain a comma.
+    """
     fields = [field.strip() for field in line.split(b",")]
     if len(fields) < 9 or not _INDEX.fullmatch(fields[0]) or not _UUID.fullmatch(fields[1]):
         return None
-    fields, (bus, ecc, *slowdown, mig) = (fields[:-5], fields[-5:]) if len(fields) >= 14 else (fields, [b""] * 5)
-    share, total, used, free, celsius, watts = map(_plain, fields[-6:])
-    state = State.CRITICAL
-    problem = ""
-    lacks_instances = False
-    if re.search(rb"GPU is lost|requires reset", line) or fields[-5] == b"[Unknown Error]":
-        problem = _LOST
-    elif errors := _plain(ecc):
-        problem = (
-            f"has {errors:.0f} uncorrected ECC error{'s' * (errors != 1)}; fix: reboot, and replace it if they return"
-        )
-    elif b"Active" in slowdown:
-        state = State.WARNING
-        problem = "slows down because it is too hot; fix: check its fans and the airflow"
-    elif mig == b"Enabled":
-        state = State.WARNING
-        problem = _NO_INSTANCES
-        lacks_instances = True
+    newer_fields = [b""] * 5
+    if len(fields) >= 14:
+        newer_fields = fields[-5:]
+        fields = fields[:-5]
+    index, uuid, *name_parts, share, total, used, free, celsius, watts = fields
+    bus, ecc_errors, *slowdowns, mig_mode = newer_fields
+
+    is_lost = bool(re.search(rb"GPU is lost|requires reset", line)) or total == b"[Unknown Error]"
+    has_mig = mig_mode == b"Enabled"
+    state, problem = _judge_card(is_lost, _parse_number(ecc_errors), b"Active" in slowdowns, has_mig)
     return Gpu(
-        clean(b",".join(fields[2:-6]), 64),
-        "" if b"N/A" in fields[1] else clean(fields[1], 64),
-        _percent(share),
-        _bytes(total),
-        _bytes(used),
-        _bytes(free),
-        celsius,
-        watts,
-        int(fields[0]),
-        _find_bus(bus),
-        state=state if problem else State.OK,
+        name=clean(b",".join(name_parts), 64),
+        uuid="" if b"N/A" in uuid else clean(uuid, 64),
+        share=_parse_percent(share),
+        memory=_parse_mebibytes(total),
+        memory_used=_parse_mebibytes(used),
+        memory_free=_parse_mebibytes(free),
+        celsius=_parse_number(celsius),
+        watts=_parse_number(watts),
+        index=int(index),
+        bus=_find_bus(bus),
+        state=state,
         problem=problem,
-        unified=fields[-5] in (b"[N/A]", b"[Not Supported]") and mig != b"Enabled",
-        lacks_instances=lacks_instances,
+        unified=total in (b"[N/A]", b"[Not Supported]") and not has_mig,
+        lacks_instances=problem == _NO_INSTANCES,
     )
 
 
+def _judge_card(is_lost: bool, ecc_errors: float | None, is_too_hot: bool, has_mig: bool) -> tuple[State, str]:
+    """Return the state of a card, and its worst problem or ""."""
+    if is_lost:
+        return State.CRITICAL, _LOST
+    if ecc_errors:
+        errors = "error" if ecc_errors == 1 else "errors"
+        fix = "reboot, and replace it if they return"
+        return State.CRITICAL, f"has {ecc_errors:.0f} uncorrected ECC {errors}; fix: {fix}"
+    if is_too_hot:
+        return State.WARNING, "slows down because it is too hot; fix: check its fans and the airflow"
+    if has_mig:
+        return State.WARNING, _NO_INSTANCES  # until `_add_xml` finds some
+    return State.OK, ""
+
+
 def _add_main_memory(gpu: Gpu, text: bytes) -> Gpu:
+    """Give a GPU without memory of its own the node's main memory, from two lines of /proc/meminfo in `text`."""
     match = re.search(rb"^MemTotal: +(\d{1,12}) kB\nMemAvailable: +(\d{1,12}) kB", text, re.M)
     if not match:
         return gpu
     used = sum(process.memory or 0 for process in gpu.processes)
-    return replace(gpu, memory=int(match[1]) << 10, memory_used=used, memory_free=int(match[2]) << 10)
+    return replace(gpu, memory=int(match[1]) * 1024, memory_used=used, memory_free=int(match[2]) * 1024)
 
 
 def _drop_desktop(gpus: list[Gpu], xml: bytes) -> list[Gpu]:
-    """nvidia-smi lists terminals, browsers and window managers among the compute processes, because they use OpenCL or Vulkan."""
+    """Remove the processes that do no real computing. `xml` has their types: C computes, and G draws.
+
+    nvidia-smi lists terminals, browsers and window managers among the compute processes, because they use OpenCL or
+    Vulkan.
+    """
     types = re.findall(rb"<pid>(\d{1,9})</pid>\s*<type>([A-Z+]+)<", xml)
     drawing = {int(pid) for pid, kind in types if kind == b"C+G"}
-    drawing -= {int(pid) for pid, kind in types if b"G" not in kind}
+    drawing -= {int(pid) for pid, kind in types if b"G" not in kind}  # it only computes on another card
 
     def computes(process: GpuProcess) -> bool:
+        if process.job:
+            return True
         is_desktop = process.pid in drawing and (process.memory or 0) <= DESKTOP_PROCESS_MEMORY
-        return bool(process.job) or not (is_desktop or _MPS_SERVER.match(process.command))
+        return not is_desktop and not _MPS_SERVER.match(process.command)
 
     return [replace(gpu, processes=tuple(filter(computes, gpu.processes))) for gpu in gpus]
 
 
-_NO_INSTANCES = "has MIG on, but no instances; fix: create them with `nvidia-smi mig -cgi PROFILE -C`, or turn MIG off"
-
-
 def _add_apps(cards: list[Gpu], text: bytes) -> list[Gpu]:
+    """Give each card its processes, from lines `UUID, PID, MIB, NAME`."""
+    rows = re.findall(rb"^([^,\n]+), *(\d{1,9}), *([^,\n]*),? *(.*)", text, re.M)
     by_uuid: dict[str, list[GpuProcess]] = {}
-    for uuid, pid, memory, name in re.findall(rb"^([^,\n]+), *(\d{1,9}), *([^,\n]*),? *(.*)", text, re.M)[
-        :MAX_PROCESSES
-    ]:
+    for uuid, pid, memory, name in rows[:MAX_PROCESSES]:
         by_uuid.setdefault(clean(uuid, 64), []).append(_build_process(pid, memory, name))
     return [replace(gpu, processes=tuple(by_uuid.get(gpu.uuid, ()))) for gpu in cards]
 
 
-def _build_process(pid: bytes, mib: bytes, name: bytes) -> GpuProcess:
-    return GpuProcess(int(pid), _bytes(_plain(mib)), command="" if name.startswith(b"[") else clean(name, 200))
+def _build_process(pid: bytes, mebibytes: bytes, name: bytes) -> GpuProcess:
+    """Return a process from the values of nvidia-smi. It puts a note such as `[Not Found]` in place of a name."""
+    command = "" if name.startswith(b"[") else clean(name, 200)
+    return GpuProcess(int(pid), _parse_mebibytes(mebibytes), command=command)
 
 
-def _add_xml(cards: list[Gpu], text: bytes) -> list[Gpu]:
-    """Replace each partitioned card by its MIG instances. Only this format says which instance a process uses."""
+def _add_xml(cards: list[Gpu], xml: bytes) -> list[Gpu]:
+    """Give each card its processes from `nvidia-smi -q -x`, and replace each partitioned card by its MIG instances.
 
-    def read(element: bytes, *tags: bytes) -> list[bytes]:
-        return [match[1] if (match := re.search(rb"<%s>(.*?)(?: MiB)?<" % tag, element)) else b"" for tag in tags]
-
-    elements = {_find_bus(element[:30]): element for element in text.split(b"<gpu id")[1 : MAX_GPUS + 1]}
-    ids = (b"gpu_instance_id", b"compute_instance_id")
+    Only this format says which instance a process uses.
+    """
+    # Each element begins like `<gpu id="00000000:01:00.0">`.
+    elements = xml.split(b"<gpu id")[1 : MAX_GPUS + 1]
+    elements_by_bus = {_find_bus(element[:30]): element for element in elements}
     gpus = []
     for card in cards:
-        devices, *rest = elements.get(card.bus, b"").split(b"<process_info>", MAX_PROCESSES)
-        processes = [
-            (read(other, *ids), _build_process(*read(other, b"pid", b"used_memory", b"process_name")))
-            for other in rest
-            if re.search(rb"<pid>\d{1,9}<", other) and b"<type>G<" not in other
-        ]
-        instances = devices.split(b"<mig_device>")[1:100]
-        if not instances:
-            gpus.append(replace(card, processes=tuple(process for _, process in processes)))
-            continue
-        if card.lacks_instances:
-            card = replace(card, state=State.OK, problem="", lacks_instances=False)
-        for number, element in enumerate(instances):
-            total, used, free = (_bytes(_plain(value)) for value in read(element, b"total", b"used", b"free"))
-            own = tuple(process for place, process in processes if place == read(element, *ids))
-            gpus.append(replace(card, instance=number, memory=total, memory_used=used, memory_free=free, processes=own))
-            card = replace(card, celsius=None, watts=None)  # count them once
+        gpus += _split_into_instances(card, elements_by_bus.get(card.bus, b""))
     return gpus
 
 
-def _plain(field: bytes) -> float | None:
-    value = decimal(field)  # None for `[N/A]`, `[Not Supported]`, `[Unknown Error]`, `[GPU is lost]`, ...
-    return value if value is not None and value >= 0 else None
+def _split_into_instances(card: Gpu, xml: bytes) -> list[Gpu]:
+    """Return the MIG instances in the XML of one card, or else the card itself, with their processes."""
+    devices_xml, *process_elements = xml.split(b"<process_info>", MAX_PROCESSES)
+    processes = []  # pairs of the id of an instance and a process on it
+    for element in process_elements:
+        only_draws = b"<type>G<" in element
+        if re.search(rb"<pid>\d{1,9}<", element) and not only_draws:
+            pid, memory, name = _read_tags(element, b"pid", b"used_memory", b"process_name")
+            processes.append((_read_instance_id(element), _build_process(pid, memory, name)))
+
+    instance_elements = devices_xml.split(b"<mig_device>")[1:100]
+    if not instance_elements:
+        return [replace(card, processes=tuple(process for _, process in processes))]
+    if card.lacks_instances:
+        card = replace(card, state=State.OK, problem="", lacks_instances=False)
+
+    instances = []
+    for number, element in enumerate(instance_elements):
+        total, used, free = map(_parse_mebibytes, _read_tags(element, b"total", b"used", b"free"))
+        own_id = _read_instance_id(element)
+        own = tuple(process for instance_id, process in processes if instance_id == own_id)
+        instance = replace(card, instance=number, memory=total, memory_used=used, memory_free=free, processes=own)
+        instances.append(instance)
+        # Only the first instance has the temperature and power of the card, so that they count once.
+        card = replace(card, celsius=None, watts=None)
+    return instances
 
 
-def _percent(value: float | None) -> float | None:
+def _read_instance_id(element: bytes) -> list[bytes]:
+    """Return the two numbers that identify a MIG instance, from its own XML element or from that of a process."""
+    return _read_tags(element, b"gpu_instance_id", b"compute_instance_id")
+
+
+def _read_tags(element: bytes, *tags: bytes) -> list[bytes]:
+    """Return the text in each of these XML tags, without the unit ` MiB`. It is empty if the tag is missing."""
+    texts = []
+    for tag in tags:
+        match = re.search(rb"<%s>(.*?)(?: MiB)?<" % tag, element)
+        texts.append(match[1] if match else b"")
+    return texts
+
+
+def _parse_number(text: bytes) -> float | None:
+    """Parse a number that is not negative. Return None for anything else, such as `[N/A]` or `[GPU is lost]`."""
+    value = decimal(text)
+    if value is None or value < 0:
+        return None
+    return value
+
+
+def _parse_percent(text: bytes) -> float | None:
+    """Like `_parse_number`, but at most 100."""
+    value = _parse_number(text)
     return None if value is None else min(100.0, value)
 
 
-def _bytes(mib: float | None) -> int | None:
-    return None if mib is None else int(mib) * _MIB
+def _parse_mebibytes(text: bytes) -> int | None:
+    """Turn a number of MiB into bytes. Return None if it is no number."""
+    value = _parse_number(text)
+    return None if value is None else int(value) * _MIB
 
 
 # ---- AMD ----
 
+_AMD_VENDOR = b"0x1002"
+# The number of a card, and the name and value of one of its files: `/sys/class/drm/card1/device/vendor:0x1002`.
+# It also matches `.../device/PCI_SLOT_NAME=0000:02:00.0`, which is a line of the file uevent without `uevent:`.
+_AMD_FILE = re.compile(rb"^\S*/card(\d{1,4})/device/(?:[\w/]+/)?(\w+)[:=](.*)", re.M)
+
 
 def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
-    cards: dict[bytes, dict[bytes, bytes]] = {}
-    for card, name, value in re.findall(
-        rb"^\S*/card(\d{1,4})/device/(?:[\w/]+/)?(\w+)[:=](.*)", text.replace(b"uevent:", b""), re.M
-    ):
-        cards.setdefault(card, {})[name] = value.strip()
-    # The compute driver names a card by an id. Its topology leads from there to the render node.
-    ids = dict(re.findall(rb"/nodes/(\d+)/gpu_id:(\d+)", text))
-    minors = {
-        b"226:" + minor: ids.get(node)
-        for node, minor in re.findall(rb"/nodes/(\d+)/properties:drm_render_minor (\d+)", text)
-    }
-    users = re.findall(rb"/kfd/proc/(\d{1,9})/vram_(\d+):([1-9]\d{0,14})$", text, re.M)[:MAX_PROCESSES]
+    """Parse lines `PATH:VALUE` into AMD's cards. `secondary` says that the node also has cards of NVIDIA."""
+    files_by_card: dict[bytes, dict[bytes, bytes]] = {}
+    for card, name, value in _AMD_FILE.findall(text.replace(b"uevent:", b"")):
+        files_by_card.setdefault(card, {})[name] = value.strip()
+    processes_by_device = _parse_amd_processes(text)
+
     gpus: list[Gpu] = []
-    for _, files in sorted(cards.items(), key=lambda item: int(item[0]))[:MAX_GPUS]:
-        if files.get(b"vendor") != b"0x1002":
-            continue
-        total = _plain(files.get(b"mem_info_vram_total", b""))
-        used = _plain(files.get(b"mem_info_vram_used", b""))
-        celsius = decimal(files.get(b"temp1_input", b""))
-        watts = _plain(files.get(b"power1_average", files.get(b"power1_input", b"")))
-        own_id = minors.get(files.get(b"dev", b""))
-        gpus.append(
-            Gpu(
-                clean(files.get(b"product_name") or b"AMD GPU " + files.get(b"device", b""), 64).strip(),
-                "",
-                _percent(_plain(files.get(b"gpu_busy_percent", b""))),
-                None if total is None else int(total),
-                None if used is None else int(used),
-                None if total is None or used is None else max(0, int(total) - int(used)),
-                None if celsius is None else celsius / 1000,
-                None if watts is None else watts / 1e6,
-                len(gpus),
-                _find_bus(files.get(b"PCI_SLOT_NAME", b"")),
-                secondary=secondary,
-                # Only APUs have the northbridge's voltage (amdgpu_pm.c), and not all of them.
-                integrated=b"in1_input" in files or (total is not None and total <= 1 << 30),
-                processes=tuple(GpuProcess(int(pid), int(size)) for pid, id, size in users if id == own_id),
-            )
-        )
+    for card in sorted(files_by_card, key=int)[:MAX_GPUS]:
+        files = files_by_card[card]
+        if files.get(b"vendor") == _AMD_VENDOR:
+            processes = processes_by_device.get(files.get(b"dev", b""), ())
+            gpus.append(_build_amd_card(files, len(gpus), secondary, processes))
     return gpus
 
 
-# ---- both ----
+def _parse_amd_processes(text: bytes) -> dict[bytes, tuple[GpuProcess, ...]]:
+    """Return the processes that have memory on each card, by the number of its render device, such as `226:128`.
+
+    The compute driver (kfd) names a card by an id. Each node of its topology has such an id and the minor number of the
+    render device.
+    """
+    usages = re.findall(rb"/kfd/proc/(\d{1,9})/vram_(\d+):([1-9]\d{0,14})$", text, re.M)
+    by_card_id: dict[bytes, list[GpuProcess]] = {}
+    for pid, card_id, memory in usages[:MAX_PROCESSES]:
+        by_card_id.setdefault(card_id, []).append(GpuProcess(int(pid), int(memory)))
+
+    card_ids = dict(re.findall(rb"/nodes/(\d+)/gpu_id:(\d+)", text))
+    by_device = {}
+    for node, minor in re.findall(rb"/nodes/(\d+)/properties:drm_render_minor (\d+)", text):
+        card_id = card_ids.get(node, b"")
+        by_device[b"226:" + minor] = tuple(by_card_id.get(card_id, ()))
+    return by_device
+
+
+def _build_amd_card(files: dict[bytes, bytes], index: int, secondary: bool, processes: tuple[GpuProcess, ...]) -> Gpu:
+    """Return a card from the content of its files in /sys, by their names."""
+    name = files.get(b"product_name") or b"AMD GPU " + files.get(b"device", b"")
+    total = _parse_number(files.get(b"mem_info_vram_total", b""))
+    used = _parse_number(files.get(b"mem_info_vram_used", b""))
+    free = None
+    if total is not None and used is not None:
+        free = max(0, int(total) - int(used))
+    millidegrees = decimal(files.get(b"temp1_input", b""))
+    microwatts = _parse_number(files.get(b"power1_average", files.get(b"power1_input", b"")))
+
+    # Only a GPU inside a processor has the voltage of the northbridge (amdgpu_pm.c), but not each of them has.
+    has_northbridge = b"in1_input" in files
+    has_little_memory = total is not None and total <= 1 << 30
+    return Gpu(
+        name=clean(name, 64).strip(),
+        share=_parse_percent(files.get(b"gpu_busy_percent", b"")),
+        memory=None if total is None else int(total),
+        memory_used=None if used is None else int(used),
+        memory_free=free,
+        celsius=None if millidegrees is None else millidegrees / 1000,
+        watts=None if microwatts is None else microwatts / 1e6,
+        index=index,
+        bus=_find_bus(files.get(b"PCI_SLOT_NAME", b"")),
+        secondary=secondary,
+        integrated=has_northbridge or has_little_memory,
+        processes=processes,
+    )
+
+
+# ---- Both vendors ----
+
+# The key of a job's attempt, such as `0abcdef0.12.3.1`.
+_JOB_KEY = rb"([0-9a-f]{8}\.\d{1,9}\.(?:-|\d{1,9})\.\d{1,6})(?:-\d+)?"
+# A line of ps: PID, user, age in seconds, command.
+_PS_LINE = re.compile(rb"^ *(\d{1,9}) +(\S+) +(\d{1,10}) (.*)", re.M)
+# The PID and the key, if the cgroup or the environment of a process names a job.
+_JOB_OF_PROCESS = re.compile(rb"^/proc/(\d{1,9})/\w+:gridtui-" + _JOB_KEY, re.M)
+# The key, the user, and the numbers of the cards, such as `0+1`. See jobs/runner/claims.sh.
+_CLAIM = re.compile(rb"^claim \d+," + _JOB_KEY + rb",([^,\n]+)(?:,\d+){4},([\d+]+)$", re.M)
 
 
 def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
-    """Add the output of ps, the job of each process, and the claims of jobs (see jobs/runner/claims.sh)."""
-    key = rb"([0-9a-f]{8}\.\d{1,9}\.(?:-|\d{1,9})\.\d{1,6})(?:-\d+)?"
-    listed = {int(row[0]): row[1:] for row in re.findall(rb"^ *(\d{1,9}) +(\S+) +(\d{1,10}) (.*)", text, re.M)}
-    jobs = {int(pid): job.decode() for pid, job in re.findall(rb"^/proc/(\d{1,9})/\w+:gridtui-" + key, text, re.M)}
-    claims = re.findall(rb"^claim \d+," + key + rb",([^,\n]+)(?:,\d+){4},([\d+]+)$", text, re.M)[:MAX_PROCESSES]
-    users = {job.decode(): clean(user, 32) for job, user, _ in claims}
+    """Add the user, age, command and job to each process, and the claims of jobs to each card."""
+    ps_rows = {int(pid): (user, age, command) for pid, user, age, command in _PS_LINE.findall(text)}
+    jobs_by_pid = {int(pid): job.decode() for pid, job in _JOB_OF_PROCESS.findall(text)}
+
+    users_by_job = {}
+    claims = []
+    for job, user, numbers in _CLAIM.findall(text)[:MAX_PROCESSES]:
+        users_by_job[job.decode()] = clean(user, 32)
+        claims.append((job.decode(), clean(user, 32), numbers.decode().split("+")))
 
     def describe(process: GpuProcess) -> GpuProcess:
-        if process.pid not in listed:
+        if process.pid not in ps_rows:
             return process
-        user, age, command = listed[process.pid]
-        job = jobs.get(process.pid, "")
-        # Root's jobs run under temporary accounts.
-        return replace(
-            process, user=users.get(job) or clean(user, 32), age=float(age), job=job, command=clean(command.strip())
-        )
+        account, age, command = ps_rows[process.pid]
+        job = jobs_by_pid.get(process.pid, "")
+        # Root's jobs run under temporary accounts, so we prefer the user in the job's claim.
+        user = users_by_job.get(job) or clean(account, 32)
+        return replace(process, user=user, age=float(age), job=job, command=clean(command.strip()))
 
-    return [
-        replace(
-            gpu,
-            processes=tuple(map(describe, gpu.processes)),
-            claims=tuple(
-                (job.decode(), clean(user, 32)) for job, user, held in claims if b"%d" % gpu.number in held.split(b"+")
-            ),
-        )
-        for gpu in cards
-    ]
+    gpus = []
+    for card in cards:
+        own_claims = tuple((job, user) for job, user, numbers in claims if str(card.number) in numbers)
+        gpus.append(replace(card, processes=tuple(map(describe, card.processes)), claims=own_claims))
+    return gpus
 
 
 def read_faults(gpus: Iterable[Gpu]) -> dict[str, Reading]:
-    """Return the readings of the rule `gpu.state`."""
-    return {
-        gpu.key: Reading(float(gpu.state), f"{gpu.title} {gpu.problem}" if gpu.key else gpu.problem) for gpu in gpus
-    }
+    """Return the readings of the rule `gpu.state`, by the key of each card."""
+    readings = {}
+    for gpu in gpus:
+        text = f"{gpu.title} {gpu.problem}" if gpu.key else gpu.problem
+        readings[gpu.key] = Reading(float(gpu.state), text)
+    return readings
 
 
 def metrics(value: tuple[Gpu, ...]) -> Mapping[str, float]:
+    """Return the number of cards, their total power, and the highest of each other value that any card reports."""
+    values_by_metric = {
+        "gpu": [gpu.share for gpu in value if gpu.share is not None],
+        "gpu.mem": [float(gpu.memory) for gpu in value if gpu.memory is not None],
+        "gpu.mem.free": [float(gpu.memory_free) for gpu in value if gpu.memory_free is not None],
+        "gpu.mem.used": _list_memory_shares(value),
+        "gpu.temp": [gpu.celsius for gpu in value if gpu.celsius is not None],
+        # The cards that Prometheus gets from NVIDIA's exporter (DCGM) have neither, and their state is unknown.
+        "gpu.state": [float(gpu.state) for gpu in value if gpu.bus or gpu.problem],
+    }
     out = {"gpu.count": float(sum(gpu.index >= 0 for gpu in value))}
+    for name, values in values_by_metric.items():
+        if values:
+            out[name] = max(values)
 
-    def put(name: str, numbers: list[float]) -> None:
-        if numbers:
-            out[name] = max(numbers)
-
-    put("gpu", [gpu.share for gpu in value if gpu.share is not None])
-    put("gpu.mem", [float(gpu.memory) for gpu in value if gpu.memory is not None])
-    put("gpu.mem.free", [float(gpu.memory_free) for gpu in value if gpu.memory_free is not None])
-    put(
-        "gpu.mem.used",
-        [
-            min(100.0, 100.0 * gpu.memory_used / gpu.memory)
-            for gpu in value
-            if gpu.memory and gpu.memory_used is not None
-        ],
-    )
-    put("gpu.temp", [gpu.celsius for gpu in value if gpu.celsius is not None])
-    put("gpu.state", [float(gpu.state) for gpu in value if gpu.bus or gpu.problem])  # DCGM's cards have neither
     watts = [gpu.watts for gpu in value if gpu.watts is not None]
     if watts:
         out["gpu.power"] = sum(watts)
     return out
+
+
+def _list_memory_shares(gpus: Iterable[Gpu]) -> list[float]:
+    """Return the percent of its memory that is in use, for each card that reports this."""
+    shares = []
+    for gpu in gpus:
+        if gpu.memory and gpu.memory_used is not None:
+            percent = 100.0 * gpu.memory_used / gpu.memory
+            shares.append(min(100.0, percent))
+    return shares
 
 
 PROBE = Probe(

@@ -1,6 +1,7 @@
 """Intrusion detection: bans, failed logins and changed files, from the status file set up by the playbook `ids`.
 
-Format, `/var/lib/gridtui/ids/status` (world readable, renamed into place; times are the node's own, in seconds since the epoch):
+The file is /var/lib/gridtui/ids/status. Everybody can read it, and it is renamed into place. Its times are the node's
+own, in seconds since the epoch:
 
     schema=1                          this format
     time=1790000000                   when the file was written
@@ -59,34 +60,37 @@ def parse(text: bytes) -> Ids | Unsupported:
     now = _NOW.fullmatch(first)
     if now is None:
         return malformed(first)
-    known: dict[bytes, bytes] = {}
+
+    fields: dict[bytes, bytes] = {}
     for line in rest:
         match = _LINE.fullmatch(line)
-        if match is None or match[1] in known:
+        if match is None or match[1] in fields:
             return malformed(line)
-        known[match[1]] = match[2]
+        fields[match[1]] = match[2]
     if not rest or rest[0] != b"schema=1":
         return malformed(rest[0] if rest else first)
     if rest[-1] != b"end=1":
         return malformed(rest[-1])
-    written = _number(known, b"time", _TIME)
+
+    written = _read_number(fields, b"time", _TIME)
     if written is None:
         return malformed("no time")
-    checked = _number(known, b"changed_time", _TIME)
+    checked = _read_number(fields, b"changed_time", _TIME)
     node_time = int(now[1])
     return Ids(
         age=float(max(0, node_time - written)),
-        bans=_number(known, b"bans", _COUNT),
-        failed_logins=_number(known, b"failed_logins", _COUNT),
-        changed=_number(known, b"changed", _COUNT),
+        bans=_read_number(fields, b"bans", _COUNT),
+        failed_logins=_read_number(fields, b"failed_logins", _COUNT),
+        changed=_read_number(fields, b"changed", _COUNT),
         changed_age=None if checked is None else float(max(0, node_time - checked)),
-        baseline=_choice(known, b"baseline", _BASELINES),
-        audit=_choice(known, b"audit", _AUDITS),
+        baseline=_read_choice(fields, b"baseline", _BASELINES),
+        audit=_read_choice(fields, b"audit", _AUDITS),
     )
 
 
-def _number(known: Mapping[bytes, bytes], name: bytes, pattern: re.Pattern[bytes]) -> int | None:
-    text = known.get(name)
+def _read_number(fields: Mapping[bytes, bytes], name: bytes, pattern: re.Pattern[bytes]) -> int | None:
+    """Return a field as a number, or None if it is missing. Raises ValueError if it does not match `pattern`."""
+    text = fields.get(name)
     if text is None:
         return None
     if not pattern.fullmatch(text):
@@ -94,8 +98,9 @@ def _number(known: Mapping[bytes, bytes], name: bytes, pattern: re.Pattern[bytes
     return int(text)
 
 
-def _choice(known: Mapping[bytes, bytes], name: bytes, choices: frozenset[bytes]) -> str:
-    text = known.get(name, b"")
+def _read_choice(fields: Mapping[bytes, bytes], name: bytes, choices: frozenset[bytes]) -> str:
+    """Return a field as text, or "" if it is missing. Raises ValueError if it is none of the `choices`."""
+    text = fields.get(name, b"")
     if text and text not in choices:
         raise ValueError(f"{name.decode()}={text.decode()}")
     return text.decode("ascii")

@@ -20,6 +20,11 @@ LINES = 300
 
 _MAX_LINES = 5000
 
+# Exit statuses of journal.sh, and of `timeout`.
+_NO_SYSTEMD = 77
+_NO_JOURNALCTL = 78
+_TIMED_OUT = 124
+
 _UNIT = re.compile(r"[A-Za-z0-9:_.@\\-]{1,250}\.[a-z]{1,16}")
 _FIELD = re.compile(rb"([A-Za-z]{1,40})=(.{0,200})")
 # A hint is journalctl's only sign that it omitted entries for lack of permission.
@@ -39,11 +44,14 @@ class Journal:
     error: str = ""
     """Why there are no lines: no systemd, no permission."""
     barred: bool = False
-    """Permission was denied."""
+    """Whether permission was denied."""
 
 
 def journal_command(unit: str, count: int = LINES, *, sudo: bool = False) -> str:
-    """Build the command, optionally with `sudo -n`. Raises ProbeError for an invalid unit name."""
+    """Return the command that prints a unit's state and the last `count` lines of its journal.
+
+    With `sudo`, the journal is read through `sudo -n`. Raises ProbeError for an invalid unit name.
+    """
     if not _UNIT.fullmatch(unit) or unit.startswith("-"):
         raise ProbeError(f"invalid unit name `{clean(unit, 80)}`")
 
@@ -54,26 +62,38 @@ def journal_command(unit: str, count: int = LINES, *, sudo: bool = False) -> str
 
 
 def parse_journal(unit: str, status: int | None, stdout: bytes, stderr: bytes) -> Journal:
-    """Parse the command's result. Never raises."""
-    if status == 77:
+    """Parse the exit status and the output of `journal_command`. Never raises."""
+    if status == _NO_SYSTEMD:
         return Journal(unit, error="systemd is not running")
-    if status == 78:
+    if status == _NO_JOURNALCTL:
         return Journal(unit, error="journalctl is not installed")
-    head, _, tail = stdout[:JOURNAL_LIMIT].partition(b"\n\n")
+
+    # An empty line ends the unit's properties, of which there may be none.
     if stdout.startswith(b"\n"):
-        head = b""
-        tail = stdout[1:JOURNAL_LIMIT]
-    state = {
-        match[1].decode("ascii"): clean(match[2], 200) for match in map(_FIELD.fullmatch, head.split(b"\n")) if match
-    }
-    lines = tuple(clean(line, 2000) for line in tail.split(b"\n") if line.strip() and line.strip() != _EMPTY)
+        properties = b""
+        entries = stdout[1:JOURNAL_LIMIT]
+    else:
+        properties, _, entries = stdout[:JOURNAL_LIMIT].partition(b"\n\n")
+
+    state = {}
+    for line in properties.split(b"\n"):
+        if match := _FIELD.fullmatch(line):
+            state[match[1].decode("ascii")] = clean(match[2], 200)
+
+    lines = tuple(clean(line, 2000) for line in entries.split(b"\n") if line.strip() not in (b"", _EMPTY))
     if lines:
         return Journal(unit, state, lines[-_MAX_LINES:])
-    message = next((clean(line, 300) for line in stderr.split(b"\n") if line.strip()), "")
     if _DENIED.search(stderr):
         return Journal(unit, state, error="permission denied (needs group adm or systemd-journal)", barred=True)
-    if status == 124:
-        return Journal(unit, state, error="journalctl timed out after 10 s")
-    if status not in (0, None):
-        return Journal(unit, state, error=message or f"journalctl exited with status {status}")
-    return Journal(unit, state, error="no journal entries")
+    return Journal(unit, state, error=_explain_empty_journal(status, stderr))
+
+
+def _explain_empty_journal(status: int | None, stderr: bytes) -> str:
+    """Say why journalctl has printed no entries."""
+    if status in (0, None):
+        return "no journal entries"
+    if status == _TIMED_OUT:
+        return "journalctl timed out after 10 s"
+    errors = [line for line in stderr.split(b"\n") if line.strip()]
+    message = clean(errors[0], 300) if errors else ""
+    return message or f"journalctl exited with status {status}"

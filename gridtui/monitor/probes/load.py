@@ -10,6 +10,7 @@ from ...model import Unsupported
 from .frame import Tier
 from .probe import Probe, malformed
 
+# Such as `0.20 0.18 0.12 1/80 11206`: three averages, then the runnable tasks and all tasks.
 _LOAD = re.compile(rb"(\d{1,7}\.\d\d) (\d{1,7}\.\d\d) (\d{1,7}\.\d\d) (\d{1,7})/(\d{1,7}) ")
 
 
@@ -27,7 +28,7 @@ class Load:
 
 
 def parse(text: bytes) -> Load | Unsupported:
-    """/proc/loadavg."""
+    """Parse /proc/loadavg."""
     match = _LOAD.match(text)
     if match is None:
         return malformed(text) if text else Unsupported("no load average for this node")
@@ -36,7 +37,7 @@ def parse(text: bytes) -> Load | Unsupported:
 
 
 def measure(out: dict[str, float], text: bytes) -> None:
-    """Write the metrics into `out`."""
+    """Write the metrics of /proc/loadavg into `out`. This is a faster way than `parse` and `metrics`."""
     if match := _LOAD.match(text):
         out["load"], out["load5"], out["load15"], out["procs.running"], out["procs"] = map(float, match.groups())
 

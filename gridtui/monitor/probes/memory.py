@@ -1,8 +1,6 @@
 """Memory and swap. Format: proc(5), /proc/meminfo; `kB` there is 1024 bytes.
 
-`used` is total minus available, as `free` of procps 4 counts it. Kernels before 3.14 have no MemAvailable: then it is estimated
-as free memory, buffers, page cache and reclaimable slab without shared memory, which is what older `free` called available.
-The kernel counts ZFS's cache (ARC) as used, although it shrinks to `c_min` on demand: the part above that is available cache here.
+`used` is total minus available, as `free` of procps 4 counts it.
 """
 
 from __future__ import annotations
@@ -15,8 +13,10 @@ from ...model import Unsupported
 from .frame import Tier
 from .probe import Probe, malformed
 
+# The first lines of the file. Old kernels and some containers lack the last three.
 _TOP = re.compile(
-    rb"MemTotal: ++([0-9]{1,15}+) kB\nMemFree: ++([0-9]{1,15}+) kB\n(?:MemAvailable: ++([0-9]{1,15}+) kB\n)?"
+    rb"MemTotal: ++([0-9]{1,15}+) kB\nMemFree: ++([0-9]{1,15}+) kB\n"
+    rb"(?:MemAvailable: ++(?P<available>[0-9]{1,15}+) kB\n)?"
     rb"(?:Buffers: ++([0-9]{1,15}+) kB\n)?(?:Cached: ++([0-9]{1,15}+) kB\n)?"
 )
 _SWAP = re.compile(rb"\nSwapTotal: ++([0-9]{1,15}+) kB\nSwapFree: ++([0-9]{1,15}+) kB\n")
@@ -27,7 +27,7 @@ _ARC = re.compile(rb"^(size|c_min) +4 +(\d{1,18})$", re.M)
 
 @dataclass(frozen=True, slots=True)
 class MemoryUsage:
-    """Bytes."""
+    """The memory and swap of a node, in bytes."""
 
     total: int
     available: int
@@ -43,35 +43,64 @@ class MemoryUsage:
 
 
 def parse(text: bytes, arcstats: bytes = b"") -> MemoryUsage | Unsupported:
-    """/proc/meminfo, and ZFS's arcstats."""
+    """Parse /proc/meminfo and ZFS's arcstats."""
     fields = _read_fields(text, arcstats)
     return fields if isinstance(fields, Unsupported) else MemoryUsage(*fields)
 
 
 def _read_fields(text: bytes, arcstats: bytes) -> tuple[int, int, int, int, int, int, int, bool] | Unsupported:
+    """Return the fields of `MemoryUsage`, in its order. For each sample, a tuple is faster to build."""
     top = _TOP.match(text)
     if top is None:
         return malformed(text) if text else Unsupported("no /proc/meminfo")
-    total, unused, available, buffers, cached = [int(group or 0) * 1024 for group in top.groups()]
+    total, unused, available, buffers, cached = [int(kibibytes or 0) * 1024 for kibibytes in top.groups()]
     if not total:
         return malformed("MemTotal is 0")
-    estimated = top[3] is None
+
+    estimated = top["available"] is None
     if estimated:
-        slab = _SLAB.search(text)
-        shared = _SHARED.search(text)
-        available = unused + buffers + cached + (int(slab[1]) * 1024 if slab else 0)
-        available = max(unused, available - (int(shared[1]) * 1024 if shared else 0))
-    if arcstats and len(arc := dict(_ARC.findall(arcstats))) == 2:
-        reclaimable = max(0, min(int(arc[b"size"]) - int(arc[b"c_min"]), total - available))
+        available = _estimate_available(text, unused, buffers + cached)
+    if arcstats:
+        reclaimable = _find_reclaimable_arc(arcstats, total - available)
         available += reclaimable
         cached += reclaimable
-    swap = _SWAP.search(text)
-    swap_total, swap_free = (int(swap[1]) * 1024, int(swap[2]) * 1024) if swap else (0, 0)
-    return total, min(available, total), unused, buffers, cached, swap_total, min(swap_free, swap_total), estimated
+
+    swap_total = 0
+    swap_free = 0
+    if swap := _SWAP.search(text):
+        swap_total = int(swap[1]) * 1024
+        swap_free = min(int(swap[2]) * 1024, swap_total)
+    return total, min(available, total), unused, buffers, cached, swap_total, swap_free, estimated
+
+
+def _estimate_available(text: bytes, unused: int, caches: int) -> int:
+    """Estimate the available bytes for a kernel before 3.14, which has no MemAvailable.
+
+    As in older versions of `free`, they are the unused memory, the caches and the reclaimable slab, but not the shared
+    memory.
+    """
+    available = unused + caches
+    if slab := _SLAB.search(text):
+        available += int(slab[1]) * 1024
+    if shared := _SHARED.search(text):
+        available -= int(shared[1]) * 1024
+    return max(unused, available)
+
+
+def _find_reclaimable_arc(arcstats: bytes, used: int) -> int:
+    """Return the bytes that ZFS's cache (ARC) would give back, but at most `used`.
+
+    The kernel counts the whole cache as used, although it shrinks to `c_min` on demand.
+    """
+    arc = dict(_ARC.findall(arcstats))
+    if b"size" not in arc or b"c_min" not in arc:
+        return 0
+    above_minimum = int(arc[b"size"]) - int(arc[b"c_min"])
+    return max(0, min(above_minimum, used))
 
 
 def measure(out: dict[str, float], text: bytes, arcstats: bytes) -> None:
-    """Write the metrics into `out`."""
+    """Write the metrics of these two files into `out`. This is a faster way than `parse` and `metrics`."""
     fields = _read_fields(text, arcstats)
     if isinstance(fields, tuple):
         total, available, unused, _, _, swap_total, swap_free, _ = fields
@@ -85,6 +114,7 @@ def metrics(value: MemoryUsage) -> Mapping[str, float]:
 
 
 def _write_metrics(out: dict[str, float], total: int, available: int, unused: int, swap: int, swap_free: int) -> None:
+    """Write the metrics for these numbers of bytes into `out`."""
     out["mem"] = 100.0 * (total - available) / total
     out["mem.total"] = float(total)
     out["mem.free"] = float(available)

@@ -15,7 +15,7 @@ from .frame import Tier
 from .probe import Probe, malformed
 
 Counters = dict[bytes, tuple[int, int, int]]
-"""Name to bytes received, bytes sent, errors and drops in both directions, all since the interface came up."""
+"""By the name of the interface: bytes received, bytes sent, and all errors and drops, since it came up."""
 
 # face | bytes packets errs drop fifo frame compressed multicast | bytes packets errs drop fifo colls carrier compressed
 _LINE = re.compile(
@@ -40,45 +40,57 @@ class Interface:
 
 def counters(text: bytes, devices: Devices) -> Counters:
     """Parse the counters of physical interfaces."""
-    wanted = devices.net
-    return {
-        name: (int(received), int(sent), int(a) + int(b) + int(c) + int(d))
-        for name, received, a, b, sent, c, d in _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
-        if wanted(name)
-    }
+    by_interface = {}
+    rows = _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
+    for name, received, receive_errors, receive_drops, sent, send_errors, send_drops in rows:
+        if devices.net(name):
+            errors = int(receive_errors) + int(receive_drops) + int(send_errors) + int(send_drops)
+            by_interface[name] = (int(received), int(sent), errors)
+    return by_interface
 
 
 def measure(out: MutableMapping[str, float], before: Counters, after: Counters, seconds: float) -> None:
-    """Write rates between two samples into `out`. Interfaces whose counters decreased were replaced and are skipped."""
-    received = sent = errors = 0
-    known = False
-    for name, new in after.items():
-        old = before.get(name)
-        if old is None or new[0] < old[0] or new[1] < old[1] or new[2] < old[2]:
+    """Write the rates of all interfaces together, between two samples, into `out`.
+
+    An interface whose counters have decreased was replaced, and is skipped.
+    """
+    total_received = 0
+    total_sent = 0
+    total_errors = 0
+    has_rates = False
+    for name, (received, sent, errors) in after.items():
+        if name not in before:
             continue
-        known = True
-        received += new[0] - old[0]
-        sent += new[1] - old[1]
-        errors += new[2] - old[2]
-    if known:
-        out["net.rx"] = received / seconds
-        out["net.tx"] = sent / seconds
-        out["net.errors"] = errors / seconds
+        old_received, old_sent, old_errors = before[name]
+        if received < old_received or sent < old_sent or errors < old_errors:
+            continue
+        has_rates = True
+        total_received += received - old_received
+        total_sent += sent - old_sent
+        total_errors += errors - old_errors
+
+    if has_rates:
+        out["net.rx"] = total_received / seconds
+        out["net.tx"] = total_sent / seconds
+        out["net.errors"] = total_errors / seconds
 
 
 def parse(
     text: bytes, devices: Devices | None = None, before: Counters | None = None, seconds: float = 0.0
 ) -> tuple[Interface, ...] | Unsupported:
+    """Parse /proc/net/dev. The interfaces have rates if `before` has their counters from `seconds` ago."""
     if not text:
         return Unsupported("no /proc/net/dev")
     if not text.startswith(b"Inter-|"):
         return malformed(text)
+    after = counters(text, devices or Devices())
+
     interfaces: list[Interface] = []
-    for name, new in list(counters(text, devices or Devices()).items())[:MAX_DEVICES]:
-        out: dict[str, float] = {}
+    for name in list(after)[:MAX_DEVICES]:
+        rates: dict[str, float] = {}
         if before is not None and seconds > 0:
-            measure(out, before, {name: new}, seconds)
-        interfaces.append(Interface(clean(name, 64), out.get("net.rx"), out.get("net.tx"), out.get("net.errors")))
+            measure(rates, before, {name: after[name]}, seconds)
+        interfaces.append(Interface(clean(name, 64), rates.get("net.rx"), rates.get("net.tx"), rates.get("net.errors")))
     return tuple(interfaces)
 
 

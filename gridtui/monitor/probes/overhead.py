@@ -13,13 +13,14 @@ from .probe import Probe, malformed
 
 # pid (comm) state ppid pgrp session tty tpgid flags minflt cminflt majflt cmajflt utime stime cutime cstime
 _STAT = re.compile(
-    rb"\d+ \([^\n]{0,64}\) [A-Za-z](?: -?[0-9]{1,20}+){10} ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) "
+    rb"\d+ \([^\n]{0,64}\) [A-Za-z](?: -?[0-9]{1,20}+){10}"
+    rb" ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) ([0-9]{1,15}+) "
 )
 _TICK = 0.01  # USER_HZ is 100 on every architecture but alpha and ia64
 
 
 def parse(text: bytes) -> float | Unsupported:
-    """Return CPU seconds, including children."""
+    """Parse /proc/PID/stat into the CPU seconds of the process and of its children that have ended."""
     match = _STAT.match(text)
     if match is None:
         return malformed(text) if text else Unsupported("no /proc/PID/stat")

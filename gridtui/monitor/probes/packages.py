@@ -1,7 +1,7 @@
 """Packages that dpkg has left unconfigured, and the age of the package lists. Format: dpkg(1), "Package states".
 
-The times of the lists are those of their server, so a failed refresh does not make them look new. A mirror that rarely changes would look
-old, so `gridtui updates --refresh` leaves a file among them, which apt removes with its next update.
+The lists carry the times of their server, so a failed refresh does not make them look new. But a mirror that rarely
+changes would look old. So `gridtui updates --refresh` leaves a file among them, which apt removes with its next update.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from .probe import Probe, malformed
 
 @dataclass(frozen=True, slots=True)
 class Packages:
+    """The state of a node's package manager."""
+
     manager: str
     """`apt` or `dnf`."""
     age: float | None
-    """Seconds; None without lists."""
+    """The age of the package lists in seconds, or None without lists."""
     broken: tuple[str, ...] | None
-    """None while dpkg runs."""
+    """The packages that dpkg has left unconfigured. None while dpkg runs, because that is then normal."""
     stamp: str
     """Changes with the installed packages and the lists."""
     has_failed_upgrade: bool = False
@@ -35,27 +37,47 @@ class Packages:
 
 
 def parse(text: bytes) -> Packages | Unsupported:
-    """Parse `MANAGER NOW`, the times of the database, of the last refresh and of each list, and the unconfigured packages."""
+    """Parse the output of packages.sh.
+
+    Its first line is `MANAGER NOW`. Lines with a time follow: of the package database, of the last refresh, and of each
+    list. Then come the unconfigured packages, and `failed TIME` after a failed upgrade.
+    """
     if not text.strip():
         return Unsupported("neither apt nor dnf")
-    head = re.match(rb"(apt|dnf) (\d{1,11})\S*\n", text)
+    head = re.match(rb"(?P<manager>apt|dnf) (?P<now>\d{1,11})\S*\n", text)
     if not head:
         return malformed(text)
+
     times = [int(time) for time in re.findall(rb"^(\d{1,11})(?: \d+)?$", text, re.M)]
-    age = max(0, int(head[2]) - min(times[1], max(times[2:]))) if times[2:] else None
-    names = [clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M)]
-    names = names or ["an interrupted installation"] * (b"\ninterrupted" in text)
-    broken = None if b"\nbusy" in text else tuple(names)
+    age = None
+    if len(times) > 2:
+        _, refreshed, *list_times = times
+        age = max(0, int(head["now"]) - min(refreshed, max(list_times)))
+
     failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
     last_change = times[0] if times else 0
     has_failed_upgrade = failure is not None and int(failure[1]) >= last_change
-    return Packages(head[1].decode(), age, broken, str(times), has_failed_upgrade)
+    return Packages(head["manager"].decode(), age, _parse_broken(text), str(times), has_failed_upgrade)
+
+
+def _parse_broken(text: bytes) -> tuple[str, ...] | None:
+    """Return the unconfigured packages, or None while dpkg runs."""
+    if b"\nbusy" in text:
+        return None
+    names = tuple(clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M))
+    if not names and b"\ninterrupted" in text:
+        return ("an interrupted installation",)
+    return names
 
 
 def metrics(value: Packages) -> Mapping[str, float]:
-    broken = None if value.broken is None else max(len(value.broken), int(value.has_failed_upgrade))
-    values = {"updates.age": value.age, "packages.broken": broken}
-    return {name: float(number) for name, number in values.items() if number is not None}
+    """Return the metrics that are known. A failed upgrade counts as at least one broken package."""
+    out = {}
+    if value.age is not None:
+        out["updates.age"] = float(value.age)
+    if value.broken is not None:
+        out["packages.broken"] = float(max(len(value.broken), int(value.has_failed_upgrade)))
+    return out
 
 
 PROBE = Probe("packages", Tier.SLOW, parse, metrics, sections=("packages",))

@@ -1,7 +1,7 @@
 """Power source and battery charge. Format: the kernel's Documentation/ABI/testing/sysfs-class-power.
 
-A supply is `Mains`, `USB`, `Wireless`, `UPS` or `Battery`. Batteries of peripherals have the scope `Device` and are ignored. Servers,
-virtual machines and most desktops list no supply.
+A supply is `Mains`, `USB`, `Wireless`, `UPS` or `Battery`. The batteries of peripherals have the scope `Device`, and
+are ignored. Servers, virtual machines and most desktops list no supply.
 """
 
 from __future__ import annotations
@@ -23,9 +23,14 @@ _BATTERIES = frozenset({b"Battery", b"UPS"})
 _IDLE = frozenset({b"Full", b"Not charging"})
 _STATUSES = frozenset({b"Charging", b"Discharging", b"Not charging", b"Full", b"Unknown"})
 
+Supply = dict[bytes, bytes]
+"""The files of one power supply: their content by their name."""
+
 
 @dataclass(frozen=True, slots=True)
 class Power:
+    """Where a node gets its power from, and how full its batteries are."""
+
     on_battery: bool | None
     """None if neither the battery nor a charger reports its state."""
     batteries: int = 0
@@ -39,41 +44,52 @@ def parse(text: bytes) -> Power | Unsupported:
     """Parse `PATH:VALUE` lines."""
     if not text.strip():
         return Unsupported("no battery")
-    supplies: dict[bytes, dict[bytes, bytes]] = {}
-    for line in lines(text.rstrip(b"\n"), 6 * MAX_SUPPLIES):
+    supplies: dict[bytes, Supply] = {}
+    for line in lines(text.rstrip(b"\n"), 6 * MAX_SUPPLIES):  # each has up to six files
         match = _LINE.fullmatch(line)
         if match is None:
             return malformed(line)
-        supplies.setdefault(match[1], {})[match[2]] = match[3].strip()
+        name, file, content = match.groups()
+        supplies.setdefault(name, {})[file] = content.strip()
+
     own = [supply for supply in supplies.values() if supply.get(b"scope") != b"Device"]
     batteries = [supply for supply in own if supply.get(b"type") in _BATTERIES and supply.get(b"present") != b"0"]
     chargers = [supply for supply in own if supply.get(b"type") in _CHARGERS and b"online" in supply]
     if not batteries:
-        return Power(False) if chargers else Unsupported("no battery")
-    charges = [
-        min(100, int(value)) for supply in batteries if _CAPACITY.fullmatch(value := supply.get(b"capacity", b""))
-    ]
-    statuses = [supply.get(b"status", b"") for supply in batteries]
-    # A battery can discharge on a weak charger. Like the kernel (power_supply_is_system_supplied), count that as mains.
-    # Without a charger driver, only the battery's status is available.
-    if any(supply[b"online"] != b"0" for supply in chargers):
-        on_battery: bool | None = False
-    elif b"Discharging" in statuses:
-        on_battery = True
-    elif b"Charging" in statuses:
-        on_battery = False
-    else:
-        on_battery = True if chargers else False if any(status in _IDLE for status in statuses) else None
+        return Power(on_battery=False) if chargers else Unsupported("no battery")
+
+    capacities = [battery.get(b"capacity", b"") for battery in batteries]
+    charges = [min(100, int(capacity)) for capacity in capacities if _CAPACITY.fullmatch(capacity)]
+    statuses = [battery.get(b"status", b"") for battery in batteries]
     return Power(
-        on_battery=on_battery,
+        on_battery=_is_on_battery(chargers, statuses),
         batteries=len(batteries),
         percent=sum(charges) / len(charges) if charges else None,
         status=statuses[0].decode("ascii") if statuses[0] in _STATUSES else "",
     )
 
 
+def _is_on_battery(chargers: list[Supply], battery_statuses: list[bytes]) -> bool | None:
+    """Return whether the node runs on its batteries, or None if nothing tells."""
+    # A battery can discharge on a weak charger. Like the kernel (power_supply_is_system_supplied), count that as mains.
+    if any(charger[b"online"] != b"0" for charger in chargers):
+        return False
+    if b"Discharging" in battery_statuses:
+        return True
+    if b"Charging" in battery_statuses:
+        return False
+    if chargers:  # and all are offline
+        return True
+    # Without a driver for the charger, only the status of the batteries is available.
+    if any(status in _IDLE for status in battery_statuses):
+        return False
+    return None
+
+
 def metrics(value: Power) -> Mapping[str, float]:
-    numbers = {} if value.on_battery is None else {"battery.on": float(value.on_battery)}
+    numbers = {}
+    if value.on_battery is not None:
+        numbers["battery.on"] = float(value.on_battery)
     if value.percent is not None:
         numbers["battery"] = value.percent
     return numbers

@@ -1,4 +1,7 @@
-"""Pressure stall information. Format: the kernel's Documentation/accounting/psi.rst. Absent before Linux 4.20 and where disabled."""
+"""Pressure stall information: how long tasks have waited for CPU, memory or I/O.
+
+Format: the kernel's Documentation/accounting/psi.rst. It is absent before Linux 4.20, and where it is disabled.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from .frame import Tier
 from .probe import Probe, malformed
 
 _NAMES = ("psi.cpu", "psi.mem", "psi.io", "psi.mem.full", "psi.io.full")
+"""The metrics, in the order of the fields of `Pressure`."""
 _SOME = re.compile(rb"some avg10=(\d{1,3}\.\d\d) ")
 _FULL = re.compile(rb"\nfull avg10=(\d{1,3}\.\d\d) ")
 
@@ -27,7 +31,7 @@ class Pressure:
 
 
 def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
-    """/proc/pressure/cpu, memory and io."""
+    """Parse /proc/pressure/cpu, memory and io."""
     out: dict[str, float] = {}
     measure(out, cpu, memory, io)
     if not out:
@@ -36,13 +40,15 @@ def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
 
 
 def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
-    """Write the metrics into `out`."""
-    matches = _SOME.match(cpu), _SOME.match(memory), _SOME.match(io), _FULL.search(memory), _FULL.search(io)
-    if matches[0] or matches[1] or matches[2]:
-        for index, match in enumerate(matches):
-            if match:
-                share = float(match[1])
-                out[_NAMES[index]] = share if share < 100.0 else 100.0
+    """Write the metrics of the three files into `out`."""
+    some_matches = (_SOME.match(cpu), _SOME.match(memory), _SOME.match(io))
+    if not any(some_matches):
+        return
+    matches = (*some_matches, _FULL.search(memory), _FULL.search(io))
+    for index, match in enumerate(matches):
+        if match:
+            share = float(match[1])
+            out[_NAMES[index]] = share if share < 100.0 else 100.0
 
 
 def metrics(value: Pressure) -> Mapping[str, float]:

@@ -1,4 +1,8 @@
-"""What the other probes could not see, and which queries of `commands.sh` a node needs. Most need none, and are spared the extra sessions."""
+"""What the other probes could not see, and which queries a node needs.
+
+A query is a function of commands.sh that is too slow or too risky for the probe loop. Each costs an SSH session, and
+most nodes need none.
+"""
 
 from __future__ import annotations
 
@@ -13,23 +17,26 @@ from .probe import Probe
 
 
 class Home(NamedTuple):
-    """The network mount of the login's home directory; empty for a local one."""
+    """The network mount that holds the login's home directory. Its fields are empty for a local home."""
 
     point: str = ""
     source: str = ""
     address: str = ""
-    """Of an NFS server."""
+    """The address of the server, for NFS only."""
     hangs: bool = False
     """Whether it has not answered since an earlier sample of this loop."""
 
 
 @dataclass(frozen=True, slots=True)
 class Queries:
+    """What the controller has to ask a node outside the probe loop."""
+
     needed: frozenset[str] = frozenset()
+    """The queries that the node needs: `mounts`, `disks` and `containers`."""
     failed: frozenset[str] = frozenset()
     """Probes that ran out of time, and `nvidia-smi` if a card lacks it."""
     mounts: bytes = b""
-    """The list of `filesystems`, if some were not measured."""
+    """The list of mounts from the probe `filesystems`, if some were not measured."""
     stamp: str = ""
     """Changes with the login, sudoers, the installed script and the set of disks."""
     home: Home = Home()  # noqa: RUF009 - a tuple
@@ -38,23 +45,27 @@ class Queries:
 
 
 def parse(text: bytes, mounts: bytes) -> Queries:
+    """Parse the two sections that queries.sh prints."""
     words = frozenset(text[:200].decode(errors="replace").split())
+    stamp_lines = re.findall(rb"^stamp .*", text, re.M)
     return Queries(
-        words & {"mounts", "disks", "containers"},
-        words & {"temperatures", "faults", "nvidia-smi"},
-        mounts,
-        str(zlib.crc32(b"".join(re.findall(rb"^stamp .*", text, re.M)))),
-        _parse_home(text),
-        "dormant" in words,
+        needed=words & {"mounts", "disks", "containers"},
+        failed=words & {"temperatures", "faults", "nvidia-smi"},
+        mounts=mounts,
+        stamp=str(zlib.crc32(b"".join(stamp_lines))),
+        home=_parse_home(text),
+        is_dormant="dormant" in words,
     )
 
 
 def _parse_home(text: bytes) -> Home:
+    """Parse the line `home TYPE POINT SOURCE ADDRESS`, which may end in ` hangs`."""
     match = re.search(rb"^home (\S+) (/\S*) (\S+) ([0-9a-f.:]{0,45})( hangs)?$", text, re.M)
     if not match:
         return Home()
-    address = match[4].decode() if match[1].startswith(b"nfs") else ""
-    return Home(clean(match[2], 256), clean(match[3], 200), address, bool(match[5]))
+    mount_type, point, source, address, hangs = match.groups()
+    nfs_address = address.decode() if mount_type.startswith(b"nfs") else ""
+    return Home(clean(point, 256), clean(source, 200), nfs_address, bool(hangs))
 
 
 PROBE = Probe("queries", Tier.SLOW, parse, sections=("queries", "queries.mounts"))

@@ -1,7 +1,8 @@
-"""Whether the node needs a reboot, or has scheduled one with shutdown(8). Starts no process on the node.
+"""Whether the node needs a reboot, or has scheduled one with shutdown(8).
 
-Debian and Ubuntu create /run/reboot-required. Elsewhere, outside containers, the sign is that an upgrade removed the running kernel's
-modules (Arch, and Fedora after three kernels). A newer installed kernel alone is not detected.
+Debian and Ubuntu create /run/reboot-required. Elsewhere, outside containers, the sign is that an upgrade has removed
+the running kernel's modules. Arch does that at once, and Fedora after three kernels. A newer installed kernel alone is
+not detected.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True)
 class Reboot:
+    """Whether and why a node needs a reboot, and when one is scheduled."""
+
     required: bool
     reasons: tuple[str, ...] = ()
     due_in: float | None = None
@@ -33,9 +36,13 @@ def parse(text: bytes) -> Reboot | Unsupported:
     words = lines(text.rstrip(b"\n"), 8)
     if words[-1] != b"ok":
         return malformed(text) if text.strip() else Unsupported("not reported")
-    reasons = tuple(text for word, text in _REASONS.items() if word in words)
-    due = re.search(rb"^due (\d{1,11})\d{6} (\d{1,11})\b", text[:200], re.M)  # microseconds, and the node's clock
-    return Reboot(bool(reasons), reasons, int(due[1]) - int(due[2]) if due else None)
+    reasons = tuple(reason for word, reason in _REASONS.items() if word in words)
+
+    due_in = None
+    # The time of the reboot is in microseconds, whose six digits we skip. The node's clock follows.
+    if match := re.search(rb"^due (?P<due>\d{1,11})\d{6} (?P<now>\d{1,11})\b", text[:200], re.M):
+        due_in = int(match["due"]) - int(match["now"])
+    return Reboot(bool(reasons), reasons, due_in)
 
 
 def metrics(value: Reboot) -> Mapping[str, float]:

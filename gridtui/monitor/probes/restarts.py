@@ -1,7 +1,7 @@
-"""Services in a restart loop. Format: systemctl(1), `show`.
+"""Services that keep restarting. Format: systemctl(1), `show`.
 
-Asking systemd about every service would cost ten times the rest of a sample. So only those are asked that wait for a restart, or whose link
-in /run/systemd/units shows a recent start.
+Asking systemd about every service would cost ten times the rest of a sample. So restarts.sh only asks about those that
+wait for a restart, or whose link in /run/systemd/units shows a recent start.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ WINDOW = 300.0
 
 
 def parse(text: bytes) -> RuleReadings | Unsupported:
-    """Parse paragraphs of properties, followed by `status N`."""
+    """Parse a paragraph of properties for each service, followed by `status N` with the exit status of systemctl."""
     if not text:
         return Unsupported("no systemd")
     if not text.endswith(b"status 0"):
@@ -26,9 +26,11 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     for paragraph in text.split(b"\n\n", 1000)[:1000]:
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
         count = re.search(rb"^NRestarts=([1-9]\d{0,9})$", paragraph, re.M)
-        if name and count and re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M):
+        is_alive = re.search(rb"^ActiveState=(?:active|activating|deactivating)$", paragraph, re.M)
+        if name and count and is_alive:
             unit = clean(name[1])
-            readings[unit] = Reading(float(count[1]), f"{unit} keeps restarting ({int(count[1])} restarts)")
+            restarts = int(count[1])
+            readings[unit] = Reading(float(restarts), f"{unit} keeps restarting ({restarts} restarts)")
     return {"units.restarts": readings}
 
 

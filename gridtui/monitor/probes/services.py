@@ -1,4 +1,7 @@
-"""List, inspect and change systemd units, on demand. Formats: systemctl(1) `list-units`, `list-unit-files` and `show`."""
+"""List, inspect and change systemd units on demand: the script services.sh, and parsers for its output.
+
+Formats: systemctl(1) `list-units`, `list-unit-files` and `show`.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,16 @@ VERBS = ("start", "stop", "restart", "reload", "enable", "disable", "reset-faile
 LIMIT = 2 << 20
 """Output limit in bytes: about 10,000 units."""
 MISSING = "not installed"
+"""The state of a unit that the node does not have."""
 CONTAINER = "container:"
 """Begins the name of a container, as in the sources of logs."""
 
 _TYPES = ("service", "socket", "timer", "path", "mount", "automount", "swap", "target", "scope", "slice", "device")
 _NAME = r"[A-Za-z0-9:_.@\\-]{1,255}"
+# A line of `list-units`: name, load state, state, detail, description.
 # Older systemd puts a dot or an asterisk in front even of plain lists.
 _LOADED = re.compile(rf"(?:[^ -~] |\* )? *({_NAME}) +([a-z-]{{1,32}}) +([a-z-]{{1,32}}) +(\S{{1,32}}) *(.*)")
+# A line of `list-unit-files`: the name, and whether it starts at the boot.
 _FILE = re.compile(rf"^({_NAME}) +([a-z-]{{1,32}})", re.M)
 _TIME = re.compile(r"(2\d{3})-(0[1-9]|1[0-2])-(\d\d) (\d\d):(\d\d):(\d\d) UTC", re.A)
 _ACCESS = re.compile(
@@ -80,91 +86,152 @@ def unit_name(text: str) -> str:
     if not stem or kind not in _TYPES:
         stem = text
         kind = "service"
-    if not stem or stem[0] in "-@." or stem[-1] == "@" or not re.fullmatch(_NAME, f"{stem}.{kind}"):
-        raise UsageError(f"invalid unit name `{clean(text, 60)}`", hint="try `nginx`, `getty@tty1` or `fstrim.timer`")
-    return f"{stem}.{kind}"
+    name = f"{stem}.{kind}"
+
+    has_valid_start = bool(stem) and not stem.startswith(("-", "@", "."))
+    is_template = stem.endswith("@")
+    if not has_valid_start or is_template or not re.fullmatch(_NAME, name):
+        shown = clean(text, 60)
+        raise UsageError(f"invalid unit name `{shown}`", hint="try `nginx`, `getty@tty1` or `fstrim.timer`")
+    return name
 
 
 def parse_list(output: bytes) -> tuple[Service, ...]:
     """Parse the reply to `list`. Raises ProbeError."""
-    loaded, installed = _split(output, 2)
-    files = dict(_FILE.findall(installed))
+    loaded_units, unit_files = _split_reply(output, 2)
+    boot_states = dict(_FILE.findall(unit_files))
+
     services = {}
-    for line in loaded.split("\n"):
+    for line in loaded_units.split("\n"):
         match = _LOADED.fullmatch(line)
-        if match and (match[2], match[3]) != ("not-found", "inactive"):
-            services[match[1]] = _listed(match[1], match[3], match[4], files.get(match[1], ""), match[5][:300])
-    # systemd unloads stopped units that nothing refers to. Before version 245, aliases are listed as enabled or static.
-    for name, boot in files.items():
-        if name not in services and boot == "disabled" and "@." not in name:
-            services[name] = _listed(name, "inactive", "dead", boot, "")
+        if match is None:
+            continue
+        name, load_state, state, detail, description = match.groups()
+        if not _is_missing(load_state, state):
+            services[name] = _build_listed(name, state, detail, boot_states.get(name, ""), description[:300])
+
+    # systemd unloads stopped units that nothing refers to, so we add the disabled ones from their files. We leave out
+    # the others, because aliases are listed as enabled or static before version 245.
+    for name, boot in boot_states.items():
+        is_template = "@." in name
+        if name not in services and boot == "disabled" and not is_template:
+            services[name] = _build_listed(name, "inactive", "dead", boot, "")
     return tuple(services.values())
 
 
+def _is_missing(load_state: str, state: str) -> bool:
+    """Whether systemd only knows a unit's name: it has no file, and is neither running nor failed."""
+    return load_state == "not-found" and state == "inactive"
+
+
 @lru_cache(4096)  # most nodes have the same units
-def _listed(name: str, state: str, detail: str, boot: str, description: str) -> Service:
-    return Service(name, state, clean(detail), boot, "" if description == name else clean(description.strip(), 256))
+def _build_listed(name: str, state: str, detail: str, boot: str, description: str) -> Service:
+    """Return a unit of a listing, with sanitised text. A description that only repeats the name is dropped."""
+    if description == name:
+        description = ""
+    return Service(name, state, clean(detail), boot, clean(description.strip(), 256))
 
 
 def parse_show(output: bytes) -> Service:
     """Parse the reply to `show`. Raises ProbeError."""
-    return _parse_properties(_split(output, 1)[0])
+    (properties,) = _split_reply(output, 1)
+    return _parse_properties(properties)
 
 
 def parse_change(output: bytes) -> tuple[Service, Service, str]:
     """Parse the reply to a verb: the unit before and after, and systemctl's error or ''. Raises ProbeError."""
-    before, reply, after = _split(output, 3)
+    before, reply, after = _split_reply(output, 3)
     *lines, status = reply.strip().split("\n")
-    causes = [line for line in lines if not line.startswith(("See ", "Warning:", "Synchronizing", "Executing"))]
-    error = "" if status == "0" else clean(" ".join(causes) or f"systemctl exited with status {status}", 300)
+
+    error = ""
+    if status != "0":
+        causes = [line for line in lines if not line.startswith(("See ", "Warning:", "Synchronizing", "Executing"))]
+        error = clean(" ".join(causes) or f"systemctl exited with status {status}", 300)
     return _parse_properties(before), _parse_properties(after), error
 
 
-def _split(output: bytes, count: int) -> list[str]:
+def _split_reply(output: bytes, count: int) -> list[str]:
+    """Split the output of services.sh into its `count` parts. Raises ProbeError if it has failed or is incomplete."""
     if len(output) >= LIMIT:
         raise ProbeError(f"too many units: the list exceeds {LIMIT >> 20} MiB")
-    body, _, last = output.decode("utf-8", "replace").strip().rpartition("\n")
-    if last != "@end":
-        raise ProbeError(clean(last, 200) or "no reply from the node")
+    body, _, last_line = output.decode("utf-8", "replace").strip().rpartition("\n")
+    if last_line != "@end":
+        raise ProbeError(clean(last_line, 200) or "no reply from the node")
     parts = re.split(r"^@$", body, flags=re.M)
     if len(parts) != count:
         raise ProbeError("unexpected reply from the node")
     return parts
 
 
+class _Properties:
+    """The lines `NAME=VALUE` that services.sh prints about one unit."""
+
+    def __init__(self, text: str) -> None:
+        self._lines = text.split("\n")
+        self._values = {}
+        for line in self._lines:
+            name, _, value = line.partition("=")
+            self._values[name] = value
+
+    def get(self, name: str) -> str:
+        """Return a property as sanitised text, or "" if it is missing."""
+        return clean(self._values.get(name, ""), 1024)
+
+    def get_number(self, name: str) -> int | None:
+        """Return a property as a number, or None. For "not set", systemd prints 2**64 - 1, which has 20 digits."""
+        text = self.get(name)
+        return int(text) if re.fullmatch("[0-9]{1,18}", text) else None
+
+    def is_carrier(self, unit: str) -> bool:
+        """Whether our own login, or one of its ancestors, runs in this unit."""
+        return f"Carrier={unit}" in self._lines
+
+
 def _parse_properties(text: str) -> Service:
-    lines = text.split("\n")
-    fields = {name: value for name, _, value in (line.partition("=") for line in lines)}
-
-    def get(name: str) -> str:
-        return clean(fields.get(name, ""), 1024)
-
-    def number(name: str) -> int | None:
-        return int(get(name)) if re.fullmatch("[0-9]{1,18}", get(name)) else None  # 2**64 - 1 means "not set"
-
-    name, state, detail = get("Id"), get("ActiveState"), get("SubState")
+    """Parse what services.sh prints about one unit. Raises ProbeError."""
+    properties = _Properties(text)
+    name = properties.get("Id")
+    state = properties.get("ActiveState")
     if not state or not re.fullmatch(_NAME, name):
         raise ProbeError("unexpected reply from the node")
-    if (get("LoadState"), state) == ("not-found", "inactive"):
+    if _is_missing(properties.get("LoadState"), state):
         return Service(name, MISSING)
-    if state == "failed":
-        detail = f"exit {get('ExecMainStatus')}" if get("Result") == "exit-code" else get("Result")
-    since = _TIME.search(get("StateChangeTimestamp"))
-    now = number("Now")
-    dependants = tuple(sorted({*f"{get('RequiredBy')} {get('BoundBy')} {get('ConsistsOf')}".split()}))
+
+    dependants: set[str] = set()
+    for relation in ("RequiredBy", "BoundBy", "ConsistsOf"):
+        dependants.update(properties.get(relation).split())
+    affects_access = any(_ACCESS.fullmatch(unit) or properties.is_carrier(unit) for unit in (name, *dependants))
+
     return Service(
-        name,
-        state,
-        detail,
-        get("UnitFileState"),
-        get("Description"),
-        age=now - calendar.timegm(tuple(map(int, since.groups()))) if since and now else None,
-        pid=number("MainPID") or None,
-        memory=number("MemoryCurrent"),
-        restarts=number("NRestarts"),
-        dependants=dependants,
-        triggers=tuple(get("TriggeredBy").split()),
-        linked=get("Link") == name,
-        affects_access=any(_ACCESS.fullmatch(unit) or f"Carrier={unit}" in lines for unit in (name, *dependants)),
-        needs_sudo=get("Uid") != "0",
+        name=name,
+        state=state,
+        detail=_describe_failure(properties) if state == "failed" else properties.get("SubState"),
+        boot=properties.get("UnitFileState"),
+        description=properties.get("Description"),
+        age=_compute_age(properties),
+        pid=properties.get_number("MainPID") or None,
+        memory=properties.get_number("MemoryCurrent"),
+        restarts=properties.get_number("NRestarts"),
+        dependants=tuple(sorted(dependants)),
+        triggers=tuple(properties.get("TriggeredBy").split()),
+        linked=properties.get("Link") == name,
+        affects_access=affects_access,
+        needs_sudo=properties.get("Uid") != "0",
     )
+
+
+def _describe_failure(properties: _Properties) -> str:
+    """Say why a unit has failed, such as `exit 3` or `timeout`."""
+    result = properties.get("Result")
+    if result == "exit-code":
+        return "exit " + properties.get("ExecMainStatus")
+    return result
+
+
+def _compute_age(properties: _Properties) -> int | None:
+    """Return the seconds for which a unit has been in its state, or None if that is unknown."""
+    timestamp = _TIME.search(properties.get("StateChangeTimestamp"))
+    now = properties.get_number("Now")
+    if not timestamp or not now:
+        return None
+    return now - calendar.timegm(tuple(map(int, timestamp.groups())))

@@ -16,8 +16,9 @@ from pathlib import Path
 from ..._base.scripts import read_stripped_script
 
 _FOLDER = Path(__file__).parent
-_OPEN_ENDS = ("{", "(", "|", "&", ";;", "; then", "; do")
-"""The ends of lines after which the shell allows no semicolon."""
+# The shell allows no semicolon after these.
+_OPEN_OPERATORS = ("{", "(", "|", "&", ";;")
+_OPEN_KEYWORDS = ("then", "else", "do")
 
 
 @cache
@@ -34,7 +35,8 @@ def read_compact(name: str) -> str:
     for line in text.splitlines():
         opens_case = line.startswith("case ") and line.endswith(" in")
         is_bare_pattern = expects_pattern and line.endswith(")")  # such as `slow)`, with its commands on further lines
-        if opens_case or is_bare_pattern or line == "else" or line.endswith(_OPEN_ENDS):
+        is_open = line.endswith(_OPEN_OPERATORS) or line.split()[-1] in _OPEN_KEYWORDS
+        if opens_case or is_bare_pattern or is_open:
             pieces.append(f"{line} ")
         elif line == "}":
             pieces.append("};\n")

@@ -1,4 +1,7 @@
-"""Temperatures. Formats: the kernel's Documentation/hwmon/sysfs-interface.rst and driver-api/thermal/sysfs-api.rst (millidegrees)."""
+"""Temperatures, from the kernel's sensor chips (hwmon) and thermal zones.
+
+Formats: the kernel's Documentation/hwmon/sysfs-interface.rst and driver-api/thermal/sysfs-api.rst (millidegrees).
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,17 @@ from .probe import Probe, lines
 
 MAX_SENSORS = 512
 
+# Such as `/sys/class/hwmon/hwmon3/temp1_input:61125` or `/sys/class/thermal/thermal_zone0/type:cpu`.
 _LINE = re.compile(
-    rb"/sys/class/(hwmon/hwmon|thermal/thermal_zone)(\d{1,5})/(?:device/)?(name|type|temp|temp(\d{1,4})_(input|label|crit)):(.*)"
+    rb"/sys/class/(?P<chip>(?:hwmon/hwmon|thermal/thermal_zone)\d{1,5})/(?:device/)?"
+    rb"(?P<file>name|type|temp|temp(?P<index>\d{1,4})_(?P<role>input|label|crit)):(?P<value>.*)"
 )
 _MILLI = re.compile(rb"-?\d{1,7}")
 # Unconnected sensors report extreme values such as -128 or 255 degrees.
 _LOWEST = -55.0
 _HIGHEST = 150.0
 # The analogue inputs of Nuvoton, Winbond and ITE chips. Their other inputs pass on the CPU's own sensor.
-_ANALOGUE = re.compile(r"(?:nct6|w836|it8[5-7])\w* (?:(AUXTIN)\d*|SYSTIN|CPUTIN|temp\d+)$")
+_ANALOGUE = re.compile(r"(?:nct6|w836|it8[5-7])\w* (?:(?P<auxiliary>AUXTIN)\d*|SYSTIN|CPUTIN|temp\d+)$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,34 +39,51 @@ class Temperature:
 
 
 def is_connected(item: Temperature) -> bool:
-    """An analogue input without a sensor reads up to 127 °C for ever. An auxiliary one is rarely connected."""
-    match = _ANALOGUE.search(item.sensor)
-    return match is None or item.celsius < (90 if match[1] else 99)
+    """Whether a real sensor is behind this temperature.
+
+    An analogue input without a sensor reads up to 127 °C for ever. An auxiliary input is rarely connected, so we
+    believe it less.
+    """
+    analogue = _ANALOGUE.search(item.sensor)
+    if analogue is None:
+        return True
+    highest_credible = 90 if analogue["auxiliary"] else 99
+    return item.celsius < highest_credible
 
 
 def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
-    """Lines `PATH:VALUE` of hwmon's and the thermal zones' files."""
-    names: dict[tuple[bytes, bytes], str] = {}
-    labels: dict[tuple[bytes, bytes, bytes], str] = {}
-    inputs: dict[tuple[bytes, bytes, bytes], float] = {}
-    limits: dict[tuple[bytes, bytes, bytes], float] = {}
+    """Parse the lines `PATH:VALUE` that temperatures.sh prints."""
+    chip_names: dict[bytes, str] = {}
+    # These are by chip, such as `hwmon/hwmon3`, and by the index of the sensor. A thermal zone has an empty index.
+    labels: dict[tuple[bytes, bytes], str] = {}
+    readings: dict[tuple[bytes, bytes], float] = {}
+    limits: dict[tuple[bytes, bytes], float] = {}
     for line in lines(text, 4 * MAX_SENSORS):
         match = _LINE.fullmatch(line)
         if match is None:
             continue
-        kind, number, file, index, what, value = match.groups()
+        chip, file, index, role, value = match.groups(b"")
         if file in (b"name", b"type"):
-            names[kind, number] = clean(value, 32)
-        elif what == b"label":
-            labels[kind, number, index] = clean(value, 32)
-        elif _MILLI.fullmatch(value) and _LOWEST < (celsius := int(value) / 1000) < _HIGHEST:
-            (limits if what == b"crit" else inputs)[kind, number, index or b""] = celsius
+            chip_names[chip] = clean(value, 32)
+        elif role == b"label":
+            labels[chip, index] = clean(value, 32)
+        elif _is_plausible(value):
+            table = limits if role == b"crit" else readings
+            table[chip, index] = int(value) / 1000
+
     temperatures: list[Temperature] = []
-    for (kind, number, index), celsius in list(inputs.items())[:MAX_SENSORS]:
-        base = names.get((kind, number)) or f"{kind.decode().rpartition('/')[2]}{number.decode()}"
-        label = labels.get((kind, number, index)) or (f"temp{index.decode()}" if index else "")
-        temperatures.append(Temperature(f"{base} {label}".strip(), celsius, limits.get((kind, number, index))))
+    for (chip, index), celsius in list(readings.items())[:MAX_SENSORS]:
+        chip_name = chip_names.get(chip) or chip.decode().rpartition("/")[2]
+        label = labels.get((chip, index), "")
+        if index and not label:
+            label = "temp" + index.decode()
+        temperatures.append(Temperature(f"{chip_name} {label}".strip(), celsius, limits.get((chip, index))))
     return tuple(filter(is_connected, temperatures)) or Unsupported("no temperature sensors")
+
+
+def _is_plausible(millidegrees: bytes) -> bool:
+    """Whether this text is a temperature that a connected sensor could report."""
+    return bool(_MILLI.fullmatch(millidegrees)) and _LOWEST < int(millidegrees) / 1000 < _HIGHEST
 
 
 def metrics(value: tuple[Temperature, ...]) -> Mapping[str, float]:

@@ -1,6 +1,7 @@
-"""Units whose current run has no result yet. Format: systemctl(1), `list-units --plain --no-legend`, then `show` of timers.
+"""Units whose current run has no result yet.
 
-systemd forgets that a unit has failed as soon as it starts again. A daemon is repaired once it runs, but a backup only once it has ended.
+systemd forgets that a unit has failed as soon as it starts again. A daemon is repaired once it runs, but a backup only
+once it has ended. Format: systemctl(1), `list-units --plain --no-legend`, and then `show` of timers.
 """
 
 from __future__ import annotations
@@ -13,9 +14,12 @@ from ...model import Unsupported, clean
 from .frame import Tier
 from .probe import Probe
 
+# Such as `backup.service loaded activating start`. Older systemd puts a dot or an asterisk in front.
 _CHANGING = re.compile(rb"^(?:[^ -~]{1,4} |\* )? {0,8}(\S{1,256}) +\S{1,32} +(?:de)?activating ", re.M)
 _REPEATS = re.compile(rb"^Timers\w{1,16}=\{ On(?:Calendar|Unit)", re.M)
-"""Other timers may start a daemon after the boot."""
+"""A property of a timer that repeats. Other timers may start a daemon once, after the boot."""
+_RECENT = 120
+"""Seconds for which the last sample may not show that a unit has started."""
 
 
 def parse(text: bytes) -> tuple[str, ...] | Unsupported:
@@ -30,22 +34,27 @@ def parse(text: bytes) -> tuple[str, ...] | Unsupported:
 
 
 def build_query(units: Iterable[str]) -> bytes:
-    """Return a script that asks about units which failed before a reboot. That also makes systemd forget."""
-    return (
-        f"systemctl show -p Id,TriggeredBy,ActiveState,InactiveExitTimestampMonotonic -- {shlex.join(units)}\n".encode()
-    )
+    """Return a script that asks about units which failed before a reboot. A reboot also makes systemd forget that."""
+    properties = "Id,TriggeredBy,ActiveState,InactiveExitTimestampMonotonic"
+    names = shlex.join(units)
+    return f"systemctl show -p {properties} -- {names}\n".encode()
 
 
 def parse_awaited(text: bytes, uptime: float) -> tuple[str, ...]:
-    """Return the units that a timer has yet to start, or has started so recently that the last sample may not show it."""
+    """Parse the reply to `build_query`, and return the units that a timer has yet to start or has only just started."""
     names = []
     for paragraph in text.split(b"\n\n"):
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)
         start = re.search(rb"^InactiveExitTimestampMonotonic=(\d{1,20})$", paragraph, re.M)
-        if name and start and re.search(rb"^TriggeredBy=.*\.timer", paragraph, re.M):
-            is_recent = abs(uptime - int(start[1]) / 1e6) < 120 and b"ActiveState=inactive" not in paragraph
-            if start[1] == b"0" or is_recent:
-                names.append(clean(name[1], 256))
+        has_timer = re.search(rb"^TriggeredBy=.*\.timer", paragraph, re.M)
+        if not (name and start and has_timer):
+            continue
+
+        never_started = start[1] == b"0"
+        seconds_since_start = uptime - int(start[1]) / 1e6
+        just_started = abs(seconds_since_start) < _RECENT and b"ActiveState=inactive" not in paragraph
+        if never_started or just_started:
+            names.append(clean(name[1], 256))
     return tuple(names)
 
 

@@ -12,8 +12,11 @@ from .probe import Probe, lines, malformed
 
 MAX_UNITS = 512
 
+# Such as `backup.service loaded failed failed Nightly backup`.
 # Older systemd puts a dot or an asterisk in front even of plain lists.
-_UNIT = re.compile(rb"(?:[^ -~]{1,4} |\* )? *(\S{1,256}\.[a-z]{1,16}) +(\S{1,32}) +failed +\S{1,32}(?: +(.*))?")
+_UNIT = re.compile(
+    rb"(?:[^ -~]{1,4} |\* )? *(?P<name>\S{1,256}\.[a-z]{1,16}) +\S{1,32} +failed +\S{1,32}(?: +(?P<description>.*))?"
+)
 _STATUS = re.compile(rb"status (\d{1,3})")
 
 
@@ -36,8 +39,13 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
         return malformed(last)
     if status[1] != b"0":
         return Unsupported(f"systemctl exited with status {status[1].decode()}", obstacle=Obstacle.SYSTEMCTL_FAILED)
-    matches = [match for line in listed if (match := _UNIT.fullmatch(line.rstrip()))]
-    return tuple(Unit(clean(match[1], 256), clean(match[3] or b"", 256)) for match in matches[:MAX_UNITS])
+
+    units = []
+    for line in listed:
+        if match := _UNIT.fullmatch(line.rstrip()):
+            name, description = match.groups(b"")
+            units.append(Unit(clean(name, 256), clean(description, 256)))
+    return tuple(units[:MAX_UNITS])
 
 
 def metrics(value: tuple[Unit, ...]) -> Mapping[str, float]:

@@ -20,9 +20,14 @@ from .packages import Packages
 COMMAND = "exec /bin/sh -s gridtui-updates count"
 NAME = r"[A-Za-z0-9][\w+.:-]{0,199}"
 """A package's name, which is safe in a shell."""
+# In the `release` line of one of apt's sources: an archive, label or codename with `security`, or Ubuntu's ESM.
 _SECURITY = re.compile(r"(?i)[ ,][aln]=[^,]*security|,o=UbuntuESM")
+# The package in a line such as `RHSA-2026:1 Important/Sec. curl-8.2-1.el9.x86_64`. dnf 5 writes `security Important`.
 _ADVISORY = re.compile(r"^\S+ +(?:(?:\w+/)?Sec\.?|security +\S+) +(\S+)-[^-\s]+-[^-\s]+", re.M)
+# The name and version in a line of `dnf check-update`, such as `curl.x86_64 8.2-1.el9 baseos`.
 _AVAILABLE = re.compile(rf"^({NAME})\.\w+\s+(?:0:)?(\S+-\S+)\s+\S+ *$", re.M | re.A)
+# One package in `apt-cache policy`: its name, its installed and its new version, and the table of all its versions.
+_POLICY = re.compile(rf"^({NAME}):\n  Installed: (\S+)\n  Candidate: (\S+)\n((?: .*\n)*)", re.M | re.A)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +44,8 @@ class PackageUpdate:
 
 @dataclass(frozen=True, slots=True)
 class PendingUpdates:
+    """The updates that a node's package lists offer."""
+
     system: Packages
     packages: tuple[PackageUpdate, ...]
     knows_security: bool
@@ -46,7 +53,7 @@ class PendingUpdates:
     warning: str = ""
 
     def count(self) -> dict[str, float]:
-        """Return the metrics. Old or incomplete lists cannot show that nothing is pending."""
+        """Return the metrics. A count of 0 is left out if the lists are old or incomplete, because it may be wrong."""
         due = [package for package in self.packages if package.state != "phased"]
         counts = {"updates": len(due)}
         if self.knows_security:
@@ -70,48 +77,70 @@ def build_count_input() -> bytes:
 
 
 def split_sections(output: bytes) -> dict[str, str]:
-    """Raises ProbeError if the last section is not `@end`."""
-    _, *parts = re.split(r"^@(\w+)\n", output.decode("utf-8", "replace"), flags=re.M)
-    if parts[-2:-1] != ["end"]:
+    """Return the text after each line `@NAME`, by that name. The texts of a repeated name are joined.
+
+    Raises ProbeError if the last section is not `@end`.
+    """
+    _, *pieces = re.split(r"^@(\w+)\n", output.decode("utf-8", "replace"), flags=re.M)
+    names = pieces[::2]
+    texts = pieces[1::2]
+    if not names or names[-1] != "end":
         raise ProbeError("incomplete reply from the node")
+
     sections: dict[str, str] = {}
-    for name, text in zip(parts[::2], parts[1::2], strict=True):
+    for name, text in zip(names, texts, strict=True):
         sections[name] = sections.get(name, "") + text
     return sections
 
 
 def parse_updates(sections: Mapping[str, str]) -> PendingUpdates:
-    """Raises ProbeError."""
+    """Parse the sections that `list_updates` prints. Raises ProbeError if the node could not list its updates."""
     system = packages.parse(sections.get("packages", "").encode())
     if isinstance(system, Unsupported):
         raise ProbeError(f"cannot list updates: {system.why}")
     if "error" in sections:
-        if system.age is None:
-            return PendingUpdates(system, (), False)
-        raise ProbeError(f"cannot list updates: {find_error(sections['error'])}")
-    warning = find_error(sections["warnings"]) if sections.get("warnings", "").strip() else ""
+        if system.age is None:  # the node has no package lists yet
+            return PendingUpdates(system, (), knows_security=False)
+        raise ProbeError("cannot list updates: " + find_error(sections["error"]))
+
+    warnings = sections.get("warnings", "")
+    warning = find_error(warnings) if warnings.strip() else ""
     if system.manager == "dnf":
         return PendingUpdates(system, tuple(_read_dnf(sections)), "advisories" in sections, warning)
-    sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", sections.get("sources", ""), re.M)
-    secure = {source for source, release in sources if _SECURITY.search(f",{release}")}
-    return PendingUpdates(system, tuple(_read_apt(sections, secure)), bool(secure), warning)
+    security_sources = _find_security_sources(sections.get("sources", ""))
+    return PendingUpdates(system, tuple(_read_apt(sections, security_sources)), bool(security_sources), warning)
 
 
 def find_error(output: str) -> str:
-    """Return the line of a package manager's output that says what is wrong."""
-    lines = re.findall(r"^(?:E|Error): (.+)", output, re.M) or re.findall(r"^(?:W: )?(.*\S)", output, re.M)[-1:]
-    return clean(lines[0], 300) if lines else "no reason given"
+    """Return the line of a package manager's output that says what is wrong: its first error, or else its last line."""
+    errors = re.findall(r"^(?:E|Error): (.+)", output, re.M)
+    if errors:
+        return clean(errors[0], 300)
+    lines = re.findall(r"^(?:W: )?(.*\S)", output, re.M)
+    if lines:
+        return clean(lines[-1], 300)
+    return "no reason given"
 
 
-def _read_apt(sections: Mapping[str, str], secure: set[str]) -> Iterator[PackageUpdate]:
+def _find_security_sources(policy: str) -> set[str]:
+    """Return apt's sources that provide security updates. Each is a line `PRIORITY SOURCE` and a line `release ...`."""
+    sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", policy, re.M)
+    return {source for source, release in sources if _SECURITY.search(f",{release}")}
+
+
+def _read_apt(sections: Mapping[str, str], security_sources: set[str]) -> Iterator[PackageUpdate]:
+    """Yield apt's updates, each with the reason why it would not be installed, if there is one."""
     held = sections.get("held", "").split()
     possible = set(re.findall(r"^Inst (\S+)", sections.get("possible", ""), re.M))
-    entry = rf"^({NAME}):\n  Installed: (\S+)\n  Candidate: (\S+)\n((?: .*\n)*)"
-    for name, old, new, table in re.findall(entry, sections.get("versions", ""), re.M | re.A):
-        # A later version from another suite contains the security fixes before it.
-        candidate = re.search(rf"^ {{5}}{re.escape(new)} .*", table, re.M)
-        newer = table[candidate.start() if candidate else 0 :].partition("\n *** ")[0]
-        is_security = not secure.isdisjoint(re.findall(r"^ {6,}-?\d+ (.+)", newer, re.M))
+    for name, old, new, table in _POLICY.findall(sections.get("versions", "")):
+        # The table lists the versions from new to old. Each is indented by five spaces, and its sources by more.
+        candidate = re.search(r"^ {5}" + re.escape(new) + " .*", table, re.M)
+        from_candidate = table[candidate.start() :] if candidate else table
+        # `***` marks the installed version. A later version from another suite contains the security fixes before it.
+        newer_versions, _, _ = from_candidate.partition("\n *** ")
+        sources = re.findall(r"^ {6,}-?\d+ (.+)", newer_versions, re.M)
+        is_security = not security_sources.isdisjoint(sources)
+
         update = PackageUpdate(name, clean(old, 100), clean(new, 100), is_security)
         if name in held:
             yield replace(update, state="held")
@@ -119,17 +148,30 @@ def _read_apt(sections: Mapping[str, str], secure: set[str]) -> Iterator[Package
             yield update
         elif candidate and "(phased " in candidate[0] and not is_security:
             yield replace(update, state="phased")
+        elif "possible" in sections:
+            yield replace(update, state="kept-back")
         else:
-            yield replace(update, state="kept-back" if "possible" in sections else "pending")
+            yield update
 
 
 def _read_dnf(sections: Mapping[str, str]) -> Iterator[PackageUpdate]:
-    def read(section: str) -> dict[str, str]:
-        return dict(_AVAILABLE.findall(sections.get(section, "").partition("Obsoleting")[0]))
-
+    """Yield dnf's updates. One is held if it is available, but not allowed by dnf's excludes and version locks."""
     installed = dict(re.findall(r"^(\S+) (\S+)$", sections.get("installed", ""), re.M))
-    secure = set(_ADVISORY.findall(sections.get("advisories", "")))
-    allowed = read("allowed" if "allowed" in sections else "available")
-    for name, new in (read("available") | allowed).items():
-        old = clean(installed.get(name, ""), 100)
-        yield PackageUpdate(name, old, clean(new, 100), name in secure, "pending" if name in allowed else "held")
+    with_advisory = set(_ADVISORY.findall(sections.get("advisories", "")))
+    available = _parse_check_update(sections.get("available", ""))
+    allowed = _parse_check_update(sections["allowed"]) if "allowed" in sections else available
+
+    for name, new in (available | allowed).items():
+        yield PackageUpdate(
+            name,
+            old=clean(installed.get(name, ""), 100),
+            new=clean(new, 100),
+            security=name in with_advisory,
+            state="pending" if name in allowed else "held",
+        )
+
+
+def _parse_check_update(output: str) -> dict[str, str]:
+    """Return the new version of each package in the output of `dnf check-update`."""
+    updates, _, _ = output.partition("Obsoleting")
+    return dict(_AVAILABLE.findall(updates))

@@ -16,13 +16,15 @@ _BOOT = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 @dataclass(frozen=True, slots=True)
 class Uptime:
+    """How long a node has been running, and which boot this is."""
+
     seconds: float
     boot_id: str
     """Random, chosen at boot; '' where the node hides it."""
 
 
 def parse(boot: bytes, uptime: bytes) -> Uptime | Unsupported:
-    """The boot id and /proc/uptime."""
+    """Parse the file with the boot id, and /proc/uptime."""
     match = _UPTIME.match(uptime)
     if match is None:
         return malformed(uptime) if uptime else Unsupported("no /proc/uptime")

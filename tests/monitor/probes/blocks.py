@@ -44,7 +44,8 @@ class Machine:
             f"{self.uptime:.2f} 99.00\n",
             f"{self.loads}\n",
             stat + "intr 5 0 0\nctxt 1\n",
-            "MemTotal:        1000 kB\nMemFree:          200 kB\nMemAvailable:     400 kB\nBuffers: 1 kB\nCached: 2 kB\nSwapTotal:  0 kB\nSwapFree: 0 kB\n",
+            "MemTotal:        1000 kB\nMemFree:          200 kB\nMemAvailable:     400 kB\n"
+            "Buffers: 1 kB\nCached: 2 kB\nSwapTotal:  0 kB\nSwapFree: 0 kB\n",
             "",
             disks,
             NETWORK + nets,

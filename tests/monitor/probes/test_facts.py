@@ -1,4 +1,4 @@
-"""Facts: recorded answers (`facts/<case>/answer` and `expected.json`), the real command here, and answers of any bytes."""
+"""Facts: recorded answers (`facts/<case>/answer` and `expected.json`), the real command, and arbitrary bytes."""
 
 from __future__ import annotations
 

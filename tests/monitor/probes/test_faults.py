@@ -246,7 +246,10 @@ def test_a_container_on_cgroup_v2_has_its_own_values():
         b"cpus 64\nio\n/proc/1/stat:1 (a b) S" + b" 0" * 18 + b" 90000 0\n/sys/fs/cgroup/memory.max:1024000\n"
         b"/sys/fs/cgroup/cpu.max:150000 100000\ntasks 9\n/proc/7/task/7/stat"
     )
-    own = b"1 (sh) S\n1024000\nactive_file 102400\ninactive_file 102400\nusage_usec 9\nuser_usec 2000000\nsystem_usec 1000000\n"
+    own = (
+        b"1 (sh) S\n1024000\nactive_file 102400\ninactive_file 102400\n"
+        b"usage_usec 9\nuser_usec 2000000\nsystem_usec 1000000\n"
+    )
     host = b"MemTotal: 9999 kB\nMemFree: 1 kB\nSwapTotal: 0 kB\nSwapFree: 0 kB\n"
     disk = b"   8       0 sda 1 2 3 4 5 6 7 8 9 10 11\n"
     files = [

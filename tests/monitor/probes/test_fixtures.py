@@ -1,6 +1,7 @@
 """Recorded probe output: `<probe>/<case>/` holds one file per input, and `expected.json`.
 
-Add a directory to add a case. A missing file means empty input. The NVIDIA cases are written from the documented format.
+Add a directory to add a case. A missing file means empty input.
+The NVIDIA cases are written from the documented format.
 """
 
 from __future__ import annotations

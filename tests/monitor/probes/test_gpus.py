@@ -1,4 +1,4 @@
-"""From fake GPUs, through the real loop and launcher in real shells, to problems, the board, placement and a job's devices."""
+"""Fake GPUs with the real loop and launcher in real shells: problems, the board, placement and a job's devices."""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""The real loop in real shells: agrees with the tools of this machine, leaves nothing behind, and is not stopped by what it finds."""
+"""The real loop in real shells.
+
+It agrees with the tools of this machine, leaves nothing behind, and is not stopped by what it finds.
+"""
 
 from __future__ import annotations
 
@@ -540,6 +543,21 @@ def test_the_loop_arrives_whole_however_much_dd_reads(dd: str) -> None:
         assert "disk" in here.ask(Tier.SLOW).metrics
 
 
+def test_a_loop_that_arrives_in_two_parts_is_not_read_byte_by_byte(tmp_path: Path) -> None:
+    need("strace")
+    trace = tmp_path / "trace"
+    text = script(new_nonce())
+    window = 24576  # that of Dropbear
+    command = ["strace", "-f", "-qq", "-e", "trace=read", "-o", str(trace), "dash", "-c", LOOP]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+        assert process.stdin is not None
+        process.stdin.write(text[:window])
+        until(lambda: trace.exists() and '"nonce=' in trace.read_text())
+        out, _ = process.communicate(text[window:] + b"1 fast\n", timeout=30)
+    assert out.endswith(b" end 1\n")
+    assert trace.read_text().count("read(0,") < 1000
+
+
 class Checks:
     """Runs one loop after the other, as `check` does, on made-up files. Its programs note their calls."""
 
@@ -607,7 +625,10 @@ def test_systemd_is_asked_about_a_start_until_it_was_no_restart(shell: tuple[str
         b"-d /run/systemd/system", b"-d /" + b" " * 18
     )
     (tmp_path / "units").mkdir()
-    reply = f'for i; do case $i in *.service) echo $i >>{tmp_path}/calls; printf "Id=$i\\n"; cat {tmp_path}/state;; esac; done'
+    reply = (
+        f"for i; do case $i in *.service) echo $i >>{tmp_path}/calls; "
+        f'printf "Id=$i\\n"; cat {tmp_path}/state;; esac; done'
+    )
     program(tmp_path, "systemctl", reply)
 
     def start(name: str, age: float, restarts: int) -> None:

@@ -90,7 +90,8 @@ def test_the_engines_error_is_preferred_to_sudos(tools: Path) -> None:
     tool(
         tools,
         "docker",
-        'echo "Cannot connect to the Docker daemon at unix:///var/run/docker.sock. Is the docker daemon running?"; exit 1',
+        'echo "Cannot connect to the Docker daemon at unix:///var/run/docker.sock. '
+        'Is the docker daemon running?"; exit 1',
     )
     tool(tools, "sudo", 'echo "sudo: a password is required" >&2; exit 1')
     for sudo in (False, True):

@@ -1,4 +1,4 @@
-"""Blocks into samples: rates over the node's own time, slow values carried on, and nothing that a node sends can break it."""
+"""Blocks into samples: rates use the node's own time, slow values are carried on, and no output breaks the sampler."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ def take(reading: Sampler, block: Block) -> Sample:
 
 def move(machine: Machine, seconds: float = 2.0) -> None:
     machine.uptime += seconds
-    # user 20, nice 10, system 15, idle 130, iowait 10, irq 5, softirq 5, steal 5: 200 ticks on the first core, idle on the second
+    # user 20, nice 10, system 15, idle 130, iowait 10, irq 5, softirq 5, steal 5:
+    # 200 ticks on the first core, idle on the second
     machine.cores[0] = [old + new for old, new in zip(machine.cores[0], [20, 10, 15, 130, 10, 5, 5, 5], strict=True)]
     machine.cores[1][3] += 200
     machine.disks["vda"] = (100 + 4000, 200 + 2000, 300 + 500)
