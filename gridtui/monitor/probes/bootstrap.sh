@@ -16,10 +16,11 @@ for try in 1 2; do
 done
 
 # Read the rest, or everything if dd is missing. This drops newlines, but the loop also works without them.
+rest=
 while IFS= read -r line; do
-    loop=$loop$line
+    rest=$rest$line
     case $line in
         *'#end') break ;;
     esac
 done
-eval "$loop"
+eval "$loop$rest"
