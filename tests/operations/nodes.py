@@ -269,7 +269,7 @@ class RecordedChannel(SimChannel):
             is_undone = self._name in self._nodes.list_done("playbook ssh")
             self._send(b"" if is_undone else b"playbook ssh\n", b"", 0)
         elif action == "list containers":  # sudo lets the login list root's container without a password
-            mark = re.search(r"@[0-9a-f]{16}", self._command)[0]
+            mark = "@" + re.search(r"nonce=([0-9a-f]{16})", self._command)[1]
             container = "0123456789ab\tapp\tapp:1\tUp 5 days\t\n= 0123456789ab false always"
             self._send(f"{mark} docker root 0\n{container}\n{mark} end\n".encode(), b"", 0)
         else:
