@@ -110,7 +110,7 @@ def build_input(function: str, *words: str, sudo: bool, refused: Iterable[str] =
     sudo_prefix = shlex.quote("sudo -n" if sudo else "")
     refused_programs = shlex.quote(" ".join(refused))
     call = shlex.join(("run_query", function, *words))
-    return f"{functions}sudo={sudo_prefix}\nrefused={refused_programs}\n{call}\n".encode(errors="replace")
+    return f"{functions}sudo={sudo_prefix}; refused={refused_programs}; {call}\n".encode(errors="replace")
 
 
 def strip_noise(stdout: bytes) -> bytes | None:

@@ -167,6 +167,6 @@ def test_the_short_path_agrees_with_the_full_one(pieces: list[bytes], requests: 
             return str(error)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Decoder, "_read_whole", lambda *_: None)
+        patch.setattr(Decoder, "_read_single_fast_block", lambda *_: None)
         expected = decode()
     assert decode() == expected
