@@ -187,8 +187,9 @@ def test_an_undo_of_users_says_first_whom_it_cannot_remove(busy_uids, warns):
 
 def test_only_the_default_packages_of_base_count_as_ours():
     defaults = yaml.safe_load((shipped() / "roles/base/defaults/main.yml").read_text())
-    names = "|".join(defaults["base_packages"] + defaults["base_time_packages"]).split("|")
-    assert f"BASE_PACKAGES='{' '.join(names)}'" in read_shared_functions()
+    for variable in ("base_packages", "base_time_packages"):
+        names = "|".join(defaults[variable]).split("|")
+        assert f"{variable.upper()}='{' '.join(names)}'" in read_shared_functions()
 
 
 def test_the_owners_automatic_conf_is_kept():

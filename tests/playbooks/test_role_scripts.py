@@ -262,11 +262,10 @@ def test_a_saved_home_leaves_the_owner_of_files_that_are_linked_elsewhere(node: 
     node.program("chown", 'shift 2; for path; do echo "chown ${path##*/}"; done')
     node.file("home/jobs/own")
     (node.root / "elsewhere").hardlink_to(node.file("home/jobs/shared"))
-    functions = node.relocate((ROLES / "record/files/record.sh").read_text().partition("\nverb=$1")[0])
-    variables = {"CHECK": "0", "LOG": os.devnull, "home": f"{node.root}/home/jobs", "uid": str(os.getuid())}
-    output = subprocess.check_output(
-        ["sh", "-c", f"{functions}\nsave_home jobs"], env={"PATH": f"{node.root}/bin", **variables}, text=True
-    )
+    functions = node.relocate((ROLES / "record/files/record.sh").read_text().removesuffix('main "$@"\n'))
+    call = f"save_home jobs {os.getuid()} {node.root}/home/jobs"
+    variables = {"PATH": f"{node.root}/bin", "CHECK": "0", "LOG": os.devnull}
+    output = subprocess.check_output(["sh", "-c", functions + call], env=variables, text=True)
     assert "chown own" in output and "chown shared" not in output
 
 

@@ -1,5 +1,9 @@
 #!/usr/bin/python
-"""Write several files and directories in one task, because each `copy` takes a second. Runs on the node."""
+"""Write several files and directories in one task, because each `copy` takes a second. Runs on the node.
+
+In the functions below, `module` is Ansible's object for this run, and `entry` is one item of the option `files`: a
+dictionary with the keys that DOCUMENTATION lists. In Ansible's "check mode", nothing may be changed.
+"""
 
 import hashlib
 import os
@@ -26,46 +30,54 @@ options:
       mode: {description: Its permissions in octal., type: str}
       owner: {description: Its owner., type: str, default: root}
       group: {description: Its group., type: str, default: root}
-      validate: {description: A command that has to accept the file before it is replaced; C(%s) is its path., type: str}
+      validate:
+        description: A command that has to accept the file before it is replaced; C(%s) is its path.
+        type: str
   checksums:
     description: A file in the role's record. It gets the SHA-256 of what was written, so that later edits can be found.
     type: path
 """
 
+ENTRY_OPTIONS = {
+    "path": {"type": "path", "required": True},
+    "content": {"type": "str"},
+    "absent": {"type": "bool", "default": False},
+    "mode": {"type": "str"},
+    "owner": {"type": "str", "default": "root"},
+    "group": {"type": "str", "default": "root"},
+    "validate": {"type": "str"},
+}
+FILE_MODE = "0644"
+FOLDER_MODE = "0755"
+
 
 def main():
-    one = {
-        "path": {"type": "path", "required": True},
-        "content": {"type": "str"},
-        "absent": {"type": "bool", "default": False},
-        "mode": {"type": "str"},
-        "owner": {"type": "str", "default": "root"},
-        "group": {"type": "str", "default": "root"},
-        "validate": {"type": "str"},
-    }
+    """Validate all entries, then write them in order, and report the changed paths to Ansible."""
     module = AnsibleModule(
         argument_spec={
-            "files": {"type": "list", "elements": "dict", "required": True, "options": one},
+            "files": {"type": "list", "elements": "dict", "required": True, "options": ENTRY_OPTIONS},
             "checksums": {"type": "path"},
         },
         supports_check_mode=True,
     )
-    changed = []
+    changed_paths = []
     diffs = []
     try:
-        for file in module.params["files"]:
-            validate(module, file)
-        for file in module.params["files"]:
-            write = folder if file["content"] is None and not file["absent"] else replace
-            if write(module, file, diffs):
-                changed.append(file["path"])
-            record_checksum(module, file)
+        for entry in module.params["files"]:
+            validate(module, entry)
+        for entry in module.params["files"]:
+            if write_entry(module, entry, diffs):
+                changed_paths.append(entry["path"])
+            record_checksum(module, entry)
     except OSError as error:
-        module.fail_json(msg=f"cannot write {file['path']}: {error.strerror}", changed=bool(changed), paths=changed)
-    module.exit_json(changed=bool(changed), paths=changed, diff=diffs if module._diff else [])
+        message = f"cannot write {entry['path']}: {error.strerror}"
+        module.fail_json(msg=message, changed=bool(changed_paths), paths=changed_paths)
+
+    shown_diffs = diffs if module._diff else []
+    module.exit_json(changed=bool(changed_paths), paths=changed_paths, diff=shown_diffs)
 
 
-def read(path):
+def read_bytes(path):
     """Return a file's bytes, or None if it does not exist."""
     try:
         with open(path, "rb") as stream:
@@ -74,20 +86,51 @@ def read(path):
         return None
 
 
-def validate(module, file):
-    """Fail on invalid input before any file is written."""
-    path = file["path"]
+def is_folder(entry):
+    """Whether an entry stands for a directory, and not for a file to write or to remove."""
+    return entry["content"] is None and not entry["absent"]
+
+
+def validate(module, entry):
+    """End the module with an error if an entry's path is not absolute, or its `validate` command rejects its text."""
+    path = entry["path"]
     if not os.path.isabs(path):
         module.fail_json(msg=f"invalid path {path}: it must be absolute")
-    # In check mode the validator's package may not be installed yet.
-    if module.check_mode or not file["validate"] or file["content"] is None or read(path) == file["content"].encode():
+    if module.check_mode:
+        return  # the validator's package may not be installed yet
+    if not entry["validate"] or entry["content"] is None:
         return
-    with tempfile.NamedTemporaryFile(dir=module.tmpdir) as new:
-        new.write(file["content"].encode())
-        new.flush()
-        status, output, error = module.run_command(file["validate"].replace("%s", shlex.quote(new.name)))
-    if status:
-        module.fail_json(msg=f"invalid content for {path}, no file was changed: {(error or output).strip()}")
+    content = entry["content"].encode()
+    if read_bytes(path) == content:
+        return
+
+    with tempfile.NamedTemporaryFile(dir=module.tmpdir) as candidate:
+        candidate.write(content)
+        candidate.flush()
+        command = entry["validate"].replace("%s", shlex.quote(candidate.name))
+        status, output, error = module.run_command(command)
+    if status != 0:
+        reason = (error or output).strip()
+        module.fail_json(msg=f"invalid content for {path}, no file was changed: {reason}")
+
+
+def write_entry(module, entry, diffs):
+    """Make an entry's path what the entry says, and return whether anything changed. Adds to the list `diffs`."""
+    if is_folder(entry):
+        return write_folder(module, entry, diffs)
+    return write_file(module, entry, diffs)
+
+
+def build_diff(path, before, after):
+    """Return the change of a path from the text `before` to the text `after`, as Ansible shows it with --diff."""
+    return {"before_header": path, "after_header": path, "before": before, "after": after}
+
+
+def decode_for_diff(content):
+    """Return a file's bytes as text. None, for a missing file, gives an empty text."""
+    if content is None:
+        return ""
+    return content.decode("utf-8", "replace")
 
 
 def make_folders(path):
@@ -99,63 +142,92 @@ def make_folders(path):
         os.umask(umask)
 
 
-def folder(module, file, diffs):
-    """Create a directory; return whether anything changed."""
-    path = file["path"]
-    missing = not os.path.isdir(path)
-    if missing:
-        diffs.append({"before_header": path, "after_header": path, "before": "", "after": "a directory\n"})
-        if module.check_mode:
-            return True
+def write_folder(module, entry, diffs):
+    """Create an entry's directory and set its permissions. Return whether anything changed."""
+    path = entry["path"]
+    if os.path.isdir(path):
+        return set_permissions(module, entry, path, FOLDER_MODE)
+
+    diffs.append(build_diff(path, "", "a directory\n"))
+    if not module.check_mode:
         make_folders(path)
-    return set_permissions(module, file, path, "0755") or missing
+        set_permissions(module, entry, path, FOLDER_MODE)
+    return True
 
 
-def replace(module, file, diffs):
-    """Write or remove a file; return whether anything changed."""
-    path = file["path"]
-    before = read(path)
-    after = None if file["absent"] else file["content"].encode()
+def write_file(module, entry, diffs):
+    """Write an entry's file, or remove it if it is to be absent. Return whether anything changed."""
+    path = entry["path"]
+    # None stands for a file that does not exist.
+    before = read_bytes(path)
+    after = None if entry["absent"] else entry["content"].encode()
+
+    # A link is replaced even if its target has the right content.
     if before == after and not os.path.islink(path):
-        return after is not None and set_permissions(module, file, path, "0644")
-    old, new = ((text or b"").decode("utf-8", "replace") for text in (before, after))
-    diffs.append({"before_header": path, "after_header": path, "before": old, "after": new})
+        if after is None:
+            return False
+        return set_permissions(module, entry, path, FILE_MODE)
+
+    diffs.append(build_diff(path, decode_for_diff(before), decode_for_diff(after)))
     if module.check_mode:
         return True
     if after is None:
         os.unlink(path)
-        return True
-    make_folders(os.path.dirname(path))
-    # Not atomic_move: it makes a new file readable for everyone until the mode is set again.
-    descriptor, temporary = tempfile.mkstemp(prefix=".gridtui-", dir=os.path.dirname(path))
-    module.add_cleanup_file(temporary)
-    with open(descriptor, "wb") as stream:
-        stream.write(after)
-        stream.flush()
-        os.fsync(descriptor)
-    set_permissions(module, file, temporary, "0644")
-    module.set_context_if_different(temporary, module.selinux_default_context(path), False)
-    os.replace(temporary, path)
+    else:
+        replace_atomically(module, entry, after)
     return True
 
 
-def record_checksum(module, file):
-    """Append a line in the format of sha256sum, unless it is there. Earlier lines stay valid, as after a rollback."""
-    path = module.params["checksums"]
-    content = "" if file["absent"] else file["content"]  # a file that appears there is an edit too
-    if module.check_mode or content is None or not path or not os.path.isdir(os.path.dirname(path)):
+def replace_atomically(module, entry, content):
+    """Write the bytes to a temporary file with the entry's permissions, and rename it to the entry's path.
+
+    Ansible's own atomic_move would make a new file readable for everyone until its mode is set again.
+    """
+    path = entry["path"]
+    folder = os.path.dirname(path)
+    make_folders(folder)
+
+    descriptor, temporary = tempfile.mkstemp(prefix=".gridtui-", dir=folder)
+    module.add_cleanup_file(temporary)
+    with open(descriptor, "wb") as stream:
+        stream.write(content)
+        stream.flush()
+        os.fsync(descriptor)
+
+    set_permissions(module, entry, temporary, FILE_MODE)
+    selinux_context = module.selinux_default_context(path)
+    module.set_context_if_different(temporary, selinux_context, changed=False)
+    os.replace(temporary, path)
+
+
+def record_checksum(module, entry):
+    """Add the checksum of an entry's file to the file that the option `checksums` names, unless it is there.
+
+    The lines have the format of sha256sum. Earlier lines for the same path stay, because a rollback may bring their
+    content back.
+    """
+    checksums_path = module.params["checksums"]
+    if module.check_mode or is_folder(entry) or not checksums_path:
         return
+    if not os.path.isdir(os.path.dirname(checksums_path)):
+        return  # the role has no record
+
+    # A removed file is listed as empty. So a file that appears there later counts as an edit too.
+    content = "" if entry["absent"] else entry["content"]
     checksum = hashlib.sha256(content.encode()).hexdigest()
-    line = f"{checksum}  {file['path']}".encode()
-    if line not in (read(path) or b"").splitlines():
-        with open(path, "ab") as stream:
+    line = f"{checksum}  {entry['path']}".encode()
+
+    recorded = read_bytes(checksums_path) or b""
+    if line not in recorded.splitlines():
+        with open(checksums_path, "ab") as stream:
             stream.write(line + b"\n")
 
 
-def set_permissions(module, file, path, default_mode):
-    """Set mode and owner; return whether they changed."""
-    wanted = dict(file, path=path, mode=file["mode"] or default_mode, follow=True)
-    return module.set_fs_attributes_if_different(module.load_file_common_arguments(wanted), False)
+def set_permissions(module, entry, path, default_mode):
+    """Give `path` the entry's mode, owner and group, and return whether they changed."""
+    wanted = dict(entry, path=path, mode=entry["mode"] or default_mode, follow=True)
+    attributes = module.load_file_common_arguments(wanted)
+    return module.set_fs_attributes_if_different(attributes, changed=False)
 
 
 if __name__ == "__main__":
