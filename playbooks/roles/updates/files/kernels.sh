@@ -1,59 +1,84 @@
-# shellcheck shell=sh disable=SC2016
-# Which new kernels would boot without NVIDIA's module: the one rule for `gridtui updates` and for automatic updates. Changes nothing.
+# shellcheck shell=sh disable=SC2016 # the quoted programs are for awk and dpkg
+# Finds the new kernels that would boot without NVIDIA's module. It is the one rule for `gridtui updates` and for
+# automatic updates. This file only defines functions, which change nothing. It is put in front of hold.sh, updates.sh
+# and gridtui/ops/updates.sh.
 #
-# Ubuntu ships that module in one package for each kernel, such as linux-modules-nvidia-550-server-open-6.8.0-45-generic. It needs
-# one exact version of the driver, but no kernel depends on it. So if the driver must wait, apt installs the kernel alone.
+# Ubuntu ships that module in one package for each kernel, such as linux-modules-nvidia-550-open-6.8.0-45-generic.
+# The end of that name, 6.8.0-45-generic, is the kernel's "release". The package needs one exact version of the
+# driver, but no kernel depends on it. So if the driver must wait, apt installs the kernel alone.
 
+# Prints the names of the packages that dpkg has installed, completely or in part.
 list_dpkg_packages() {
-    dpkg-query -W -f '${db:Status-Status} ${Package}\n' | awk '$1 != "config-files" && $1 != "not-installed" { print $2 }'
+    dpkg-query -W -f '${db:Status-Status} ${Package}\n' |
+        awk '$1 != "config-files" && $1 != "not-installed" { print $2 }'
 }
 
-# DKMS builds the module for any kernel.
+# Succeeds if this node gets NVIDIA's module from a Debian package for each kernel.
+# It does not need those if it has DKMS, which builds the module for any kernel.
 needs_module_packages() {
     list_dpkg_packages | awk '
         /^linux-modules-nvidia-[0-9]/ { has_packages = 1 }
         /^nvidia-.*dkms/ { has_dkms = 1 }
-        END { exit !(has_packages && !has_dkms) }'
+        END { if (!has_packages || has_dkms) exit 1 }
+    '
 }
 
-# The same for rpm. akmods builds packages named kmod-nvidia-RELEASE on the node.
+# Succeeds if this node gets NVIDIA's module from a prebuilt rpm package.
+# With akmods, it also has packages named kmod-nvidia-RELEASE, but builds them itself for any kernel, as with DKMS.
 needs_kmod_packages() {
     rpm -qa --qf '%{NAME}\n' '*nvidia*' | awk '
         /^kmod-nvidia|^nvidia.*-kmod$/ { has_packages = 1 }
         /dkms|^akmod-/ { builds_modules = 1 }
-        END { exit !(has_packages && !builds_modules) }'
+        END { if (!has_packages || builds_modules) exit 1 }
+    '
 }
 
-# Read the output of `apt-get -s`, and print the release of each kernel that it installs without a module.
+# Reads the output of `apt-get --simulate`, and prints the release of each kernel that it installs without a module.
 # A kernel that is older than one with a module does not count, because the newest one boots.
 list_kernels_without_module() {
     {
         list_dpkg_packages | sed 's/^/Have /'
         cat
     } | label_kernels | LC_ALL=C sort -V | awk '
+        # The kernels come from the oldest to the newest. Each complete one cancels those before it.
         $2 == "complete" { releases = "" }
         $2 == "lacking" { releases = releases $1 "\n" }
-        END { printf "%s", releases }'
+        END { printf "%s", releases }
+    '
 }
 
-# Print `RELEASE complete` for each kernel that will have a module, and `RELEASE lacking` for each new one that will not.
+# Reads `Have PACKAGE` for the installed packages, and then apt's plan, with `Inst PACKAGE` and `Remv PACKAGE`.
+# Prints `RELEASE complete` for each kernel that will have a module, and `RELEASE lacking` for each new one without.
 label_kernels() {
     awk '
-        $1 != "Have" && $1 != "Inst" && $1 != "Remv" { next }
-        $2 ~ /^linux-modules-nvidia-[0-9]/ && match($2, /-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-.*/) {
-            module_release[$2] = substr($2, RSTART + 1)
-            if ($1 == "Remv") delete module_release[$2]
+        {
+            action = $1
+            package = $2
         }
-        $2 ~ /^linux-image-(unsigned-)?[0-9]/ {
-            release = $2
+        action != "Have" && action != "Inst" && action != "Remv" { next }
+
+        # A package with a module. Its name ends in a dash and the release.
+        package ~ /^linux-modules-nvidia-[0-9]/ && match(package, /-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-.*/) {
+            release_of_module[package] = substr(package, RSTART + 1)
+            if (action == "Remv") delete release_of_module[package]
+        }
+
+        # A package with a kernel. It is new if no line `Have` has named it before.
+        package ~ /^linux-image-(unsigned-)?[0-9]/ {
+            release = package
             sub(/^linux-image-(unsigned-)?/, "", release)
-            if (!(release in is_new)) is_new[release] = ($1 == "Inst")
+            if (!(release in is_new)) is_new[release] = (action == "Inst")
         }
+
         END {
-            for (name in module_release) has_module[module_release[name]]
+            for (package in release_of_module) has_module[release_of_module[package]] = 1
             for (release in is_new) {
-                if (release in has_module) print release, "complete"
-                else if (is_new[release]) print release, "lacking"
+                if (release in has_module) {
+                    print release, "complete"
+                } else if (is_new[release]) {
+                    print release, "lacking"
+                }
             }
-        }'
+        }
+    '
 }

@@ -1,60 +1,110 @@
-# Finds out whether the node's own files win over the role's settings for apt. Changes nothing.
-# The argument is the text of the role's file. Fails if updates would stay off, and prints a note for other lost settings.
+# Finds out whether the node's own files override the role's settings for apt. It changes nothing.
+# The role `updates` runs it as root before it writes its file. The only argument is the text of that file.
+#
+# It fails if automatic updates would stay off, and prints a note for each other setting that would be overridden.
+# To find out, it lets apt read the role's file in a temporary directory: first alone, and then with the later files.
 set -eu
 LC_ALL=C
 export LC_ALL
-PARTS=/etc/apt/apt.conf.d
-OURS=60gridtui
+# apt reads the files in this directory in the order of their names, and then the main file. The last value wins.
+PARTS_DIR=/etc/apt/apt.conf.d
+MAIN_FILE=/etc/apt/apt.conf
+OUR_NAME=60gridtui
 
+# Prints an error, and exits.
 die() {
     echo "$*" >&2
     exit 1
 }
 
-# apt reads its files in the order of their names, and apt.conf last.
+# Prints the files in $PARTS_DIR that apt reads after the role's.
 list_later_files() {
-    printf '%s\n' "$PARTS"/* | awk -v ours="$PARTS/$OURS" '$0 > ours'
+    printf '%s\n' "$PARTS_DIR"/* | awk -v our_path="$PARTS_DIR/$OUR_NAME" '$0 > our_path'
 }
 
-# Prints the settings that apt takes from the files in $copy, and from one more.
-read_settings() { # file
-    printf 'Dir::Etc::parts "%s"; Dir::Etc::main "%s";\n' "$copy/parts" "$1" >"$copy/apt.conf"
-    APT_CONFIG=$copy/apt.conf apt-config dump --no-empty APT::Periodic APT::Update Unattended-Upgrade
+# read_settings MAIN_FILE
+# Prints the settings for automatic updates that apt takes from the files in $trial_dir/parts, and from the main file.
+# Each is a line `NAME "VALUE";`, or `NAME:: "VALUE";` for an item of a list.
+read_settings() {
+    local main_file="$1"
+    printf 'Dir::Etc::parts "%s"; Dir::Etc::main "%s";\n' "$trial_dir/parts" "$main_file" >"$trial_dir/apt.conf"
+    APT_CONFIG=$trial_dir/apt.conf apt-config dump --no-empty APT::Periodic APT::Update Unattended-Upgrade
 }
 
-# By the last part of the name, because a file may have the other parts as nested blocks.
-name_files_with() { # setting
-    pattern="^[^/]*\\b${1##*::}\\b([^-:]|::[^A-Za-z]|\$)"
-    files=$(printf '%s\n' "$(list_later_files)" /etc/apt/apt.conf | xargs -d '\n' grep -lisE "$pattern" | paste -s -d ' ')
-    echo "${files:-a file in $PARTS}"
+# name_files_with SETTING
+# Prints the paths of the later files that mention a setting such as APT::Periodic::Enable, on one line, for a message.
+name_files_with() {
+    local setting="$1"
+    # Search for the last part of the name only, because a file may have the other parts as nested blocks.
+    local last_part="${setting##*::}"
+    # Not after a slash, which begins a comment. Not as the beginning of a longer name, such as NAME-Time or NAME::Item.
+    local pattern="^[^/]*\\b$last_part\\b([^-:]|::[^A-Za-z]|\$)"
+    local files
+    files=$(
+        printf '%s\n' "$(list_later_files)" "$MAIN_FILE" |
+            xargs -d '\n' grep -lisE "$pattern" |
+            paste -s -d ' '
+    )
+    echo "${files:-a file in $PARTS_DIR}"
 }
 
-refuse_if_off() { # setting
-    value=$(printf '%s\n' "$effective" | sed -n "s/^$1 \"\(.*\)\";/\1/Ip")
+# require_turned_on SETTING SETTINGS
+# Exits if the setting is off or missing in SETTINGS, which come from read_settings.
+require_turned_on() {
+    local setting="$1"
+    local settings="$2"
+    local value files
+    # The value in the line `SETTING "VALUE";`. apt ignores the case of names.
+    value=$(printf '%s\n' "$settings" | sed -n "s/^$setting \"\(.*\)\";/\1/Ip")
     case $value in
         '' | 0 | 0[smhd] | no | false | off)
-            die "automatic updates would stay off, because $(name_files_with "$1") turns off $1; fix: remove that line"
+            files=$(name_files_with "$setting")
+            die "automatic updates would stay off, because $files turns off $setting; fix: remove that line"
             ;;
     esac
 }
 
-for service in apt-daily.service apt-daily-upgrade.service; do
-    if [ "$(systemctl is-enabled $service 2>/dev/null)" = masked ]; then
-        die "automatic updates would stay off, because their service is masked; fix: systemctl unmask $service"
-    fi
-done
+# Exits if someone has masked a service that automatic updates need.
+require_unmasked_services() {
+    local service
+    for service in apt-daily.service apt-daily-upgrade.service; do
+        if [ "$(systemctl is-enabled $service 2>/dev/null)" = masked ]; then
+            die "automatic updates would stay off, because their service is masked; fix: systemctl unmask $service"
+        fi
+    done
+}
 
-copy=$(mktemp -d -p /run)
-trap 'rm -rf "$copy"' EXIT
-mkdir "$copy/parts"
-printf '%s\n' "$1" >"$copy/parts/$OURS"
-wanted=$(read_settings /dev/null)
-list_later_files | xargs -r -d '\n' ln -s -t "$copy/parts"
-effective=$(read_settings /etc/apt/apt.conf)
+# report_overridden WANTED EFFECTIVE
+# Prints a note for each of the WANTED settings that is not among the EFFECTIVE ones. Both come from read_settings.
+report_overridden() {
+    local wanted="$1"
+    local effective="$2"
+    local setting
+    # sed leaves only the name of each setting, without the `::` of a list.
+    printf '%s\n' "$wanted" | grep -vxF -e "$effective" | sed 's/\(::\)\{0,1\} .*//' | uniq | while read -r setting; do
+        echo "note: $(name_files_with "$setting") overrides this playbook's $setting"
+    done
+}
 
-refuse_if_off APT::Periodic::Enable
-refuse_if_off APT::Periodic::Update-Package-Lists
-refuse_if_off APT::Periodic::Unattended-Upgrade
-printf '%s\n' "$wanted" | grep -vxF -e "$effective" | sed 's/\(::\)\{0,1\} .*//' | uniq | while read -r setting; do
-    echo "note: $(name_files_with "$setting") overrides this playbook's $setting"
-done
+# Compares the settings in the text of the role's file with those that apt would really use. Sets $trial_dir.
+main() {
+    local our_text="$1"
+    local wanted effective
+    require_unmasked_services
+
+    trial_dir=$(mktemp -d -p /run)
+    trap 'rm -rf "$trial_dir"' EXIT
+    mkdir "$trial_dir/parts"
+    printf '%s\n' "$our_text" >"$trial_dir/parts/$OUR_NAME"
+    wanted=$(read_settings /dev/null)
+
+    list_later_files | xargs -r -d '\n' ln -s -t "$trial_dir/parts"
+    effective=$(read_settings "$MAIN_FILE")
+
+    require_turned_on APT::Periodic::Enable "$effective"
+    require_turned_on APT::Periodic::Update-Package-Lists "$effective"
+    require_turned_on APT::Periodic::Unattended-Upgrade "$effective"
+    report_overridden "$wanted" "$effective"
+}
+
+main "$@"

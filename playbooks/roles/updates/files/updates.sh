@@ -1,54 +1,122 @@
-# The timers of the role updates. CHECK 1 changes nothing. Prints a line per change.
+# The parts of the role `updates` that are not files. The role's tasks run it as root, with one of these commands:
 #
-#   look                          the package manager: apt, dnf or dnf5
-#   dnf                           automatic.conf, a separator, the excluded packages of dnf.conf, and a line if NVIDIA's modules are prebuilt. Needs kernels.sh
-#   apply CHECK RELOAD TIMER...   enable and start the timers, and stop the reboot window unless it is among them
-#   leave CHECK                   before an undo: remove the default with which unattended-upgrades has turned itself on
+#   look                          print the package manager: apt, dnf or dnf5
+#   dnf                           print dnf's settings. This needs needs_kmod_packages of kernels.sh
+#   apply CHECK RELOAD TIMER...   enable and start the timers, and stop that of the reboot window unless it is named
+#   leave CHECK                   before an undo: turn off the automatic updates that the package has turned on itself
+#
+# CHECK is 1 for a dry run, or 0. RELOAD is 1 if the role has changed a file, or 0.
+# `apply` and `leave` print a line for each change.
 set -eu
-if [ "$1" = look ]; then
-    [ -d /run/systemd/system ] || { echo 'The role updates needs systemd on the node, for its timers.' >&2 && exit 1; }
+# What the role has changed: `packages` lists those that it has installed, and copies/PATH is the original of a file.
+RECORD=/var/lib/gridtui/record/updates
+
+# Succeeds if the script must only say what it would change.
+is_dry_run() {
+    [ "$CHECK" = 1 ]
+}
+
+# The command `look`: prints apt, dnf or dnf5. Exits if the node does not run systemd.
+print_package_manager() {
+    if [ ! -d /run/systemd/system ]; then
+        echo 'The role updates needs systemd on the node, for its timers.' >&2
+        exit 1
+    fi
     if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null; then
         echo apt
-    else
-        case $(readlink -f /usr/bin/dnf) in */dnf5) echo dnf5 ;; *) echo dnf ;; esac
+        return
     fi
-    exit
-fi
-if [ "$1" = dnf ]; then
-    # An earlier release replaced the whole file. Its record has the owner's.
-    file=/etc/dnf/automatic.conf
-    ! grep -qs '^# Written by the playbook updates' $file || file=/var/lib/gridtui/record/updates/copies$file
-    cat $file 2>/dev/null || :
+    case $(readlink -f /usr/bin/dnf) in
+        */dnf5) echo dnf5 ;;
+        *) echo dnf ;;
+    esac
+}
+
+# The command `dnf`: prints automatic.conf, a line `== dnf.conf`, and the lines of dnf.conf that exclude packages.
+# A line `== prebuilt modules` follows if NVIDIA's modules come prebuilt for each kernel.
+print_dnf_settings() {
+    local automatic_conf=/etc/dnf/automatic.conf
+    # An earlier release replaced the whole file. The record has the owner's original.
+    if grep -qs '^# Written by the playbook updates' "$automatic_conf"; then
+        automatic_conf=$RECORD/copies$automatic_conf
+    fi
+    cat "$automatic_conf" 2>/dev/null || :
+
     printf '\n== dnf.conf\n'
     grep -s ^exclude /etc/dnf/dnf.conf || :
-    ! needs_kmod_packages || echo '== prebuilt modules'
-    exit
-fi
-if [ "$1" = leave ]; then
-    # If the role has installed the package and it stays, it would go on without our exceptions, and upgrade GPU drivers.
-    file=/etc/apt/apt.conf.d/20auto-upgrades
-    if grep -qsx unattended-upgrades /var/lib/gridtui/record/updates/packages &&
-        cmp -s $file /usr/share/unattended-upgrades/20auto-upgrades; then
-        echo "removed $file"
-        [ "$2" = 1 ] || rm $file
+    if needs_kmod_packages; then
+        echo '== prebuilt modules'
     fi
-    exit
-fi
-check=$2 reload=$3
-shift 3
-control() { [ "$check" = 1 ] || systemctl -q "$@"; }
+}
 
-# Before the reload: an active timer without a file counts as failed.
-if ! echo "$*" | grep -q gridtui-reboot && systemctl -q is-active gridtui-reboot.timer; then
-    echo 'stopped gridtui-reboot.timer'
-    control stop gridtui-reboot.timer
-fi
-[ "$reload" = 0 ] || control daemon-reload
-for timer; do
+# The command `leave`: removes the default file with which unattended-upgrades turns itself on, if the role has
+# installed that package and nobody has edited the file.
+# The package may stay after the undo. It would then go on without our exceptions, and upgrade GPU drivers.
+remove_default_activation() {
+    local activation=/etc/apt/apt.conf.d/20auto-upgrades
+    local default=/usr/share/unattended-upgrades/20auto-upgrades
+    if grep -qsx unattended-upgrades $RECORD/packages && cmp -s $activation $default; then
+        echo "removed $activation"
+        is_dry_run || rm $activation
+    fi
+}
+
+# change_units ARGUMENT...
+# Runs systemctl, except in a dry run.
+change_units() {
+    is_dry_run || systemctl -q "$@"
+}
+
+# start_timer TIMER RELOAD
+# Enables and restarts a timer. One that is enabled and runs is left alone, unless RELOAD says that files have changed.
+start_timer() {
+    local timer="$1"
+    local reload="$2"
+    local state
     state=$(systemctl is-enabled "$timer" 2>/dev/null) || :
-    if [ "$reload" = 0 ] && [ "$state" = enabled ] && systemctl -q is-active "$timer"; then continue; fi
+    if [ "$reload" = 0 ] && [ "$state" = enabled ] && systemctl -q is-active "$timer"; then
+        return 0
+    fi
+
     echo "started $timer"
-    [ "$state" != masked ] || control unmask "$timer"
-    [ "$state" = enabled ] || control enable "$timer"
-    control restart "$timer"
-done
+    if [ "$state" = masked ]; then
+        change_units unmask "$timer"
+    fi
+    if [ "$state" != enabled ]; then
+        change_units enable "$timer"
+    fi
+    change_units restart "$timer"
+}
+
+# apply_timers RELOAD TIMER...
+# The command `apply`: starts these timers, and stops that of the reboot window unless it is among them.
+apply_timers() {
+    local reload="$1"
+    local timer
+    shift
+    # This comes before the reload, because an active timer whose file is gone counts as failed.
+    if ! echo "$*" | grep -q gridtui-reboot && systemctl -q is-active gridtui-reboot.timer; then
+        echo 'stopped gridtui-reboot.timer'
+        change_units stop gridtui-reboot.timer
+    fi
+    if [ "$reload" != 0 ]; then
+        change_units daemon-reload
+    fi
+    for timer; do
+        start_timer "$timer" "$reload"
+    done
+}
+
+case $1 in
+    look) print_package_manager ;;
+    dnf) print_dnf_settings ;;
+    leave)
+        CHECK=$2
+        remove_default_activation
+        ;;
+    *)
+        CHECK=$2
+        shift 2
+        apply_timers "$@"
+        ;;
+esac

@@ -1,94 +1,233 @@
-# Read-only reports that need root. $as is the prefix for the programs that they run.
-# gridtui sends these functions with its queries, and the playbook `visibility` installs them.
+# Reports about disks, containers and file systems that need root. They change nothing.
+#
+# This file only defines functions. gridtui sends them with its queries (gridtui/monitor/probes/commands.sh), perhaps
+# without comment lines and indentation. The playbook `visibility` installs them, followed by main.sh.
 # Nodes keep the copy of an older release, so add reports or lines, but never change their format.
-# shellcheck disable=SC2086,SC3043
+# shellcheck disable=SC2086,SC3043 # $as has several words, or none; dash, bash and busybox have `local`
+
+# The words in front of each program that needs root, such as `sudo -n`. The code that follows this file may set it.
 as=
 
 # limit SECONDS COMMAND...
+# Runs a command with a time limit. If the node's `timeout` can, it kills a command that ignores the first signal.
 limit() {
-    if timeout -k 1 5 true 2>/dev/null; then timeout -k 1 "$@"; else timeout "$@"; fi
+    if timeout -k 1 5 true 2>/dev/null; then
+        timeout -k 1 "$@"
+    else
+        timeout "$@"
+    fi
 }
 
-# Print `@device PATH KIND` without opening a disk. SMART is expected of the kinds `fixed` and `usb`, but not of `virtual`.
-list_disks() {
-    local device folder kind default=fixed
-    if systemd-detect-virt -q || grep -qw hypervisor /proc/cpuinfo; then default=virtual; fi
-    { ls -d /dev/sd[a-z] /dev/sd[a-z][a-z] /dev/nvme[0-9] /dev/nvme[0-9][0-9]; limit 10 smartctl --scan; } |
-        grep -oE '^/dev/(sd[a-z]+|nvme[0-9]+)' | sort -u | while read -r device; do
-        folder=/sys/block/${device##*/}
-        [ -d "$folder" ] || folder=/sys/class/nvme/${device##*/}
-        case $(readlink "$folder"):$(cat "$folder/removable"):$(cat "$folder/device/vendor" "$folder/device/model" "$folder/model") in
-        */usb*:1:* | */session* | */rport-* | *QEMU* | *VBOX* | *[Vv]irtual*) kind=virtual ;; # also card readers, iSCSI and SANs
+# ---- disks
+
+# Prints the paths of the SATA, SCSI and NVMe disks: those in /dev, and those that smartctl finds.
+list_disk_devices() {
+    {
+        ls -d /dev/sd[a-z] /dev/sd[a-z][a-z] /dev/nvme[0-9] /dev/nvme[0-9][0-9]
+        limit 10 smartctl --scan
+    } | grep -oE '^/dev/(sd[a-z]+|nvme[0-9]+)' | sort -u
+}
+
+# describe_disk DEVICE DEFAULT_KIND
+# Prints `@device DEVICE KIND`. The kind is DEFAULT_KIND unless the disk's files in /sys tell otherwise.
+describe_disk() {
+    local device="$1"
+    local kind="$2"
+    local name="${device##*/}"
+    local folder="/sys/block/$name"
+    local bus_path is_removable vendor_and_model
+    [ -d "$folder" ] || folder=/sys/class/nvme/$name
+    bus_path=$(readlink "$folder")
+    is_removable=$(cat "$folder/removable")
+    vendor_and_model=$(cat "$folder/device/vendor" "$folder/device/model" "$folder/model")
+
+    case $bus_path:$is_removable:$vendor_and_model in
+        */usb*:1:*) kind=virtual ;;                     # a card reader or a USB stick
+        */session* | */rport-*) kind=virtual ;;         # iSCSI, or a SAN
+        *QEMU* | *VBOX* | *[Vv]irtual*) kind=virtual ;; # a disk of a hypervisor
         */usb*) kind=usb ;;
-        *:ATA* | ::) kind=fixed ;; # also if it is passed through to a virtual machine
-        *) kind=$default ;;
-        esac
-        echo "@device $device $kind"
+        *:ATA*) kind=fixed ;; # also if it is passed through to a virtual machine
+        ::) kind=fixed ;;     # /sys does not know it
+    esac
+    echo "@device $device $kind"
+}
+
+# Prints `@device PATH KIND` for each disk, without opening it.
+# The kinds `fixed` and `usb` are expected to have SMART data, but the kind `virtual` is not.
+list_disks() {
+    local default_kind=fixed
+    local device
+    if systemd-detect-virt -q || grep -qw hypervisor /proc/cpuinfo; then
+        default_kind=virtual
+    fi
+    list_disk_devices | while read -r device; do
+        describe_disk "$device" "$default_kind"
     done
 } 2>/dev/null
 
+# print_smart_data [OPTION...] DEVICE
+# Prints a disk's SMART data as JSON. It does not wake a disk that sleeps.
+print_smart_data() {
+    limit 10 $as smartctl --json --nocheck=standby --info --health --attributes "$@" </dev/null
+}
+
+# Prints `@disk DEVICE` and then the SMART data, for each disk that smartctl finds.
+# A disk behind a RAID controller is `@disk DEVICE TYPE`, with a type such as megaraid,0.
 report_disks() {
     local device type
+    # smartctl prints lines such as `/dev/sda -d scsi # /dev/sda, SCSI device`.
     limit 10 $as smartctl --scan | while read -r device _ type _; do
         case $device:$type in
-        [!/]* | *:/* | *:) continue ;;
-        *,*) echo "@disk $device $type" && set -- -d "$type" ;; # behind a RAID controller
-        *) echo "@disk $device" && set -- ;;
+            [!/]* | *:/* | *:) ;; # not such a line
+            *,*)
+                echo "@disk $device $type"
+                print_smart_data -d "$type" "$device"
+                ;;
+            *)
+                echo "@disk $device"
+                print_smart_data "$device"
+                ;;
         esac
-        limit 10 $as smartctl --json --nocheck=standby --info --health --attributes "$@" "$device" </dev/null
     done
 }
 
-# inspect_containers ENGINE. Errors and the output of health checks may hold secrets, and are left out.
+# ---- containers
+# An ENGINE is the program docker or podman.
+
+# print_container_states ENGINE IDS
+# Prints a line for each of these containers: `NAME RESTARTS HAS_TTY =RESTART_POLICY STATE`, with the state as JSON.
+# The last line is `@complete` or `@failed ENGINE`. It is neither if a container was removed meanwhile.
+print_container_states() {
+    local engine="$1"
+    local ids="$2"
+    # These are Go templates. The policy is printed as in `=always` or `=on-failure:3`.
+    local policy=.HostConfig.RestartPolicy
+    local retries="{{if eq (print $policy.Name) \"on-failure\"}}:{{$policy.MaximumRetryCount}}{{end}}"
+    local format="{{.Name}} {{.RestartCount}} {{.Config.Tty}} ={{$policy.Name}}$retries {{json .State}}"
+
+    if [ -z "$ids" ] || limit 10 $as "$engine" container inspect --format "$format" $ids; then
+        echo @complete
+    elif [ "$ids" = "$(limit 10 $as "$engine" ps -aq)" ]; then
+        # The containers are still the same, so no removal explains the failure.
+        echo "@failed $engine"
+    fi
+}
+
+# Prints `@stopped NAME TIME` for each `docker stop` of the last hour.
+list_docker_stops() {
+    local now
+    # With nanoseconds, if `date` knows %N. Others print `SECONDS.%N`, `SECONDS.N` or `SECONDS.`, so cut that off.
+    now=$(date +%s.%N)
+    now=${now%.*N}
+    now=${now%.}
+    limit 10 $as docker events --since 1h --until "$now" --filter type=container --filter event=stop \
+        --format '@stopped {{.Actor.Attributes.name}} {{.Time}}'
+}
+
+# inspect_containers ENGINE
+# Prints the states of all containers of this engine, as print_container_states does, or `@failed ENGINE`.
 inspect_containers() {
-    local ids list now policy=.HostConfig.RestartPolicy
-    policy="={{$policy.Name}}{{if eq (print $policy.Name) \"on-failure\"}}:{{$policy.MaximumRetryCount}}{{end}}"
-    ids=$(limit 10 $as "$1" ps -aq) || { echo "@failed $1" && return; }
-    list=$(
-        [ -z "$ids" ] || limit 10 $as "$1" container inspect --format \
-            "{{.Name}} {{.RestartCount}} {{.Config.Tty}} $policy {{json .State}}" $ids
-        case $? in
-        0) echo @complete ;;
-        *) [ "$ids" != "$(limit 10 $as "$1" ps -aq)" ] || echo "@failed $1" ;; # unless a container was just removed
-        esac
-    )
-    printf '%s\n' "$list" | sed -E 's/"(Output|Error)":"([^"\\]|\\.)+"/"\1":"-"/g'
-    # After `docker stop`, a program may exit with any status.
-    case $1:$list in docker:*'"ExitCode":'[1-9]*)
-        now=$(date +%s.%N) && now=${now%.*N}
-        limit 10 $as docker events --since 1h --until "${now%.}" --filter type=container --filter event=stop \
-            --format '@stopped {{.Actor.Attributes.name}} {{.Time}}' ;;
+    local engine="$1"
+    local ids states
+    if ! ids=$(limit 10 $as "$engine" ps -aq); then
+        echo "@failed $engine"
+        return
+    fi
+    states=$(print_container_states "$engine" "$ids")
+
+    # Errors and the output of health checks may hold secrets. Replace these JSON strings with "-".
+    printf '%s\n' "$states" | sed -E 's/"(Output|Error)":"([^"\\]|\\.)+"/"\1":"-"/g'
+
+    # After `docker stop`, a program may exit with any status. So if one has failed, tell which ones were stopped.
+    case $engine:$states in
+        docker:*'"ExitCode":'[1-9]*) list_docker_stops ;;
     esac
 }
 
-# Asking must not start Docker's daemon, nor make podman create its directories.
-has_docker() { [ -S /run/docker.sock ] && { ! systemctl -q is-active docker.socket || systemctl -q is-active docker.service; }; }
-has_podman() { [ -d /run/libpod ] || [ -d /var/lib/containers/storage ]; }
-report_docker() { if has_docker; then inspect_containers docker; fi; }
-report_podman() { if has_podman; then inspect_containers podman; fi; }
+# Succeeds if Docker's daemon runs. If only its socket is active, a question would start the daemon.
+has_docker() {
+    [ -S /run/docker.sock ] || return 1
+    if systemctl -q is-active docker.socket; then
+        systemctl -q is-active docker.service
+    fi
+}
 
-# Print `stat -f` of the local file systems, except those below a mount that can hang.
-report_space() {
-    local point
-    awk '{ type = $0; sub(/.* - /, "", type); sub(/ .*/, "", type) }
-        type ~ /^(ext[234]|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs3?|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs)$/ {
-            if ($5 !~ /\\012/) points[$5]
-            next
+# Succeeds if root has used podman. Otherwise a question would make podman create its directories.
+has_podman() {
+    [ -d /run/libpod ] || [ -d /var/lib/containers/storage ]
+}
+
+# Prints the states of the containers of the system's Docker daemon, if it runs.
+report_docker() {
+    if has_docker; then
+        inspect_containers docker
+    fi
+}
+
+# Prints the states of root's podman containers, if root has used podman.
+report_podman() {
+    if has_podman; then
+        inspect_containers podman
+    fi
+}
+
+# ---- file systems
+
+# Prints the mount points of the file systems on local disks, except those that a mount which can hang may hide.
+# They have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
+list_safe_mount_points() {
+    awk '
+        BEGIN {
+            ON_DISK = "^(ext[234]|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs3?|hfs|hfsplus"
+            ON_DISK = ON_DISK "|bcachefs|nilfs2|ubifs|jffs2|ufs)$"
+            NEVER_HANGS = "^(tmpfs|devtmpfs|ramfs|overlay|squashfs)$"
         }
-        type == "autofs" { risky[$5 "/"] = 1; next }
-        type !~ /^(tmpfs|devtmpfs|ramfs|overlay|squashfs)$/ { risky[$5 "/"] = 0 }
-        END {
-            for (point in points) {
-                safe = 1
-                for (other in risky) if (index(point (risky[other] ? "" : "/"), other) == 1) safe = 0
-                if (safe) print point
+
+        # Is this mount point below a risky one, or the same? A disk that the automounter itself has mounted is safe.
+        function is_at_risk(point,    prefix) {
+            for (prefix in risky_type) {
+                if (index(point, prefix) == 1) return 1
+                if (point "/" == prefix && risky_type[prefix] != "autofs") return 1
             }
-        }' /proc/self/mountinfo | sed 's/\\/\\0/g' | {
-        set --
-        while read -r point; do
-            case $point in *\\*) point=$(printf %b "$point") ;; esac
-            set -- "$@" "$point"
-        done
-        limit 5 $as stat -f -c '%S %b %f %a %c %d %n' -- "$@"
-    }
+            return 0
+        }
+
+        # The type of the file system is the first word after ` - `.
+        {
+            point = $5
+            type = $0
+            sub(/.* - /, "", type)
+            sub(/ .*/, "", type)
+        }
+        # \012 is a line break, which would break the lines of the report.
+        type ~ ON_DISK && point !~ /\\012/ { disk_points[point] = 1 }
+        type !~ ON_DISK && type !~ NEVER_HANGS { risky_type[point "/"] = type }
+
+        END {
+            for (point in disk_points) {
+                if (!is_at_risk(point)) print point
+            }
+        }
+    ' /proc/self/mountinfo
+}
+
+# Reads mount points, with escapes as printf's %b takes them, and prints the sizes of their file systems.
+# The columns are: block size, blocks, free blocks, available blocks, inodes, free inodes, and the mount point.
+print_file_system_sizes() {
+    local point
+    # Collect them as arguments, so that one call of stat measures all.
+    set --
+    while read -r point; do
+        case $point in
+            *\\*) point=$(printf %b "$point") ;;
+        esac
+        set -- "$@" "$point"
+    done
+    limit 5 $as stat -f -c '%S %b %f %a %c %d %n' -- "$@"
+}
+
+# Prints the sizes of the local file systems, except those below a mount that can hang.
+report_space() {
+    # sed turns an escape such as \040 into \0040, which is how printf's %b writes it.
+    list_safe_mount_points | sed 's/\\/\\0/g' | print_file_system_sizes
 }
