@@ -1,75 +1,274 @@
-# shellcheck shell=sh disable=SC3043
-# Which GPUs are free, for decisions that a node makes without a controller: to start a waiting job, to sleep, to reboot.
-# The rule is that of gridtui/monitor/probes/gpus.py, and one test compares the two.
+# shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
+# Finds which GPUs are free. A node needs that to decide without a controller: to start a waiting job, to sleep, or to
+# reboot. The rule is that of gridtui/monitor/probes/gpus.py, and one test compares the two.
+#
+# This file only defines things; callers use list_gpu_uses. It is put in front of uses.sh, and it is a part of the job
+# runner (gridtui/jobs/runner). It may be sent without its comment lines and indentation.
+#
+# The print_..._evidence functions print these lines, and an awk program judges them. Sizes are in MiB.
+#   card,INDEX, UUID, BUS_ID, LOAD, TOTAL, USED, FREE   an NVIDIA card, or `card,failed` if nvidia-smi has failed
+#   app,UUID, PID, MEMORY, NAME                         a program on the NVIDIA card with that UUID
+#   <TAG>TEXT</TAG>                                     a line of nvidia-smi's XML report
+#   amd,INDEX,LOAD,TOTAL,USED,FREE                      an AMD card. TOTAL is empty if its memory proves nothing
+#   amd-app,INDEX,PID                                   a program on an AMD card
+#
+# A GPU's "number" is as in gridtui/jobs/sandbox/gpus.sh: its index, 500 + index for AMD beside NVIDIA, or
+# 1000 + 100 * index + MIG device. With MIG, an NVIDIA card is divided into "instances", which count as separate GPUs.
 
-# list_gpu_uses prints `NUMBER free`, `NUMBER used` if only load or memory show it, or `NUMBER PID` for each program. NUMBER is as
-# in jobs/sandbox/gpus.sh. It prints `nvidia failed` if nvidia-smi does.
-list_gpu_uses() {
-    { print_nvidia_evidence; print_amd_evidence; } 2>/dev/null | LC_ALL=C awk -F ' *, *' '
-    function is_number(text) { return text ~ /^[0-9]+$/ }
-    function add_card(number, load, total, used, free) {
-        cards[number]
-        if (is_number(load) && load > 20 && !(is_number(used) && used < 64)) is_used[number]
-        if (is_number(total) && is_number(free) && total - free > (total + 0 < 8192 ? total / 2 : 4096)) is_used[number]
+# The first part of the awk program reads the lines about cards and programs. The extra parameters of an awk function,
+# after the wide gap, are its local variables.
+GPU_AWK_CARDS='
+    BEGIN {
+        BUSY_PERCENT = 20
+        MIN_WORKING_MIB = 64
+        DESKTOP_MIB = 4096
+        DESKTOP_PROCESS_MIB = 1024
+        FIRST_SECONDARY_GPU = 500
+        FIRST_MIG_GPU = 1000
     }
+
+    function is_number(text) {
+        return text ~ /^[0-9]+$/
+    }
+
+    # Does the load show a program? A card that has just started shows a high load while its memory is still empty.
+    function is_loaded(load, used) {
+        if (is_number(used) && used < MIN_WORKING_MIB) return 0
+        return is_number(load) && load > BUSY_PERCENT
+    }
+
+    # Is more memory in use than a desktop needs? A desktop may take DESKTOP_MIB, but only half of a small card.
+    function is_filled(total, free,    allowed) {
+        if (!is_number(total) || !is_number(free)) return 0
+        allowed = total / 2
+        if (allowed > DESKTOP_MIB) allowed = DESKTOP_MIB
+        return total - free > allowed
+    }
+
+    function add_gpu(number, load, total, used, free) {
+        gpus[number] = 1
+        if (is_loaded(load, used) || is_filled(total, free)) looks_used[number] = 1
+    }
+
+    # Returns the last 12 characters of a PCI address, such as 0000:3b:00.0. nvidia-smi pads it with zeros.
+    function shorten_bus_id(bus_id) {
+        return tolower(substr(bus_id, length(bus_id) - 11))
+    }
+
+    # Returns the number of an AMD card. The NVIDIA cards are read first.
+    function number_amd_card(amd_index) {
+        if (has_nvidia) return FIRST_SECONDARY_GPU + amd_index
+        return amd_index + 0
+    }
+
     $0 == "card,failed" { print "nvidia failed" }
-    $1 == "card" && is_number($2) { has_nvidia = 1; index_of[$3] = $2; card_at[tolower(substr($4, length($4) - 11))] = $2; add_card($2, $5, $6, $7, $8) }
-    $1 == "app" && is_number($3) && $NF !~ /(^|\/)nvidia-cuda-mps-server$/ { app[++apps] = $3; app_card[apps] = index_of[$2]; app_size[apps] = $4 }
-    $1 == "amd" { add_card($2 + 500 * has_nvidia, $3, $4, $5, $6) }
-    $1 == "amd-app" { print $2 + 500 * has_nvidia, $3; is_held[$2 + 500 * has_nvidia] }
-    /^</ {
-        split($0, part, /[<>]/); tag = part[2]; text = part[3]; sub(/ MiB/, "", text); value[tag] = text
-        place = card " " value["gpu_instance_id"] " " value["compute_instance_id"]
-        if (tag ~ /^gpu id/) card = card_at[tolower(substr(tag, length(tag) - 12, 12))]
-        if (tag == "mig_device") in_instance = 1
-        if (tag == "free" && in_instance) {
-            in_instance = 0; delete cards[card]
-            add_card(instance[place] = 1000 + 100 * card + value["index"], "", value["total"], "", text)
-        }
-        if (tag == "type" && text !~ /G/) computes[value["pid"]]
-        if (tag == "type" && text == "C+G") draws[value["pid"]]
-        if (tag == "type" && place in instance) instances[value["pid"], card] = instances[value["pid"], card] " " instance[place]
+
+    $1 == "card" && is_number($2) {
+        has_nvidia = 1
+        card_by_uuid[$3] = $2
+        card_by_bus[shorten_bus_id($4)] = $2
+        add_gpu($2, $5, $6, $7, $8)
     }
-    END {
-        for (at = 1; at <= apps; at++) {
-            pid = app[at]
-            if (pid in draws && !(pid in computes) && app_size[at] + 0 <= 1024) continue
-            count = split((pid, app_card[at]) in instances ? instances[pid, app_card[at]] : app_card[at], numbers, " ")
-            while (count) { print numbers[count], pid; is_held[numbers[count--]] }
+
+    # The MPS server only serves other programs, which are listed too.
+    $1 == "app" && is_number($3) && $NF !~ /(^|\/)nvidia-cuda-mps-server$/ {
+        app_count++
+        app_card[app_count] = card_by_uuid[$2]
+        app_pid[app_count] = $3
+        app_mib[app_count] = $4
+    }
+
+    $1 == "amd" { add_gpu(number_amd_card($2), $3, $4, $5, $6) }
+
+    $1 == "amd-app" { report_program(number_amd_card($2), $3) }
+'
+
+# The second part reads the XML report, which alone has the MIG instances and the types of processes.
+# latest[TAG] is the text of the last element with that tag, and xml_card is the index of the card being described.
+GPU_AWK_XML='
+    # Returns the key of the MIG instance that the report is describing, or in which the current process runs.
+    function find_instance_key() {
+        return xml_card " " latest["gpu_instance_id"] " " latest["compute_instance_id"]
+    }
+
+    # Adds the MIG instance that the report is describing. Its card no longer counts as a GPU.
+    function add_instance(    number) {
+        delete gpus[xml_card]
+        number = FIRST_MIG_GPU + 100 * xml_card + latest["index"]
+        instance_numbers[find_instance_key()] = number
+        add_gpu(number, "", latest["total"], "", latest["free"])
+    }
+
+    # Notes what a process does, and in which MIG instance. In its type, C means computing, and G means graphics.
+    function add_process(pid, type,    key) {
+        if (type !~ /G/) only_computes[pid] = 1
+        if (type == "C+G") also_draws[pid] = 1
+        key = find_instance_key()
+        if (key in instance_numbers) {
+            process_instances[pid, xml_card] = process_instances[pid, xml_card] " " instance_numbers[key]
         }
-        for (number in cards) if (!(number in is_held)) print number, (number in is_used ? "used" : "free")
-    }'
+    }
+
+    /^</ {
+        split($0, pieces, /[<>]/)
+        tag = pieces[2]
+        text = pieces[3]
+        sub(/ MiB/, "", text)
+        latest[tag] = text
+
+        # The tag is like `gpu id="00000000:3B:00.0"`. Cut off its last quote.
+        if (tag ~ /^gpu id/) xml_card = card_by_bus[shorten_bus_id(substr(tag, 1, length(tag) - 1))]
+        if (tag == "mig_device") is_in_instance = 1
+        # The first <free> of an instance is the last value that is needed of it.
+        if (tag == "free" && is_in_instance) {
+            is_in_instance = 0
+            add_instance()
+        }
+        if (tag == "type") add_process(latest["pid"], text)
+    }
+'
+
+# The third part prints the result.
+GPU_AWK_REPORT='
+    function report_program(number, pid) {
+        print number, pid
+        has_program[number] = 1
+    }
+
+    # A program that also draws and takes little memory, such as a compositor, belongs to the desktop.
+    function is_desktop_app(app,    pid) {
+        pid = app_pid[app]
+        return (pid in also_draws) && !(pid in only_computes) && app_mib[app] + 0 <= DESKTOP_PROCESS_MIB
+    }
+
+    # Reports an NVIDIA program for each MIG instance in which it runs, or else for its card.
+    function report_app(app,    pid, card, listed, numbers, i) {
+        pid = app_pid[app]
+        card = app_card[app]
+        listed = card
+        if ((pid, card) in process_instances) listed = process_instances[pid, card]
+        for (i = split(listed, numbers, " "); i > 0; i--) report_program(numbers[i], pid)
+    }
+
+    END {
+        for (app = 1; app <= app_count; app++) {
+            if (!is_desktop_app(app)) report_app(app)
+        }
+        for (number in gpus) {
+            if (number in has_program) continue
+            print number, (number in looks_used ? "used" : "free")
+        }
+    }
+'
+
+# Prints how each GPU is used:
+#   NUMBER PID      for each program on it
+#   NUMBER used     if only its load or its memory shows a use
+#   NUMBER free     otherwise
+#   nvidia failed   if nvidia-smi fails
+list_gpu_uses() {
+    {
+        print_nvidia_evidence
+        print_amd_evidence
+    } 2>/dev/null | LC_ALL=C awk -F ' *, *' "$GPU_AWK_CARDS$GPU_AWK_XML$GPU_AWK_REPORT"
 }
 
+# run_nvidia_smi ARGUMENT...
+# Runs nvidia-smi for at most 30 seconds, because it hangs if a card does.
+run_nvidia_smi() {
+    timeout -k 1 30 nvidia-smi "$@" </dev/null
+}
+
+# Prints a line of comma-separated values for each NVIDIA card, and `failed` if nvidia-smi fails.
+query_nvidia_cards() {
+    local fields=index,uuid,pci.bus_id,utilization.gpu,memory.total,memory.used,memory.free
+    run_nvidia_smi --query-gpu=$fields --format=csv,noheader,nounits || echo failed
+}
+
+# Reads the output of query_nvidia_cards, and asks for the programs. Prints the `card` and `app` lines, and the XML.
+print_nvidia_cards_and_apps() {
+    local fields=gpu_uuid,pid,used_memory,process_name
+    local apps cards
+    apps=$(run_nvidia_smi --query-compute-apps=$fields --format=csv,noheader,nounits)
+    case $? in
+        0 | 15) cards=$(cat) ;; # 15 means that one card is lost, but the others have answered
+        *)
+            cards=failed
+            apps=''
+            ;;
+    esac
+    printf '%s\n' "$cards" | sed 's/^/card,/'
+    printf '%s\n' "$apps" | sed 's/^/app,/'
+
+    # Only the XML report has the types of processes, and the MIG instances. The first pattern matches if there are
+    # programs, but also for any card with a bus id. The second matches a card without a load, as with MIG.
+    case $apps:$cards in
+        ?*,*:*,* | *', [N/A], '[0-9]*) run_nvidia_smi -q -x | sed 's/^[[:space:]]*//' ;;
+    esac
+}
+
+# Prints the lines about NVIDIA's cards, or nothing without nvidia-smi. It is a subshell, because it changes PATH.
 print_nvidia_evidence() (
     PATH=$PATH:/usr/lib/wsl/lib
     command -v nvidia-smi >/dev/null || exit 0
-    local apps cards csv=--format=csv,noheader,nounits
-    ask() { timeout -k 1 30 nvidia-smi "$@" </dev/null; }
-    # At the same time, because each may have to start all cards.
-    { ask --query-gpu=index,uuid,pci.bus_id,utilization.gpu,memory.total,memory.used,memory.free $csv || echo failed; } | {
-        apps=$(ask --query-compute-apps=gpu_uuid,pid,used_memory,process_name $csv)
-        case $? in 0 | 15) cards=$(cat) ;; *) cards=failed apps='' ;; esac # 15: one card is lost
-        printf '%s\n' "$cards" | sed 's/^/card,/'
-        printf '%s\n' "$apps" | sed 's/^/app,/'
-        # Only this format has the types of processes, and MIG instances, whose card reports no load.
-        case $apps:$cards in ?*,*:*,* | *', [N/A], '[0-9]*) ask -q -x | sed 's/^[[:space:]]*//' ;; esac
-    }
+    # The pipe runs both queries at the same time, because each may have to start all cards.
+    query_nvidia_cards | print_nvidia_cards_and_apps
 )
 
+# Prints the lines about AMD's cards and their programs.
 print_amd_evidence() {
-    local device index=0 total used path node id
+    local amd_vendor_id=0x1002
+    local index=0
+    local device
     for device in /sys/class/drm/card[0-9]/device /sys/class/drm/card[0-9][0-9]/device; do
-        grep -q 0x1002 "$device/vendor" || continue
-        total=$(($(cat "$device/mem_info_vram_total" || echo 0) >> 20)) used=$(($(cat "$device/mem_info_vram_used" || echo 0) >> 20))
-        set -- "$device"/hwmon/*/in1_input # the small memory of an integrated GPU is always full
-        if [ -e "$1" ] || [ "$total" -le 1024 ]; then set -- ''; else set -- "$total"; fi
-        echo "amd,$index,$(cat "$device/gpu_busy_percent"),$1,$used,$((total - used))"
-        set -- "$device"/drm/renderD*
-        node=$(grep -l "^drm_render_minor ${1##*renderD}\$" /sys/class/kfd/kfd/topology/nodes/*/properties) && id=$(cat "${node%/*}/gpu_id") &&
-            for path in /sys/class/kfd/kfd/proc/*/"vram_$id"; do
-                ! grep -q '^[1-9]' "$path" || { path=${path%/*} && echo "amd-app,$index,${path##*/}"; }
-            done
+        grep -q $amd_vendor_id "$device/vendor" || continue
+        print_amd_card "$device" "$index"
+        print_amd_programs "$device" "$index"
         index=$((index + 1))
+    done
+}
+
+# print_amd_card DEVICE INDEX
+# Prints the line `amd,INDEX,LOAD,TOTAL,USED,FREE` for the card whose directory in /sys is DEVICE.
+print_amd_card() {
+    local device="$1"
+    local index="$2"
+    local total_bytes used_bytes total_mib used_mib free_mib load
+    total_bytes=$(cat "$device/mem_info_vram_total" || echo 0)
+    used_bytes=$(cat "$device/mem_info_vram_used" || echo 0)
+    total_mib=$((total_bytes >> 20))
+    used_mib=$((used_bytes >> 20))
+    free_mib=$((total_mib - used_mib))
+
+    # The small memory of an integrated GPU is always full, so leave out its size. Only such a GPU has this sensor.
+    set -- "$device"/hwmon/*/in1_input
+    if [ -e "$1" ] || [ "$total_mib" -le 1024 ]; then
+        total_mib=''
+    fi
+    load=$(cat "$device/gpu_busy_percent")
+    echo "amd,$index,$load,$total_mib,$used_mib,$free_mib"
+}
+
+# print_amd_programs DEVICE INDEX
+# Prints `amd-app,INDEX,PID` for each process that has memory on the card whose directory in /sys is DEVICE.
+# AMD's compute driver, KFD, lists them under an id of its own for the card.
+print_amd_programs() {
+    local device="$1"
+    local index="$2"
+    local kfd=/sys/class/kfd/kfd
+    local render_minor properties_file gpu_id memory_file process
+
+    # Find the id: the card has a render node, such as renderD128, and KFD's description of it has the same number.
+    set -- "$device"/drm/renderD*
+    render_minor=${1##*renderD}
+    properties_file=$(grep -l "^drm_render_minor $render_minor\$" "$kfd"/topology/nodes/*/properties) || return 0
+    gpu_id=$(cat "${properties_file%/*}/gpu_id") || return 0 # in the same directory
+
+    # Each file proc/PID/vram_ID has the bytes that this process holds on that card.
+    for memory_file in "$kfd/proc"/*/"vram_$gpu_id"; do
+        if grep -q '^[1-9]' "$memory_file"; then
+            process=${memory_file%/*}
+            echo "amd-app,$index,${process##*/}"
+        fi
     done
 }

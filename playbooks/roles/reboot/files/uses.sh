@@ -1,210 +1,566 @@
-# shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
-# Who or what uses this node: the one test for reboots, the reboot window, sleep and the node page. Changes nothing.
-# Needs gpus.sh.
+# shellcheck shell=sh disable=SC2016,SC3043 # the quoted programs are for awk; dash, bash and busybox have `local`
+# Finds who or what uses this node. It is the one test for reboots, the reboot window, sleep and the node page.
 #
-# `list_uses [STATE_DIRECTORY]` prints a line `KIND USER TEXT` for each use; USER is `-` for nobody in particular. The kinds are
-#   terminal desktop tunnel process gpu job backlog result inhibitor
-#   unknown   running work may be hidden, so the node is not free
-#   unseen    job files that only root can read. Neither sleep nor a reboot removes them
+# This file only defines things, and changes nothing. Callers put gpus.sh in front of it, for list_gpu_uses, and call
+# list_uses, as root if they can. It may be sent without its comment lines and indentation.
+#
+# list_uses prints a line `KIND USER TEXT` for each use. USER is `-` for nobody in particular. The kinds are:
+#   terminal, desktop, tunnel, process, gpu    what people have open or running
+#   job, backlog, result    jobs that run, jobs that wait on this node, and results that nobody has fetched yet
+#   inhibitor               a program that must not be interrupted
+#   unknown                 running work may be hidden, so the node is not free
+#   unseen                  job files that only root can read. Neither sleep nor a reboot removes them
+#
+# It works in two steps. print_evidence collects facts as the following lines, and an awk program judges them.
+#   PID/FILE:TEXT           a line of /proc/PID/FILE
+#   session ID KEY VALUE    a property of a login session of systemd
+#   UID_MIN NUMBER          the first uid of people's accounts
+#   transient UNIT          a service that was started with systemd-run, and so does not start again at boot
+#   gpu PID, gpu used NUMBER, gpu hidden    see list_gpu_processes
+#   claim NAME              a job that may be running; see list_claims
+#   backlog USER, result USER, unseen USER  see list_job_files
+#   complete                the last line
 
+# list_uses [STATE_DIRECTORY]
+# Prints a line for each use of this node. The argument is the login's XDG_STATE_HOME, where its job files are.
 list_uses() (
+    state_directory=${1-}
     LC_ALL=C
     export LC_ALL
-    [ -r /proc/1/stat ] || echo 'unknown - cannot see the processes of other users without root'
-    print_evidence "${1-}" | judge_evidence || echo 'unknown - cannot list the processes'
-    ! timeout 10 systemd-inhibit --list --no-legend | grep -qE '(sleep|shutdown).* block(-weak)? *$' ||
+    if [ ! -r /proc/1/stat ]; then
+        echo 'unknown - cannot see the processes of other users without root'
+    fi
+    if ! print_evidence "$state_directory" | judge_evidence; then
+        echo 'unknown - cannot list the processes'
+    fi
+    if has_inhibitor; then
         echo 'inhibitor - a program inhibits sleep or shutdown'
+    fi
 ) 2>/dev/null
 
-search_processes() { # file in each process's directory, then arguments of grep. Reading blocks on a stuck process
+# Succeeds if a program has asked systemd to block sleep or shutdown. One that only delays them does not count.
+has_inhibitor() {
+    timeout 10 systemd-inhibit --list --no-legend | grep -qE '(sleep|shutdown).* block(-weak)? *$'
+}
+
+# ---- collecting the evidence
+
+# print_evidence STATE_DIRECTORY
+# Prints all the lines that the head of this file lists. It changes the working directory to /proc.
+print_evidence() {
+    local state_directory="$1"
+    cd /proc/ || return
+    print_processes
+    print_sessions
+    grep -s '^UID_MIN' /etc/login.defs
+    list_transient_services
+    list_gpu_processes | sed 's/^/gpu /'
+    list_claims
+    list_all_job_files "$state_directory"
+    echo complete
+}
+
+# search_processes FILE GREP_ARGUMENT...
+# Runs grep on this file of each process, and prints `PID/FILE:TEXT`. The working directory must be /proc.
+# grep names the process on each line, so no process can pose as another. Reading blocks if a process is stuck.
+search_processes() {
     local file="$1"
     shift
     printf '%s\n' [0-9]*/"$file" | xargs timeout 10 grep -asH "$@"
 }
 
-print_evidence() { # grep names the process on each line, so that no process can describe another
-    local path
-    cd /proc/ || return
+# Prints the state, owner, login, cgroup and command line of each process.
+print_processes() {
     search_processes stat ''
     search_processes status '^Uid:'
     search_processes loginuid ''
-    search_processes cgroup -e '^0::' -e ':name=systemd:'
+    search_processes cgroup -e '^0::' -e ':name=systemd:' # cgroups v2, and v1
+    # A command line may be a whole script. Take the beginning of its first 16 lines, with spaces between the arguments.
     search_processes cmdline -m 16 '' | tr '\000' ' ' | cut -b -400
-    grep -sH -e ^USER= -e ^CLASS= -e ^TYPE= -e ^STATE= /run/systemd/sessions/*[0-9] | sed 's|.*/|session |; s/[:=]/ /g'
-    grep -s '^UID_MIN' /etc/login.defs
+}
+
+# Prints `session ID KEY VALUE` for four properties of each login session.
+print_sessions() {
+    # grep prints `/run/systemd/sessions/ID:KEY=VALUE`.
+    grep -sH -e ^USER= -e ^CLASS= -e ^TYPE= -e ^STATE= /run/systemd/sessions/*[0-9] |
+        sed 's|.*/|session |; s/[:=]/ /g'
+}
+
+# Prints `transient UNIT` for each service of the system or of a user that exists only until the next boot.
+list_transient_services() {
+    local path unit
     for path in /run/systemd/transient/*.service /run/user/*/systemd/transient/*.service; do
-        case ${path##*/} in *[!A-Za-z0-9@._\\-]*) ;; *) printf 'transient %s\n' "${path##*/}" ;; esac
+        unit=${path##*/}
+        case $unit in
+            *[!A-Za-z0-9@._\\-]*) ;; # not the name of a unit, or the pattern itself
+            *) printf 'transient %s\n' "$unit" ;;
+        esac
     done
-    list_gpu_processes | sed 's/^/gpu /'
-    for path in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*,* /tmp/gridtui/*,*; do # see jobs/runner/claims.sh
-        case ${path##*/} in *[!A-Za-z0-9,._+-]*) ;; *) [ -s "$path" ] || echo "claim ${path##*/}" ;; esac
-    done
-    list_state_directories "$1" | awk '!seen[$2]++' | while read -r user path; do list_job_files "$user" "$path/gridtui/jobs"; done
-    echo complete
 }
 
+# Prints the PID of each program on a GPU, and `used NUMBER` for each GPU that is busy without a known program.
+# Prints `hidden` if only root could tell. The working directory must be /proc.
 list_gpu_processes() {
-    local uses
-    uses=$(list_gpu_uses)
-    printf '%s\n' "$uses" | sed -n 's/^[0-9]* \([0-9]\)/\1/p; s/^\([0-9]*\) used$/used \1/p'
-    case $uses in *'nvidia failed'*) ;; *) return 0 ;; esac
-    # After an update of the driver, nvidia-smi fails while CUDA programs go on.
+    local gpu_uses
+    gpu_uses=$(list_gpu_uses)
+    # Turn `NUMBER PID` into `PID`, and `NUMBER used` into `used NUMBER`. Drop all other lines.
+    printf '%s\n' "$gpu_uses" | sed -n 's/^[0-9]* \([0-9]\)/\1/p; s/^\([0-9]*\) used$/used \1/p'
+
+    case $gpu_uses in
+        *'nvidia failed'*) list_cuda_processes ;;
+    esac
+}
+
+# Prints the PID of each CUDA program without asking nvidia-smi, or `hidden` if this login is not root.
+# After an update of the driver, nvidia-smi fails while CUDA programs go on. Each of them has mapped /dev/nvidia-uvm.
+list_cuda_processes() {
     [ -e /dev/nvidia-uvm ] || return 0
-    if [ "$(id -u)" = 0 ]; then search_processes maps -l nvidia-uvm | cut -d / -f 1; else echo hidden; fi
+    if [ "$(id -u)" = 0 ]; then
+        search_processes maps -l nvidia-uvm | cut -d / -f 1
+    else
+        echo hidden
+    fi
 }
 
-list_state_directories() { # that of the login. Prints USER DIRECTORY
-    awk -F : '$7 !~ /(nologin|false|sync|halt|shutdown)$/ { print $1, $6 "/.local/state" }' /etc/passwd
-    stat -c '%U %n.local/state' /home/*/ | grep -v lost+found # accounts from LDAP
-    [ -z "$1" ] || echo "${SUDO_USER:-$(id -un)} $1"
-}
-
-list_job_files() { # user, directory; see jobs/runner/__init__.py
-    local user="$1" jobs="$2" path="$2" host boot pid born its_boot
-    until [ -e "$path" ] || [ "$path" = "${path%/*}" ]; do path=${path%/*}; done
-    # What root cannot enter is on a file server, and does not depend on this node.
-    [ -x "$path/" ] || [ "$(id -u)" = 0 ] || echo "unseen $user"
-    [ "$path" = "$jobs" ] || return 0
-    read -r host </proc/sys/kernel/hostname
-    read -r boot </proc/sys/kernel/random/boot_id
-    for path in "$jobs"/backlog/*@"$host"/*,*; do [ ! -e "$path" ] || echo "backlog $user"; done
-    for path in "$jobs"/spool/*; do
-        if [ ! -f "$path/keeper" ] || [ -L "$path/keeper" ] || [ -e "$path/forgotten" ]; then continue; fi
-        read -r pid born _ its_boot _ <"$path/keeper" || continue
-        if [ -e "$path/ended" ]; then
-            set -- "$jobs/run/"*@"$its_boot" # with a shared home, it may be another node's
-            if [ ! -e "$1" ] || [ -e "$jobs/run/$host@$its_boot" ]; then echo "result $user"; fi
-        elif [ "$its_boot" = "$boot" ]; then
-            printf 'claim ,,%s,%s,%s,,,\n' "$user" "$pid" "$born"
+# Prints `claim NAME` for each claim: an empty file with which a job of gridtui reserves a share of this node.
+# Its name is UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS. The job runs as long as the process with this PID and start time
+# does. See gridtui/jobs/runner/claims.sh.
+list_claims() {
+    local path name
+    for path in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*,* /tmp/gridtui/*,*; do
+        name=${path##*/}
+        case $name in
+            *[!A-Za-z0-9,._+-]*) continue ;; # not the name of a claim, or the pattern itself
+        esac
+        if [ ! -s "$path" ]; then
+            echo "claim $name"
         fi
     done
 }
 
-judge_evidence() {
-    awk -v self=$$ '
+# list_state_directories STATE_DIRECTORY
+# Prints `USER DIRECTORY` for each place where a user may have job files. The argument is the login's own, or empty.
+list_state_directories() {
+    local state_directory="$1"
+    # The local accounts with a real shell. Field 6 is the home, and field 7 the shell.
+    awk -F : '$7 !~ /(nologin|false|sync|halt|shutdown)$/ { print $1, $6 "/.local/state" }' /etc/passwd
+    # The owners of the directories in /home, for accounts from LDAP.
+    stat -c '%U %n.local/state' /home/*/ | grep -v lost+found
+    if [ -n "$state_directory" ]; then
+        echo "${SUDO_USER:-$(id -un)} $state_directory"
+    fi
+}
+
+# list_all_job_files STATE_DIRECTORY
+# Runs list_job_files for each user. The argument is the login's own state directory, or empty.
+list_all_job_files() {
+    local state_directory="$1"
+    local user directory
+    # awk drops the lines whose directory it has seen before.
+    list_state_directories "$state_directory" | awk '!seen[$2]++' | while read -r user directory; do
+        list_job_files "$user" "$directory/gridtui/jobs"
+    done
+}
+
+# list_job_files USER JOBS_DIRECTORY
+# Prints the evidence in one user's job directory, whose layout is in gridtui/jobs/runner/__init__.py.
+# That is `backlog USER` for each job that waits on this node, and the lines of describe_attempt.
+# Prints `unseen USER` if this login may not look there.
+list_job_files() {
+    local user="$1"
+    local jobs="$2"
+    local visible="$jobs"
+    local host boot_id path
+
+    # Go up to the nearest directory that this login can see.
+    until [ -e "$visible" ] || [ "$visible" = "${visible%/*}" ]; do
+        visible=${visible%/*}
+    done
+    # What even root cannot enter is on a file server, and does not depend on this node.
+    if [ ! -x "$visible/" ] && [ "$(id -u)" != 0 ]; then
+        echo "unseen $user"
+    fi
+    [ "$visible" = "$jobs" ] || return 0
+
+    read -r host </proc/sys/kernel/hostname
+    read -r boot_id </proc/sys/kernel/random/boot_id
+    for path in "$jobs"/backlog/*@"$host"/*,*; do
+        if [ -e "$path" ]; then
+            echo "backlog $user"
+        fi
+    done
+    for path in "$jobs"/spool/*; do
+        describe_attempt "$path" "$user" "$jobs" "$host" "$boot_id"
+    done
+}
+
+# describe_attempt ATTEMPT USER JOBS_DIRECTORY HOST BOOT_ID
+# Prints the evidence in the directory of an attempt, which is one run of a job. HOST and BOOT_ID are this node's.
+# That is `result USER` if it has ended on this node, or a line like those of list_claims if it may still run.
+describe_attempt() {
+    local attempt="$1"
+    local user="$2"
+    local jobs="$3"
+    local host="$4"
+    local boot_id="$5"
+    local pid start_time attempt_boot_id
+    if [ ! -f "$attempt/keeper" ] || [ -L "$attempt/keeper" ] || [ -e "$attempt/forgotten" ]; then
+        return 0
+    fi
+    # The keeper is the process that supervises the attempt.
+    read -r pid start_time _ attempt_boot_id _ <"$attempt/keeper" || return 0
+
+    if [ -e "$attempt/ended" ]; then
+        # With a shared home, it may be another node's. A directory run/HOST@BOOT_ID tells whose boot that was.
+        # If there is none, count the result here.
+        set -- "$jobs/run/"*@"$attempt_boot_id"
+        if [ ! -e "$1" ] || [ -e "$jobs/run/$host@$attempt_boot_id" ]; then
+            echo "result $user"
+        fi
+    elif [ "$attempt_boot_id" = "$boot_id" ]; then
+        printf 'claim ,,%s,%s,%s,,,\n' "$user" "$pid" "$start_time"
+    fi
+}
+
+# ---- judging the evidence
+# The awk program has five parts. The extra parameters of an awk function, after the wide gap, are its local variables.
+# An array that is only tested with `in` is a set.
+
+# Part 1: how to recognise the processes that are no use of the node. In these patterns, a dot stands for a quote or
+# another character that would need an escape.
+USES_AWK_PATTERNS='
     BEGIN {
-        first_uid = 1000
-        # Command lines of gridtui and Ansible. What they have started is theirs too, until it detaches.
-        OURS = "(^|exec )/bin/sh -c .?(echo gridtui-begins|IFS= read -r s; eval|q=..cat.; eval|exec </dev/null)|printf %b ..1....? gridtui "
-        OURS = OURS "|sh -s gridtui-logs|/gridtui/jobs/runner-|gridtui-worker|LC_GRIDTUI_RUN=|/AnsiballZ_|echo BECOME-SUCCESS-"
-        OURS = OURS "|sh -c .*python.* && sleep 0.? *$|^[^ ]*mitogen:"
+        # OURS matches the command lines of gridtui and Ansible. What they have started is theirs too, until it
+        # detaches. First come the shells that gridtui starts over SSH, among them the probe loop of the monitor.
+        OURS = "(^|exec )/bin/sh -c .?(echo gridtui-begins|IFS= read -r s; eval|q=..cat.; eval|exec </dev/null)"
+        # Scripts that are wrapped by `portable` of gridtui/ssh/quote.py.
+        OURS = OURS "|printf %b ..1....? gridtui "
+        # The log viewer, the job runner, and the Python process that runs the tasks of a playbook.
+        OURS = OURS "|sh -s gridtui-logs|/gridtui/jobs/runner-|gridtui-worker"
+        # The tasks of Ansible, also with Mitogen.
+        OURS = OURS "|LC_GRIDTUI_RUN=|/AnsiballZ_|echo BECOME-SUCCESS-|sh -c .*python.* && sleep 0.? *$|^[^ ]*mitogen:"
+
         # Queries and custom checks of a monitor, and lists of updates. Their apt or dnf installs nothing.
         QUERIES = "^/bin/sh -s (-- )?gridtui-(query|reboot|users|updates (count|list|plan|wait))( |$)"
         OURS = OURS "|" QUERIES
-        EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c " # the command of a person, although gridtui has started it
-        PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
+
+        # `gridtui exec --sudo` runs the command of a person, although gridtui has started it.
+        EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c "
+
+        # The names of programs that come with a login, and do no work of their own.
+        PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty"
+        PLUMBING = PLUMBING "|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
         PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service"
         # Any command of rootless podman leaves one of these behind. A container has a conmon, which counts.
         PLUMBING = PLUMBING "|catatonit|podman pause)$"
     }
+'
+
+# Part 2 reads the evidence into arrays. stat, command, uid, has_login and cgroup are indexed by PID.
+USES_AWK_READ='
+    BEGIN {
+        first_uid = 1000
+        NO_LOGIN_UID = "4294967295"
+    }
+
+    # Stores one line of /proc/PID/FILE. A name or a command line with line breaks comes in several lines.
+    function read_process_line(pid, file, text) {
+        if (file == "stat") {
+            stat[pid] = stat[pid] text
+        } else if (file == "cmdline") {
+            command[pid] = command[pid] text " "
+        } else if (file == "status") {
+            uid[pid] = $2 "" # the real uid, as a string
+        } else if (file == "loginuid") {
+            has_login[pid] = (text != NO_LOGIN_UID)
+        } else if (sub(/^[^:]*:[^:]*:/, "", text)) {
+            # That was `ID:CONTROLLERS:PATH` of a cgroup. If both v1 and v2 have a path, the longer one says more.
+            if (length(text) > length(cgroup[pid])) cgroup[pid] = text
+        }
+    }
+
+    # Stores the user of a claim, by the PID and the start time of its process. The first claim of a process counts.
+    function read_claim(file_name,    fields, user, pid, start_time) {
+        if (split(file_name, fields, ",") != 8) return
+        user = fields[3]
+        pid = fields[4]
+        start_time = fields[5]
+        if (!((pid, start_time) in claim_user)) claim_user[pid, start_time] = user
+    }
+
     match($0, "^[0-9]+/[a-z]+:") {
-        split(substr($0, 1, RLENGTH - 1), part, "/")
-        pid = part[1]; text = substr($0, RLENGTH + 1)
-        if (part[2] == "stat") stat[pid] = stat[pid] text
-        else if (part[2] == "cmdline") command[pid] = command[pid] text " "
-        else if (part[2] == "status") uid[pid] = $2 ""
-        else if (part[2] == "loginuid") has_login[pid] = text != "4294967295"
-        else if (sub(/^[^:]*:[^:]*:/, "", text) && length(text) > length(cgroup[pid])) cgroup[pid] = text # v1 or v2
+        split(substr($0, 1, RLENGTH - 1), pid_and_file, "/")
+        read_process_line(pid_and_file[1], pid_and_file[2], substr($0, RLENGTH + 1))
         next
     }
-    $1 == "session" { sessions[$2]; session[$2, $3] = $4 }
+    $1 == "session" {
+        session_ids[$2] = 1
+        session[$2, $3] = $4
+    }
     $1 == "UID_MIN" { first_uid = $2 + 0 }
-    $1 == "transient" { transient[$2] }
-    $1 == "gpu" && $2 ~ /^[0-9]+$/ { on_gpu[$2] }
-    $1 == "gpu" && $2 == "used" { add("gpu - a GPU is in use, by its load or memory: number", $3) }
+    $1 == "transient" { transient_units[$2] = 1 }
+    $1 == "gpu" && $2 ~ /^[0-9]+$/ { gpu_pids[$2] = 1 }
+    $1 == "gpu" && $2 == "used" { add_item("gpu - a GPU is in use, by its load or memory: number", $3) }
     $0 == "gpu hidden" { print "unknown - cannot see GPU programs without root, because nvidia-smi fails" }
-    $1 == "claim" && split($2, part, ",") == 8 && !((part[4], part[5]) in claim) { claim[part[4], part[5]] = part[3] }
-    $1 == "backlog" || $1 == "result" { count[$1 " " $2]++ }
-    $1 == "unseen" { add("unseen - only root can see the job results of", $2) }
+    $1 == "claim" { read_claim($2) }
+    $1 == "backlog" || $1 == "result" { job_counts[$1 " " $2]++ }
+    $1 == "unseen" { add_item("unseen - only root can see the job results of", $2) }
     $1 == "complete" { is_complete = 1 }
+'
 
-    function add(line, item) {
-        if (listed[line, item]++) return
-        if (++size[line] <= 4) items[line] = items[line] (size[line] > 1 ? ", " : " ") item
+# Part 3 builds the table of processes. It fills name, parent, cpu_ticks and terminal, which are indexed by PID, and
+# the sets that mark_process describes.
+USES_AWK_PROCESSES='
+    # Adds a process to the table, from its `PID (NAME) STATE PARENT ...` in proc_pid_stat(5). Zombies are left out.
+    function add_process(pid,    program, fields, start_time) {
+        if (!(pid in uid) || !match(stat[pid], /[(].*[)]/)) return
+        program = substr(stat[pid], RSTART + 1, RLENGTH - 2)
+        gsub(/[^ -~]/, "?", program) # only printable characters
+        split(substr(stat[pid], RSTART + RLENGTH), fields, " ") # from the state on
+        if (fields[1] == "Z") return
+
+        process_count++
+        name[pid] = program
+        parent[pid] = fields[2]
+        add_terminal(pid, fields[5])
+        cpu_ticks[pid] = fields[12] + fields[13] # in user mode and in the kernel
+        start_time = fields[20]
+
+        if ((pid, start_time) in claim_user) job_counts["job " claim_user[pid, start_time]]++
+        mark_process(pid)
     }
-    function find_user(id,    query, entry) {
-        if (!(id in users)) {
-            query = "getent passwd " id; entry = id
-            query | getline entry; close(query)
-            sub(/:.*/, "", entry); gsub(/ /, "_", entry); users[id] = entry
+
+    # Notes the terminal of a process, if it is a pseudo-terminal. These have the major device number 136.
+    # Bits 8 to 19 of a device number are the major number. The bits below and above them form the minor number.
+    function add_terminal(pid, device,    major, minor) {
+        major = int(device / 256) % 4096
+        minor = device % 256 + int(device / 1048576) * 256
+        if (major == 136) terminal[pid] = "pts/" minor
+    }
+
+    # Adds a process to the sets to which it belongs, and reports it if it runs a job of Slurm or HTCondor.
+    function mark_process(pid,    is_root) {
+        is_root = (uid[pid] == "0")
+        if (pid == self || (command[pid] ~ OURS && command[pid] !~ EXEC_SUDO)) ours[pid] = 1
+        if (command[pid] ~ QUERIES) queries[pid] = 1
+        if (name[pid] ~ /^(sshd.*|dropbear|login)$/ && pid != 1) login_servers[pid] = 1
+        if (is_root) cgroups_with_root[cgroup[pid]] = 1
+        if (is_root && is_package_manager(pid)) package_managers[pid] = 1
+
+        # `slurmstepd infinity` always runs, and is no job.
+        if (name[pid] ~ /^(slurmstepd|condor_starter)$/ && command[pid] !~ /infinity/) {
+            add_item("job - a scheduler has jobs:", name[pid])
         }
-        return users[id]
     }
-    function find_above(pid, marked,    depth) { # the process or its nearest ancestor among the marked ones
-        for (depth = 0; depth < 200 && (pid in parent); depth++) { if (pid in marked) return pid; pid = parent[pid] }
+
+    function is_package_manager(pid) {
+        if (name[pid] ~ /^(dpkg|apt|apt-get|dnf5?|dnf-automatic|yum|rpm|zypper|pacman)$/) return 1
+        return command[pid] ~ "bin/unattended-upgrades? "
+    }
+
+    # Returns the process itself or its nearest ancestor that is in the set, or 0. The depth is limited, because a
+    # reused PID could make a cycle.
+    function find_above(pid, set,    depth) {
+        for (depth = 0; depth < 200 && (pid in parent); depth++) {
+            if (pid in set) return pid
+            pid = parent[pid]
+        }
         return 0
     }
-    function is_work(pid,    path, unit, id, class, is_person) {
-        path = cgroup[pid]; id = uid[pid] + 0
-        if (top != "" && index(path, top) == 1) path = "/" substr(path, length(top) + 1)
-        unit = path; sub(".*/", "", unit)
-        is_person = id >= first_uid && (id < 60578 || id > 65535) # without greeters, dynamic users and nobody
-        if (name[pid] ~ PLUMBING || unit ~ /^gridtui-(holder-|[0-9a-f]+[.])/ || find_above(pid, ours)) return 0
-        if (unit ~ /^session-.*scope$/) {
-            class = session[substr(unit, 9, length(unit) - 14), "CLASS"]
-            return class != "greeter" && (is_person || class !~ /^background/)
+
+    # Returns the name of the user with this uid, as one word, or the uid if it has no name.
+    function find_user(id,    query, entry) {
+        if (!(id in user_names)) {
+            query = "getent passwd " id
+            entry = id
+            query | getline entry
+            close(query)
+            sub(/:.*/, "", entry)
+            gsub(/ /, "_", entry)
+            user_names[id] = entry
         }
-        if (path !~ /user@/ && path ~ "/(docker[-/]|libpod|kubepods|lxc|machine[.]slice)") return 0
-        if ((pid in terminal) || find_above(pid, logins) || unit ~ /^sshd?[.@]/) return 1
-        if (path ~ /user@/ && id && !is_person) return 0
-        if ((unit in transient) || unit ~ /^run-/) return 1
+        return user_names[id]
+    }
+'
+
+# Part 4 decides which processes are "work": something that a person has started, and that a reboot would end for good.
+USES_AWK_WORK='
+    # Is this the uid of a person? The range from 60578 to 65535 has greeters, dynamic users and `nobody`.
+    function is_person(id) {
+        return id >= first_uid && (id < 60578 || id > 65535)
+    }
+
+    # Returns the cgroup of a process. In a container, it leaves out the cgroup of the container itself.
+    function find_cgroup(pid,    path) {
+        path = cgroup[pid]
+        if (top_cgroup != "" && index(path, top_cgroup) == 1) return "/" substr(path, length(top_cgroup) + 1)
+        return path
+    }
+
+    # Is a process of this uid work, if it is in the unit `session-ID.scope`? A greeter is a login screen.
+    function is_session_work(unit, id,    session_id, class) {
+        session_id = substr(unit, length("session-") + 1, length(unit) - length("session-.scope"))
+        class = session[session_id, "CLASS"]
+        if (class == "greeter") return 0
+        return is_person(id) || class !~ /^background/
+    }
+
+    # Is this process work? The first rule that applies decides.
+    function is_work(pid,    path, unit, id, is_in_user_manager) {
+        path = find_cgroup(pid)
+        unit = path
+        sub(".*/", "", unit) # the last part of the path
+        id = uid[pid] + 0
+        is_in_user_manager = (path ~ /user@/)
+
+        if (name[pid] ~ PLUMBING || find_above(pid, ours)) return 0
+        # The units of the job runner. Its jobs are counted by their claims.
+        if (unit ~ /^gridtui-(holder-|[0-9a-f]+[.])/) return 0
+        if (unit ~ /^session-.*scope$/) return is_session_work(unit, id)
+        # The containers and virtual machines of the system.
+        if (!is_in_user_manager && path ~ "/(docker[-/]|libpod|kubepods|lxc|machine[.]slice)") return 0
+        # A login without a session of systemd.
+        if ((pid in terminal) || find_above(pid, login_servers) || unit ~ /^sshd?[.@]/) return 1
+        # The user services of a system account other than root.
+        if (is_in_user_manager && id != 0 && !is_person(id)) return 0
+        # What someone has started with systemd-run.
+        if ((unit in transient_units) || unit ~ /^run-/) return 1
         # A service starts again at boot, but not what a service of root runs for people: cron, at, JupyterHub.
-        if (unit ~ /[.]service$/) return is_person && (cgroup[pid] in has_root)
-        return is_person || has_login[pid]
+        if (unit ~ /[.]service$/) return is_person(id) && (cgroup[pid] in cgroups_with_root)
+        return is_person(id) || has_login[pid]
+    }
+
+    # Fills worker[PID] with the name of the user, for each process that is work and still runs a second later.
+    # Any login runs brief commands, also ours.
+    function find_lasting_work(    pid, work, has_work) {
+        for (pid in name) {
+            if (is_work(pid)) {
+                work[pid] = 1
+                has_work = 1
+            }
+        }
+        if (has_work) system("sleep 1")
+        for (pid in work) {
+            if (is_running(pid)) worker[pid] = find_user(uid[pid])
+        }
+    }
+
+    function is_running(pid,    file, line, is_readable) {
+        file = "/proc/" pid "/stat"
+        is_readable = ((getline line < file) > 0)
+        close(file)
+        return is_readable
+    }
+'
+
+# Part 5 prints the uses. It exits with 1 if the evidence is incomplete.
+USES_AWK_REPORT='
+    BEGIN { MAX_ITEMS = 4 }
+
+    # Adds an item to the output line with this beginning, such as `python` to `process ann runs`.
+    # print_item_lines prints these lines. Each shows its first MAX_ITEMS different items.
+    function add_item(beginning, item) {
+        if ((beginning, item) in seen_items) return
+        seen_items[beginning, item] = 1
+        item_counts[beginning]++
+        if (item_counts[beginning] == 1) {
+            item_lists[beginning] = item
+        } else if (item_counts[beginning] <= MAX_ITEMS) {
+            item_lists[beginning] = item_lists[beginning] ", " item
+        }
+    }
+
+    function print_item_lines(    beginning, line, left_out) {
+        for (beginning in item_lists) {
+            line = beginning " " item_lists[beginning]
+            left_out = item_counts[beginning] - MAX_ITEMS
+            if (left_out > 0) line = line " and " left_out " more"
+            print line
+        }
+    }
+
+    function add_package_managers(    pid) {
+        for (pid in package_managers) {
+            if (!find_above(pid, queries)) add_item("inhibitor - a package manager is running:", name[pid])
+        }
+    }
+
+    # Fills the set tunnel_users. A connection that has never run a command is there to forward ports. Its sshd is
+    # called `sshd: USER`, without `@TERMINAL`. Ours do that on a gateway, so the users that gridtui is logged in as
+    # are left out.
+    function find_tunnels(    pid, our_uids, is_tunnel) {
+        for (pid in ours) our_uids[uid[find_above(pid, login_servers)]] = 1
+        for (pid in name) {
+            is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/)
+            if (is_tunnel && !(uid[pid] in our_uids)) tunnel_users[find_user(uid[pid])] = 1
+        }
+    }
+
+    # Adds the programs and terminals of each user. The program that has used the most CPU time is named first.
+    function add_work(    pid, user, busiest) {
+        for (pid in worker) {
+            user = worker[pid]
+            if (!(user in busiest) || cpu_ticks[pid] > cpu_ticks[busiest[user]]) busiest[user] = pid
+        }
+        for (user in busiest) add_item("process " user " runs", name[busiest[user]])
+        for (pid in worker) {
+            add_item("process " worker[pid] " runs", name[pid])
+            if (pid in terminal) add_item("terminal " worker[pid] " has a terminal:", terminal[pid])
+        }
+    }
+
+    function add_gpu_programs(    pid) {
+        for (pid in gpu_pids) {
+            if (pid in name) {
+                add_item("gpu " find_user(uid[pid]) " uses a GPU:", name[pid])
+            } else {
+                add_item("gpu - a program uses a GPU: process", pid)
+            }
+        }
+    }
+
+    function print_desktops(    id, is_graphical) {
+        for (id in session_ids) {
+            is_graphical = (session[id, "TYPE"] ~ /x11|wayland|mir/)
+            if (is_graphical && session[id, "CLASS"] ~ /^user/ && session[id, "STATE"] != "closing") {
+                print "desktop", session[id, "USER"], "has a desktop"
+            }
+        }
+    }
+
+    # Prints lines such as `backlog ann has 2 waiting jobs`. The keys of job_counts are `KIND USER`.
+    function print_job_counts(    key, noun) {
+        for (key in job_counts) {
+            noun = "unfetched job result"
+            if (key ~ /^job/) noun = "running job"
+            if (key ~ /^backlog/) noun = "waiting job"
+            if (job_counts[key] > 1) noun = noun "s"
+            print key, "has", job_counts[key], noun
+        }
     }
 
     END {
-        top = cgroup[1]; sub(/init[.]scope$/, "", top)
-        for (pid in stat) {
-            if (!(pid in uid) || !match(stat[pid], /[(].*[)]/)) continue
-            text = substr(stat[pid], RSTART + 1, RLENGTH - 2); gsub(/[^ -~]/, "?", text)
-            split(substr(stat[pid], RSTART + RLENGTH), field, " ") # proc_pid_stat(5), from the state on
-            if (field[1] == "Z") continue
-            name[pid] = text; parent[pid] = field[2]; ticks[pid] = field[12] + field[13]; processes++
-            if (int(field[5] / 256) % 4096 == 136) terminal[pid] = "pts/" (field[5] % 256 + int(field[5] / 1048576) * 256)
-            if (pid == self || (command[pid] ~ OURS && command[pid] !~ EXEC_SUDO)) ours[pid]
-            if (text ~ /^(sshd.*|dropbear|login)$/ && pid != 1) logins[pid]
-            if (uid[pid] == "0") has_root[cgroup[pid]]
-            if ((pid, field[20]) in claim) count["job " claim[pid, field[20]]]++
-            if (uid[pid] == "0" && (text ~ /^(dpkg|apt|apt-get|dnf5?|dnf-automatic|yum|rpm|zypper|pacman)$/ || command[pid] ~ "bin/unattended-upgrades? "))
-                managers[pid]
-            if (command[pid] ~ QUERIES) queries[pid]
-            if (text ~ /^(slurmstepd|condor_starter)$/ && command[pid] !~ /infinity/) add("job - a scheduler has jobs:", text)
-        }
-        for (pid in managers) if (!find_above(pid, queries)) add("inhibitor - a package manager is running:", name[pid])
-        for (pid in ours) our_logins[uid[find_above(pid, logins)]]
-        for (pid in name) {
-            # A connection that has never run a command forwards ports. Ours do that on a gateway.
-            if (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/ && !(uid[pid] in our_logins)) tunnels[find_user(uid[pid])]
-            if (is_work(pid)) { work[pid]; has_work = 1 }
-        }
-        if (has_work) system("sleep 1") # any login runs brief commands, also ours
-        for (pid in work) {
-            file = "/proc/" pid "/stat"
-            if ((getline text < file) > 0) {
-                user = owner[pid] = find_user(uid[pid])
-                if (!(user in busiest) || ticks[pid] > ticks[busiest[user]]) busiest[user] = pid
-            }
-            close(file)
-        }
-        for (user in busiest) add("process " user " runs", name[busiest[user]])
-        for (pid in owner) {
-            add("process " owner[pid] " runs", name[pid])
-            if (pid in terminal) add("terminal " owner[pid] " has a terminal:", terminal[pid])
-        }
-        for (pid in on_gpu) {
-            if (!(pid in name)) add("gpu - a program uses a GPU: process", pid)
-            else add("gpu " find_user(uid[pid]) " uses a GPU:", name[pid])
-        }
-        for (id in sessions)
-            if (session[id, "CLASS"] ~ /^user/ && session[id, "TYPE"] ~ /x11|wayland|mir/ && session[id, "STATE"] != "closing")
-                print "desktop", session[id, "USER"], "has a desktop"
-        for (user in tunnels) print "tunnel", user, "has an SSH tunnel"
-        for (line in items) print line items[line] (size[line] > 4 ? " and " (size[line] - 4) " more" : "")
-        for (line in count) {
-            text = line ~ /^job/ ? "running job" : line ~ /^backlog/ ? "waiting job" : "unfetched job result"
-            print line, "has", count[line], text (count[line] > 1 ? "s" : "")
-        }
-        exit !(is_complete && processes)
-    }'
+        # The cgroup of the whole node is the one above that of process 1.
+        top_cgroup = cgroup[1]
+        sub(/init[.]scope$/, "", top_cgroup)
+        for (process in stat) add_process(process)
+
+        add_package_managers()
+        find_tunnels()
+        find_lasting_work()
+        add_work()
+        add_gpu_programs()
+
+        print_desktops()
+        for (tunnel_user in tunnel_users) print "tunnel", tunnel_user, "has an SSH tunnel"
+        print_item_lines()
+        print_job_counts()
+        if (!is_complete || !process_count) exit 1
+    }
+'
+
+# Reads the lines of print_evidence, and prints the uses. Fails if the evidence is incomplete.
+# The awk variable `self` is the PID of this shell, which is no use of the node.
+judge_evidence() {
+    awk -v self=$$ "$USES_AWK_PATTERNS$USES_AWK_READ$USES_AWK_PROCESSES$USES_AWK_WORK$USES_AWK_REPORT"
 }
