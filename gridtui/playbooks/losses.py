@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from .._base.fanout import Fold
-from .._base.scripts import read_script, read_stripped_script
+from .._base.scripts import read_stripped_script
 from ..errors import UsageError
 from ..model import Node, clean
 from ..ssh import quote
@@ -101,7 +101,7 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
 
 def _embed_role_script(role: str, *arguments: str) -> str:
     """Return shell code that runs a role's own script with these arguments, in a subshell."""
-    script = read_script(shipped() / f"roles/{role}/files/{role}.sh")
+    script = read_stripped_script(shipped() / f"roles/{role}/files/{role}.sh")
     return "\n".join(["(", "set -- " + quote(*arguments), script, ")"])
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .._base.scripts import read_script, read_stripped_script
+from .._base.scripts import read_stripped_script
 from ..model import clean
 from ..ssh import quote
 from .catalogue import shipped
@@ -155,7 +155,7 @@ def removes_packages(variables: Mapping[str, Any]) -> bool:
 
 def read_shared_functions() -> str:
     """Return the shell functions with which the role `record` finds what people have made their own."""
-    return read_script(shipped() / "roles/record/files/adopted.sh")
+    return read_stripped_script(shipped() / "roles/record/files/adopted.sh")
 
 
 def build_script(playbooks: Sequence[str], variables: Mapping[str, Any]) -> str:

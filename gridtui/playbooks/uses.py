@@ -10,7 +10,7 @@ import re
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from .._base.scripts import read_script
+from .._base.scripts import read_stripped_script
 from ..model import clean
 from ..ssh import portable
 from .catalogue import shipped
@@ -39,7 +39,7 @@ class NodeUse(NamedTuple):
 def build_script() -> str:
     """Return the script whose output `parse_uses` reads. Its optional argument is the login's state directory."""
     folder = shipped() / "roles/reboot/files"
-    functions = read_script(folder / "gpus.sh", folder / "uses.sh")
+    functions = read_stripped_script(folder / "gpus.sh", folder / "uses.sh")
     return functions + 'list_uses "${1-}"; echo end'
 
 
