@@ -1,7 +1,10 @@
-"""The columns of the fleet table and their layout.
+"""The columns of the fleet table, and how they share the width of the terminal.
 
-To add a column, add an entry to `COLUMNS`; for a sampled metric, use `metric_column`. Sorting, group headers, settings, completion and the
-column dialog all follow from that entry.
+To add a column, add an entry to `COLUMNS`; for a sampled metric, use `metric_column`. Sorting, group headers, settings,
+completion and the column dialog all follow from that entry.
+
+Widths are in terminal cells. Styled text is a tuple of (text, role) pairs. A role, such as "dim" or "critical", is a
+name that the theme turns into a colour. "Trips" are the round trips of pings.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from ...errors import SettingsError
 from ...model import Layer, PingMethod, State, Status
@@ -36,18 +39,38 @@ from .usage import Usage
 
 if TYPE_CHECKING:
     from ...monitor.posture.model import Posture
+
 MIN_RTT_RANGE = 0.005
-"""The minimum range of a round-trip sparkline, in seconds. Differences of about 1 ms are scheduler noise and stay flat."""
-_WORD = re.compile(r"[a-z]+")
+"""The minimum range of a round-trip sparkline, in seconds.
+
+Differences of about 1 ms are scheduler noise and stay flat.
+"""
+_FIRST_WORD = re.compile(r"[a-z]+")
+"""The start of a rule's name, such as `mem` in `mem.free`."""
+_LOST_OR_ANSWERED = re.compile(r"×+|[^×]+")
+"""A run of lost pings in a sparkline, or a run of anything else."""
+_SYSTEM_FILLER = re.compile(r" (GNU/)?Linux| \(.*\)")
+"""The parts of `Debian GNU/Linux 12 (bookworm)` that are left out."""
 GUTTER = 2
 """Cells left of the first column, for the cursor and the marker."""
 INDENT = "  "
 FAR = "far"
-"""Not a column: while it is hidden, every round trip is below 1 ms, and RTT gives way to other columns."""
+"""A flag that is kept among the names of hidden columns, although it is no column.
+
+While it is among them, every round trip is below 1 ms, and the column RTT gives way to other columns.
+"""
 OPTIONAL = frozenset({"gpu", "temp", "updates", "posture", "loss", "trips", "labels", FAR})
-"""Hidden until a node has something to show in them."""
+"""The columns that are hidden until a node has something to show in them."""
 RARE = frozenset({"gpu", "posture"})
-"""Hidden without data even if the user chose them."""
+"""The columns that stay hidden without data, even if the user chose them."""
+_NEAR_RTT_PRIORITY = 9
+"""The priority of the column RTT while every round trip is below 1 ms."""
+_ASKED_PRIORITY = 1
+"""The priority of a column that the filter has asked for, if it would not fit otherwise."""
+_SORT_PRIORITY = 3
+"""The priority of the sort column, if it would not fit otherwise."""
+_AFTER_ALL_COLUMNS = 100
+"""Added to a priority to put it behind that of every column."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,14 +83,17 @@ class CellData:
     trips: Sequence[float]
     """Recent round-trip times, oldest first. Infinity is a lost ping, NaN a missing value."""
     stale: bool
+    """Whether the last sample is so old that its values are dimmed."""
     posture: Posture | None
     history: Callable[[str], Sequence[float]]
     """Returns a metric's recent values, oldest first."""
     depth: int = 0
     """The number of groups around the node."""
     usage: Callable[[Status], Usage] = lambda status: Usage()
+    """Returns who works on a node."""
 
     def metric(self, name: str) -> float | None:
+        """Return a metric of the last sample, or None if it is not known."""
         sample = self.status.sample
         return None if sample is None else sample.metrics.get(name)
 
@@ -78,12 +104,13 @@ class ColumnTotal:
 
     metric: str
     form: Callable[[float | None], str]
+    """Formats the value."""
     summed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class FleetColumn:
-    """`cell` renders text of exactly the given width. `key` makes the column sortable; nodes with the key None come last."""
+    """The definition of one column of the fleet table."""
 
     name: str
     title: str
@@ -91,10 +118,13 @@ class FleetColumn:
     priority: int
     """Columns with higher numbers are dropped first in narrow terminals, those with equal numbers together."""
     cell: Callable[[CellData, int], StyledText]
+    """Renders a node's cell, in exactly the given width."""
     key: Callable[[Status], float | str | None] | None = None
+    """Returns a node's sort key; nodes with the key None come last. Without this, the column cannot be sorted."""
     right: bool = False
+    """Whether the column is aligned to the right."""
     live: bool = False
-    """Empty while the node is unreachable."""
+    """Whether the column shows current values, and so is empty while the node is unreachable."""
     default_from: int = 0
     """The table width from which the column is shown by default."""
     descending: bool = True
@@ -104,13 +134,15 @@ class FleetColumn:
     """The description in the column dialog."""
 
     def align(self, content: str, width: int) -> str:
-        """Place a title or total above the column's numbers."""
-        return text.fit(content.rjust(self.min_width) if self.right else content, width)
+        """Pad a title or total to `width` so that it stands above the column's numbers."""
+        if self.right:
+            content = content.rjust(self.min_width)
+        return text.fit(content, width)
 
 
 @lru_cache(256)
 def format_bar(percent: float | None, width: int, role: str = "") -> StyledText:
-    """A bar in the colour of `role`, or else of `usage_role`."""
+    """Draw a percentage as a bar. Without a `role`, the percentage decides the colour."""
     filled, rest = text.bar(percent, width)
     return ((filled, role or usage_role(percent)), (rest, "track"))
 
@@ -126,140 +158,212 @@ def metric_column(
     total: Literal["mean", "sum", ""] = "mean",
     about: str = "",
 ) -> FleetColumn:
-    """A sortable column for a metric of `Sample.metrics`. If `_GROWTH` widens it, it gets a percentage bar."""
+    """Define a sortable column for a metric of `Sample.metrics`.
+
+    `width` is that of the number, which `form` formats. If `_GROWTH` widens the column, a percentage bar fills the
+    rest. `total` says what group headers show in the column; "" means nothing.
+    """
 
     def key(status: Status) -> float | None:
         value = None if status.sample is None else status.sample.metrics.get(metric)
         return None if value is None or math.isnan(value) else value
 
-    def cell(data: CellData, cells: int) -> StyledText:
+    def cell(data: CellData, column_width: int) -> StyledText:
         value = data.metric(metric)
-        role = _role(data, metric, value)
-        number = (text.fit("" if value is None and name in OPTIONAL else form(value), min(width, cells), True), role)
-        if cells <= width:
+        role = _choose_value_role(data, metric, value)
+        is_blank = value is None and name in OPTIONAL
+        digits = "" if is_blank else form(value)
+        number = (text.fit(digits, min(width, column_width), right=True), role)
+        if column_width <= width:
             return (number,)
-        return (number, (" ", role), *format_bar(value, cells - width - 1, "" if role == "text" else role))
 
-    header = ColumnTotal(metric, form, total == "sum") if total else None
-    return FleetColumn(name, title, width, priority, cell, key, right=True, live=True, total=header, about=about)
+        bar_role = "" if role == "text" else role
+        return (number, (" ", role), *format_bar(value, column_width - width - 1, bar_role))
 
-
-def _flatten(line: str) -> str:
-    """A single step counts as flat: any noise at the border of two steps causes it, and would be redrawn with every sample."""
-    steps = line.replace(" ", "") or " "
-    return line if text.LOST in line or ord(max(steps)) - ord(min(steps)) > 1 else line.replace(max(steps), min(steps))
+    group_total = ColumnTotal(metric, form, summed=total == "sum") if total else None
+    return FleetColumn(name, title, width, priority, cell, key, right=True, live=True, total=group_total, about=about)
 
 
-def _history_column(name: str, priority: int, default_from: int, *metrics: str, least: float = 0.0) -> FleetColumn:
-    """A sparkline of a percentage or, with the `least` top of its scale, of a sum of rates."""
+def _flatten(sparkline: str) -> str:
+    """Make a sparkline flat if its bars differ by only one step.
+
+    Any noise at the border of two steps causes such a difference, and it would be redrawn with every sample.
+    """
+    if text.LOST in sparkline:
+        return sparkline
+    # The characters `▁▂▃▄▅▆▇` have consecutive code points.
+    bars = sparkline.replace(" ", "") or " "
+    lowest = min(bars)
+    highest = max(bars)
+    if ord(highest) - ord(lowest) > 1:
+        return sparkline
+    return sparkline.replace(highest, lowest)
+
+
+def _history_column(name: str, priority: int, default_from: int, *metrics: str, min_top: float = 0.0) -> FleetColumn:
+    """Define a column such as `cpu~`, with a sparkline of the sum of `metrics`.
+
+    By default, the values are percentages. With `min_top`, they are rates: the scale then ends at the largest value,
+    but not below `min_top`.
+    """
+    fixed_top = None if min_top else 100.0
 
     def cell(data: CellData, width: int) -> StyledText:
         series = [data.history(metric)[-width:] for metric in metrics]
-        values = series[0] if len(series) == 1 else [sum(samples) for samples in zip(*series, strict=False)]
-        line = text.ticks(values, width, None if least else 100.0, least)
-        return ((_flatten(line), "faint" if data.stale else "flow0"),)
+        values = series[0]
+        if len(series) > 1:
+            values = [sum(samples) for samples in zip(*series, strict=False)]
+        sparkline = text.ticks(values, width, fixed_top, min_top)
+        role = "faint" if data.stale else "flow0"
+        return ((_flatten(sparkline), role),)
 
-    about = f"history of {name[:-1]}"
-    return FleetColumn(
-        name, f"{name[:-1].upper()} TREND", 9, priority, cell, live=True, default_from=default_from, about=about
-    )
+    subject = name.removesuffix("~")
+    title = subject.upper() + " TREND"
+    about = f"history of {subject}"
+    return FleetColumn(name, title, 9, priority, cell, live=True, default_from=default_from, about=about)
 
 
-def _role(data: CellData, name: str, value: float | None) -> str:
+def _choose_value_role(data: CellData, metric: str, value: float | None) -> str:
+    """Return the role of a metric's value: the colour of a problem if a health rule about that metric reports one."""
     if value is None or data.stale:
         return "faint"
-    noun = name.partition(".")[0]
+
+    subject = metric.partition(".")[0]
     for reason in data.status.verdict.reasons:
-        if reason.soft or reason.rule == "gpu.temp":  # no column shows that value
+        # A soft reason is not confirmed yet, and no column shows the temperature of a GPU.
+        if reason.soft or reason.rule == "gpu.temp":
             continue
-        match = _WORD.match(reason.rule)
-        if match and match.group() == noun:
+        match = _FIRST_WORD.match(reason.rule)
+        if match and match.group() == subject:
             return STATE_ROLES[reason.state]
     return "text"
 
 
-def _state(data: CellData, width: int) -> StyledText:
+def _state_cell(data: CellData, width: int) -> StyledText:
+    """Show the glyph and the label of the node's state."""
     state = data.state
     label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
-    label = label.removesuffix(f": {Layer.EXPORTER}")  # too wide, and the only layer of its source
+    # `down: exporter` is too wide. It also says no more than `down`, because such a node has no other layer.
+    label = label.removesuffix(f": {Layer.EXPORTER}")
     role = "dim" if state.kind is StateKind.UP else state.role
     return ((state.glyph, state.role), (text.fit(f" {label}", width - 1), role))
 
 
-def _name(data: CellData, width: int) -> StyledText:
-    kind = data.state.kind
-    role = "strong" if kind <= StateKind.WARNING else "dim" if data.state.no_data else "text"
-    return ((text.fit(INDENT * data.depth + data.status.node.name, width), role),)
+def _name_cell(data: CellData, width: int) -> StyledText:
+    """Show the node's name, indented below its groups."""
+    if data.state.kind <= StateKind.WARNING:  # down, critical or warning
+        role = "strong"
+    elif data.state.no_data:
+        role = "dim"
+    else:
+        role = "text"
+    indented = INDENT * data.depth + data.status.node.name
+    return ((text.fit(indented, width), role),)
 
 
 def _age_key(status: Status) -> float | None:
-    """Minus the start of a node's problem, which sorts like its age."""
+    """Return minus the start time of a node's problem, which sorts like its age. None means no problem."""
     verdict = status.verdict
-    return -verdict.problem_since if verdict.since and verdict.known and verdict.state is not State.OK else None
+    has_problem = verdict.since and verdict.known and verdict.state is not State.OK
+    return -verdict.problem_since if has_problem else None
 
 
-def _age(data: CellData, width: int) -> StyledText:
-    key = _age_key(data.status)
-    return ((text.fit("" if key is None else rounding.age(data.now + key), width, right=True), "dim"),)
+def _age_cell(data: CellData, width: int) -> StyledText:
+    """Show how long the node has had its problem."""
+    minus_start = _age_key(data.status)
+    age = "" if minus_start is None else rounding.age(data.now + minus_start)
+    return ((text.fit(age, width, right=True), "dim"),)
 
 
-def _rtt(data: CellData, width: int) -> StyledText:
+def _rtt_cell(data: CellData, width: int) -> StyledText:
+    """Show the round-trip time of the last ping."""
     trips = data.status.trips
     if trips.method is PingMethod.LOCAL:
-        return ((text.fit("local", width, right=True), "dim"),)
-    if trips.last is None and trips.sent:
-        return ((text.fit("lost", width, right=True), "critical" if trips.received else "faint"),)
-    return ((text.fit(rounding.round_trip(trips.last), width, right=True), _role(data, "rtt", trips.last)),)
+        content = "local"
+        role = "dim"
+    elif trips.last is None and trips.sent:
+        content = "lost"
+        role = "critical" if trips.received else "faint"
+    else:
+        content = rounding.round_trip(trips.last)
+        role = _choose_value_role(data, "rtt", trips.last)
+    return ((text.fit(content, width, right=True), role),)
 
 
-def _spark(data: CellData, width: int) -> StyledText:
-    line = _flatten(text.spark(data.trips, width, MIN_RTT_RANGE))
-    if text.LOST not in line:
-        return ((line, "flow0"),)
-    return tuple((part, "critical" if part[0] == text.LOST else "flow0") for part in re.findall(r"×+|[^×]+", line))
+def _trips_cell(data: CellData, width: int) -> StyledText:
+    """Show a sparkline of recent round trips, in which lost pings have the colour of a problem."""
+    sparkline = _flatten(text.spark(data.trips, width, MIN_RTT_RANGE))
+    if text.LOST not in sparkline:
+        return ((sparkline, "flow0"),)
+
+    spans = []
+    for run in _LOST_OR_ANSWERED.findall(sparkline):
+        role = "critical" if run[0] == text.LOST else "flow0"
+        spans.append((run, role))
+    return tuple(spans)
 
 
-def _loss(data: CellData, width: int) -> StyledText:
+def _loss_cell(data: CellData, width: int) -> StyledText:
+    """Show the percentage of lost pings."""
     trips = data.status.trips
     loss = 0.0 if trips.method is PingMethod.LOCAL else trips.loss
-    return ((text.fit(rounding.loss(loss), width, right=True), "dim" if loss < 1 else _role(data, "loss", loss)),)
+    role = "dim" if loss < 1 else _choose_value_role(data, "loss", loss)
+    return ((text.fit(rounding.loss(loss), width, right=True), role),)
 
 
 def format_labels(status: Status) -> str:
-    """`site=berlin role=web`."""
+    """Return a node's labels, such as `site=berlin role=web`."""
     return " ".join(f"{name}={value}" for name, value in status.node.labels.items())
 
 
-def _labels(data: CellData, width: int) -> StyledText:
+def _labels_cell(data: CellData, width: int) -> StyledText:
     return ((text.fit(format_labels(data.status), width), "dim"),)
 
 
-def _reason(data: CellData, width: int) -> StyledText:
+def _why_cell(data: CellData, width: int) -> StyledText:
+    """Show the causes of the node's problem. A node without one may still need a reboot."""
     causes = list_causes(data.status, data.state)
     if not causes:
-        return ((text.fit(" needs a reboot" * bool(data.metric("reboot")), width), "dim"),)
-    verdict = data.status.verdict
-    # A muted node keeps its state, but its reason is dimmed.
-    quiet = verdict.mute is not None or data.state.kind is StateKind.UP
-    lead = f" {MUTE_GLYPHS[verdict.mute.hush]} " if verdict.mute is not None else " "
-    return ((text.fit(lead + fit_causes(causes, width - len(lead)), width), "dim" if quiet else data.state.role),)
+        note = " needs a reboot" if data.metric("reboot") else ""
+        return ((text.fit(note, width), "dim"),)
+
+    # A muted node keeps its state, but its reason is dimmed and follows a glyph for the kind of mute.
+    mute = data.status.verdict.mute
+    is_dimmed = mute is not None or data.state.kind is StateKind.UP
+    role = "dim" if is_dimmed else data.state.role
+    prefix = " " if mute is None else f" {MUTE_GLYPHS[mute.hush]} "
+    content = prefix + fit_causes(causes, width - len(prefix))
+    return ((text.fit(content, width), role),)
 
 
-def _users(data: CellData, width: int) -> StyledText:
+def _users_cell(data: CellData, width: int) -> StyledText:
+    """Show who works on the node, or else `free` or `busy`. A list that is too long becomes `alice +2`."""
     usage = data.usage(data.status)
-    role = "faint" if data.stale else "accent" if usage.users else "ok" if usage.word == "free" else "dim"
+    if data.stale:
+        role = "faint"
+    elif usage.users:
+        role = "accent"
+    elif usage.word == "free":
+        role = "ok"
+    else:
+        role = "dim"
+
     content = f" {usage}"
-    more = f" +{len(usage.users) - 1}"
-    if usage.users[1:] and text.width(content) > width:
-        content = text.fit(f" {usage.users[0]}", width - len(more)).rstrip() + more
+    other_users = len(usage.users) - 1
+    if other_users > 0 and text.width(content) > width:
+        suffix = f" +{other_users}"
+        first_user = text.fit(f" {usage.users[0]}", width - len(suffix))
+        content = first_user.rstrip() + suffix
     return ((text.fit(content, width), role),)
 
 
 def format_system(status: Status) -> str:
-    """`Debian 12`, `Ubuntu 24.04.1 LTS`."""
+    """Return a node's distribution, such as `Debian 12` or `Ubuntu 24.04.1 LTS`, or "" if it is not known."""
     facts = status.facts
-    name = (facts.os_name or f"{facts.os} {facts.os_version}") if facts else ""
-    return re.sub(r" (GNU/)?Linux| \(.*\)", "", name).strip()
+    if not facts:
+        return ""
+    name = facts.os_name or f"{facts.os} {facts.os_version}"
+    return _SYSTEM_FILLER.sub("", name).strip()
 
 
 def format_kernel(status: Status) -> str:
@@ -267,16 +371,23 @@ def format_kernel(status: Status) -> str:
 
 
 def _fact_column(name: str, width: int, read: Callable[[Status], str], about: str) -> FleetColumn:
-    def cell(data: CellData, cells: int) -> StyledText:
-        return ((text.fit(f" {read(data.status)}", cells), "dim"),)
+    """Define a column for a text with a version number, which `read` takes from a node's status."""
+
+    def cell(data: CellData, column_width: int) -> StyledText:
+        content = " " + read(data.status)
+        return ((text.fit(content, column_width), "dim"),)
 
     def key(status: Status) -> str | None:
-        return re.sub(r"\d+", lambda number: number[0].zfill(9), read(status)) or None  # 6.12 is after 6.8
+        # Pad the numbers with zeros, so that 6.12 sorts after 6.8.
+        padded = re.sub(r"\d+", lambda number: number.group().zfill(9), read(status))
+        return padded or None
 
-    return FleetColumn(name, f" {name.upper()}", width, 20, cell, key, default_from=200, descending=False, about=about)
+    title = " " + name.upper()
+    return FleetColumn(name, title, width, 20, cell, key, default_from=200, descending=False, about=about)
 
 
-def _posture(data: CellData, width: int) -> StyledText:
+def _posture_cell(data: CellData, width: int) -> StyledText:
+    """Show the security score and its grade, such as `87 B`."""
     posture = data.posture
     if posture is None or posture.score is None or posture.grade is None:
         return ((" " * width, "faint"),)
@@ -284,12 +395,28 @@ def _posture(data: CellData, width: int) -> StyledText:
     return ((text.fit(f"{posture.score} {posture.grade}", width, right=True), role),)
 
 
-def _updates(data: CellData, width: int) -> StyledText:
-    """`12 (3)` with three security updates. Old lists add a question mark."""
-    count, security, age = map(data.metric, ("updates", "updates.security", "updates.age"))
-    doubt = "?" * (age is not None and (count is None or age > MAX_LISTS_AGE))
-    content = f"{count:.0f}{doubt}" + f" ({security or 0:.0f})" * bool(security) if count else doubt
-    return ((text.fit(content, width, right=True), "faint" if data.stale else "warning" if security else "dim"),)
+def _updates_cell(data: CellData, width: int) -> StyledText:
+    """Show the pending updates: `12 (3)` means 12, of which 3 are security updates.
+
+    A question mark means that the node's package lists are old, or that they gave no count.
+    """
+    count = data.metric("updates")
+    security_count = data.metric("updates.security")
+    lists_age = data.metric("updates.age")
+
+    content = f"{count:.0f}" if count else ""
+    if lists_age is not None and (count is None or lists_age > MAX_LISTS_AGE):
+        content += "?"
+    if count and security_count:
+        content += f" ({security_count:.0f})"
+
+    if data.stale:
+        role = "faint"
+    elif security_count:
+        role = "warning"
+    else:
+        role = "dim"
+    return ((text.fit(content, width, right=True), role),)
 
 
 def _posture_key(status: Status) -> None:
@@ -311,9 +438,13 @@ def _rtt_key(status: Status) -> float | None:
 _RTT_MEAN = ColumnTotal("rtt", rounding.round_trip)
 _LOSS_MEAN = ColumnTotal("loss", rounding.loss)
 COLUMNS: tuple[FleetColumn, ...] = (
-    FleetColumn("name", "NODE", 10, 0, _name, lambda status: status.node.name, descending=False, about="node name"),
-    FleetColumn("state", "STATE", 1, 1, _state, _state_key, descending=False, about="health"),
-    FleetColumn("age", "AGE", 4, 3, _age, _age_key, right=True, descending=False, about="age of the problem"),
+    # The two numbers are the minimum width and the priority. In `_history_column`, they are the priority and the
+    # table width from which the column is shown by default. `sys.maxsize` means that it is never shown by default.
+    FleetColumn(
+        "name", "NODE", 10, 0, _name_cell, lambda status: status.node.name, descending=False, about="node name"
+    ),
+    FleetColumn("state", "STATE", 1, 1, _state_cell, _state_key, descending=False, about="health"),
+    FleetColumn("age", "AGE", 4, 3, _age_cell, _age_key, right=True, descending=False, about="age of the problem"),
     metric_column("cpu", "CPU", 4, 4, "cpu", text.percent, about="CPU in use"),
     _history_column("cpu~", 12, 140, "cpu"),
     metric_column("mem", "MEM", 4, 4, "mem", text.percent, about="memory in use"),
@@ -325,29 +456,31 @@ COLUMNS: tuple[FleetColumn, ...] = (
     metric_column("temp", "TEMP", 5, 11, "temp", text.degrees, about="hottest sensor"),
     metric_column("rx", "RX/s", 5, 14, "net.rx", rounding.traffic, total="sum", about="bytes received"),
     metric_column("tx", "TX/s", 5, 14, "net.tx", rounding.traffic, total="sum", about="bytes sent"),
-    _history_column("net~", 17, 200, "net.rx", "net.tx", least=10_240.0),
+    _history_column("net~", 17, 200, "net.rx", "net.tx", min_top=10_240.0),
     metric_column("uptime", "UP", 5, 15, "uptime", rounding.age, total="", about="time since boot"),
-    FleetColumn("rtt", "RTT", 6, 5, _rtt, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
+    FleetColumn("rtt", "RTT", 6, 5, _rtt_cell, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
     FleetColumn(
-        "trips", "RTT TREND", 9, 9, _spark, lambda status: status.trips.jitter, live=True, about="history of rtt"
+        "trips", "RTT TREND", 9, 9, _trips_cell, lambda status: status.trips.jitter, live=True, about="history of rtt"
     ),
-    FleetColumn("loss", "LOSS", 5, 13, _loss, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"),
     FleetColumn(
-        "posture", "POSTURE", 8, 7, _posture, _posture_key, right=True, descending=False, about="security score"
+        "loss", "LOSS", 5, 13, _loss_cell, _loss_key, right=True, live=True, total=_LOSS_MEAN, about="lost pings"
+    ),
+    FleetColumn(
+        "posture", "POSTURE", 8, 7, _posture_cell, _posture_key, right=True, descending=False, about="security score"
     ),
     replace(
         metric_column(
             "updates", "UPDATES", 9, 13, "updates", rounding.count, total="sum", about="pending (security) updates"
         ),
-        cell=_updates,
+        cell=_updates_cell,
     ),
-    FleetColumn("users", " USERS", 12, 7, _users, live=True, about="who works there, or free"),
+    FleetColumn("users", " USERS", 12, 7, _users_cell, live=True, about="who works there, or free"),
     _fact_column("system", 19, format_system, "distribution"),
     _fact_column("kernel", 22, format_kernel, "kernel release"),
-    FleetColumn("why", " WHY", 26, 2, _reason, about="cause of the problem"),
-    FleetColumn("labels", "LABELS", 22, 21, _labels, format_labels, descending=False, about="inventory labels"),
+    FleetColumn("why", " WHY", 26, 2, _why_cell, about="cause of the problem"),
+    FleetColumn("labels", "LABELS", 22, 21, _labels_cell, format_labels, descending=False, about="inventory labels"),
 )
-"""In display order."""
+"""All columns, in display order."""
 _GROWTH: Mapping[float, Mapping[str, int]] = {
     1.5: {"state": 14},
     8.2: {"why": 32},
@@ -362,15 +495,20 @@ _GROWTH: Mapping[float, Mapping[str, int]] = {
     24: {"disk": 16},
     25: {"why": 60},
 }
-"""Wider columns, by priority. They compete with further columns, so LABELS appears only after WHY has grown."""
+"""When columns become wider: each priority has the new widths of some columns.
+
+These steps compete for space with the priorities of further columns. For example, LABELS (21) appears only after WHY
+has grown to 46 cells (13.5).
+"""
 
 BY_NAME = {column.name: column for column in COLUMNS}
 
 SORTS = ("problems", "inventory", *(column.name for column in COLUMNS if column.key is not None))
+"""All that the table can be sorted by."""
 
 
 def validate_columns(names: Sequence[str]) -> Sequence[str]:
-    """Raises SettingsError for an unknown column."""
+    """Return `names` unchanged. Raises SettingsError if one of them is not a column."""
     for name in names:
         if name not in BY_NAME:
             hint = suggest(name, BY_NAME)
@@ -384,11 +522,12 @@ class TableLayout:
 
     width: int
     gap: int
+    """The cells between two columns."""
     columns: tuple[tuple[FleetColumn, int], ...]
     """Each column with its width."""
 
     def at(self, x: int) -> FleetColumn | None:
-        """The column under the cell `x`."""
+        """Return the column at the horizontal position `x`, if there is one."""
         left = GUTTER
         for column, width in self.columns:
             if left <= x < left + width + self.gap:
@@ -407,50 +546,108 @@ def arrange_columns(
 ) -> TableLayout:
     """Choose and stretch the columns that fit `width` cells.
 
-    `without` names columns without data. `only` is the user's choice and order. The column `sort` replaces less important ones,
-    and so do those that the filter has `asked` for.
+    `without` names the columns that have no data. `only` is the user's choice and order, if there is one. The column
+    `sort` replaces less important ones, and so do those that the filter has `asked` for.
     """
     gap = 2 if width >= 200 else 1
-    wanted = {sort, *asked}
-    candidates = [BY_NAME[name] for name in dict.fromkeys((*only, *asked) if only else ())] or [
-        column for column in COLUMNS if width >= column.default_from or column.name in wanted
-    ]
-    candidates = [column for column in candidates if column.name not in (without & RARE if only else without)]
-    if FAR in without:
-        candidates = [replace(column, priority=9) if column.name == "rtt" else column for column in candidates]
-    if "users" in asked:
-        candidates = [replace(column, min_width=24) if column.name == "users" else column for column in candidates]
-    widths = _share_width(candidates, width, gap, longest_name, bool(only))
-    if wanted.intersection(BY_NAME).difference(widths):
-        ranks = {sort: 3} | dict.fromkeys(asked, 1)
-        promoted = [replace(column, priority=min(column.priority, ranks.get(column.name, 99))) for column in candidates]
-        widths = _share_width(promoted, width, gap, longest_name, bool(only))
-    return TableLayout(
-        width, gap, tuple((column, widths[column.name]) for column in candidates if column.name in widths)
-    )
+    wanted = {sort, *asked}.intersection(BY_NAME)
+    if only:
+        names = list(dict.fromkeys((*only, *asked)))
+        hidden = without & RARE
+    else:
+        names = [column.name for column in COLUMNS if width >= column.default_from or column.name in wanted]
+        hidden = without
+
+    candidates = {name: BY_NAME[name] for name in names if name not in hidden}
+    if "rtt" in candidates and FAR in without:
+        candidates["rtt"] = replace(candidates["rtt"], priority=_NEAR_RTT_PRIORITY)
+    if "users" in candidates and "users" in asked:
+        candidates["users"] = replace(candidates["users"], min_width=24)
+    columns = list(candidates.values())
+
+    widths = _share_width(columns, width, gap, longest_name, are_chosen=bool(only))
+    if not wanted.issubset(widths):
+        promoted = [_promote(column, sort, asked) for column in columns]
+        widths = _share_width(promoted, width, gap, longest_name, are_chosen=bool(only))
+
+    visible = tuple((column, widths[column.name]) for column in columns if column.name in widths)
+    return TableLayout(width, gap, visible)
 
 
-def _share_width(columns: Sequence[FleetColumn], width: int, gap: int, name: int, chosen: bool) -> dict[str, int]:
-    """Add and widen columns by priority. If the user has `chosen` the columns, all are added before bars and wide text."""
-    name = max(name + (width >= 100), BY_NAME["name"].min_width)
-    steps: dict[float, dict[str, int]] = {}
-    for column in columns:
-        least = min(name, 16 if width < 110 else 24, width - GUTTER - 2) if column.name == "name" else column.min_width
-        steps.setdefault(column.priority, {})[column.name] = max(0, least)
-    plan = [(priority, False, step) for priority, step in steps.items()]
-    plan += [(at + 100 * (chosen and "state" not in step), True, dict(step)) for at, step in _GROWTH.items()]
+def _promote(column: FleetColumn, sort: str, asked: Sequence[str]) -> FleetColumn:
+    """Return a column with a better priority if the filter has asked for it, or if the table is sorted by it."""
+    if column.name in asked:
+        return replace(column, priority=min(column.priority, _ASKED_PRIORITY))
+    if column.name == sort:
+        return replace(column, priority=min(column.priority, _SORT_PRIORITY))
+    return column
+
+
+class _WidthStep(NamedTuple):
+    """Columns that are added or widened together, if there is space for all of them."""
+
+    priority: float
+    is_growth: bool
+    """Whether the step widens columns that are already shown. Otherwise it adds columns."""
+    widths: Mapping[str, int]
+
+
+def _share_width(
+    columns: Sequence[FleetColumn], table_width: int, gap: int, longest_name: int, are_chosen: bool
+) -> dict[str, int]:
+    """Add and widen columns by priority while there is space. Return the width of each column that fits, by name.
+
+    `are_chosen` says that the user has chosen these columns.
+    """
+    name_padding = 1 if table_width >= 100 else 0
+    full_name_width = max(longest_name + name_padding, BY_NAME["name"].min_width)
+
     widths: dict[str, int] = {}
-    space = width - GUTTER + gap
-    for _, grows, step in sorted(plan, key=lambda entry: entry[:2]):
-        if grows:
+    space = table_width - GUTTER + gap  # the last column needs no gap
+    for step in _plan_steps(columns, table_width, full_name_width, are_chosen):
+        new_widths = dict(step.widths)
+        if step.is_growth:
+            new_widths = {name: width for name, width in new_widths.items() if name in widths}
             # Text uses any remaining space, but a bar or a state needs all of its width.
-            most = {"name": min(name, widths.get("name", 0) + space), "why": widths.get("why", 0) + space}
-            step = {key: min(width, most.get(key, width)) for key, width in step.items() if key in widths}
-        needed = sum(width - widths.get(key, -gap) for key, width in step.items())
+            if "name" in new_widths:
+                new_widths["name"] = min(new_widths["name"], full_name_width, widths["name"] + space)
+            if "why" in new_widths:
+                new_widths["why"] = min(new_widths["why"], widths["why"] + space)
+
+        needed = 0
+        for name, width in new_widths.items():
+            needed += width - widths[name] if name in widths else width + gap
         if needed <= space:
-            widths |= step
+            widths |= new_widths
             space -= needed
-    last = next((key for key in ("labels", "why", "trips") if key in widths), None)
-    if last:
-        widths[last] += space
+
+    # The first of these columns that is shown gets the rest.
+    for name in ("labels", "why", "trips"):
+        if name in widths:
+            widths[name] += space
+            break
     return widths
+
+
+def _plan_steps(
+    columns: Sequence[FleetColumn], table_width: int, full_name_width: int, are_chosen: bool
+) -> list[_WidthStep]:
+    """Return the steps that add these columns and those that widen them, the most important first.
+
+    If the user has chosen the columns, all of them are added before any gets a bar or wider text. Only the column
+    STATE grows as early as usual.
+    """
+    name_limit = 16 if table_width < 110 else 24
+    first_name_width = max(0, min(full_name_width, name_limit, table_width - GUTTER - 2))
+
+    widths_by_priority: dict[int, dict[str, int]] = {}
+    for column in columns:
+        width = first_name_width if column.name == "name" else column.min_width
+        widths_by_priority.setdefault(column.priority, {})[column.name] = width
+    steps = [_WidthStep(priority, is_growth=False, widths=widths) for priority, widths in widths_by_priority.items()]
+
+    for priority, grown_widths in _GROWTH.items():
+        if are_chosen and "state" not in grown_widths:
+            priority += _AFTER_ALL_COLUMNS
+        steps.append(_WidthStep(priority, is_growth=True, widths=grown_widths))
+    return sorted(steps, key=lambda step: (step.priority, step.is_growth))

@@ -22,15 +22,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class DisplayMetric:
-    """`value` returns None if the metric is unknown for a node."""
+    """A metric as the dashboard shows it: how it is read, formatted and scaled."""
 
     name: str
     title: str
     form: Callable[[float | None], str]
     """Formats a value with its unit, in at most `cells` cells."""
     value: Callable[[Status, Posture | None], float | None]
+    """Returns a node's value, or None if it is unknown."""
     cells: int = 5
     low: float = 0.0
+    """The bottom of a linear scale."""
     high: float | None = None
     """The top of the scale. None means a round number above the largest value."""
     min_top: float = 1.0
@@ -48,41 +50,51 @@ class DisplayMetric:
 
 
 def _sampled(name: str) -> Callable[[Status, Posture | None], float | None]:
+    """Return a function that reads the metric `name` from a node's last sample."""
+
     def value(status: Status, posture: Posture | None) -> float | None:
-        number = None if status.sample is None else status.sample.metrics.get(name)
-        return None if number is None or number != number else number
+        if status.sample is None:
+            return None
+        number = status.sample.metrics.get(name)
+        return None if number is None or math.isnan(number) else number
 
     return value
 
 
-def _rtt(status: Status, posture: Posture | None) -> float | None:
+def _read_rtt(status: Status, posture: Posture | None) -> float | None:
     return status.trips.last
 
 
-def _loss(status: Status, posture: Posture | None) -> float | None:
+def _read_loss(status: Status, posture: Posture | None) -> float | None:
+    """Return the percentage of lost pings, or None if the node has not been pinged."""
     trips = status.trips
-    return trips.loss if trips.sent and trips.method is not PingMethod.LOCAL else None
+    was_pinged = trips.sent and trips.method is not PingMethod.LOCAL
+    return trips.loss if was_pinged else None
 
 
-def _score(status: Status, posture: Posture | None) -> float | None:
+def _read_score(status: Status, posture: Posture | None) -> float | None:
     return None if posture is None or posture.score is None else float(posture.score)
 
 
-def _kind(status: Status, posture: Posture | None) -> float:
+def _read_state_kind(status: Status, posture: Posture | None) -> float:
     return float(display_state(status).kind)
 
 
 def rate(value: float | None) -> str:
-    """Bytes per second: `512B/s`, `12.3M/s`."""
-    known = text.amount(value)
-    return known if known == text.UNKNOWN else f"{known}{'B' * known.isdigit()}/s"
+    """Format bytes per second: `512B/s`, `12.3M/s`."""
+    amount = text.amount(value)
+    if amount == text.UNKNOWN:
+        return amount
+    if amount.isdigit():
+        return f"{amount}B/s"
+    return f"{amount}/s"
 
 
-def _count(value: float | None) -> str:
+def _format_count(value: float | None) -> str:
     return text.UNKNOWN if value is None or math.isnan(value) else f"{value:.0f}"
 
 
-def _state_label(value: float | None) -> str:
+def _format_state_kind(value: float | None) -> str:
     return text.UNKNOWN if value is None or math.isnan(value) else STATE_LABELS[StateKind(int(value))]
 
 
@@ -92,15 +104,23 @@ METRICS: tuple[DisplayMetric, ...] = (
     DisplayMetric("load", "load", text.number, _sampled("load"), has_history=True),
     DisplayMetric("disk", "fullest disk", text.percent, _sampled("disk"), high=100.0),
     DisplayMetric(
-        "rtt", "round trip", text.seconds, _rtt, cells=7, min_top=0.001, colour_floor=0.0001, log=True, has_history=True
+        "rtt",
+        "round trip",
+        text.seconds,
+        _read_rtt,
+        cells=7,
+        min_top=0.001,
+        colour_floor=0.0001,
+        log=True,
+        has_history=True,
     ),
-    DisplayMetric("loss", "packet loss", text.percent, _loss, high=100.0),
+    DisplayMetric("loss", "packet loss", text.percent, _read_loss, high=100.0),
     DisplayMetric(
         "net.rx",
         "received",
         rate,
         _sampled("net.rx"),
-        7,
+        cells=7,
         min_top=1024.0,
         log=True,
         binary=True,
@@ -108,14 +128,25 @@ METRICS: tuple[DisplayMetric, ...] = (
         has_history=True,
     ),
     DisplayMetric(
-        "net.tx", "sent", rate, _sampled("net.tx"), 7, min_top=1024.0, log=True, binary=True, bad="", has_history=True
+        "net.tx",
+        "sent",
+        rate,
+        _sampled("net.tx"),
+        cells=7,
+        min_top=1024.0,
+        log=True,
+        binary=True,
+        bad="",
+        has_history=True,
     ),
     DisplayMetric("gpu", "GPU", text.percent, _sampled("gpu"), high=100.0, bad="", has_history=True),
     DisplayMetric("temp", "temperature", text.degrees, _sampled("temp"), low=20.0, high=100.0, has_history=True),
-    DisplayMetric("posture", "posture", _count, _score, high=100.0, bad="low"),
-    DisplayMetric("state", "state", _state_label, _kind, cells=11, high=float(max(StateKind)), bad="low"),
+    DisplayMetric("posture", "posture", _format_count, _read_score, high=100.0, bad="low"),
+    DisplayMetric(
+        "state", "state", _format_state_kind, _read_state_kind, cells=11, high=float(max(StateKind)), bad="low"
+    ),
 )
-"""In the order in which the metric key cycles through them."""
+"""All metrics, in the order in which the metric key cycles through them."""
 
 BY_NAME = {metric.name: metric for metric in METRICS}
 
@@ -123,48 +154,65 @@ WITH_HISTORY = tuple(metric for metric in METRICS if metric.has_history)
 
 
 def find_metric(name: str) -> DisplayMetric:
-    """Raises UsageError."""
+    """Return the metric with this name. Raises UsageError if there is none."""
     if name not in BY_NAME:
         raise UsageError(f"unknown metric `{text.plain(name)}`", hint=suggest(name, BY_NAME))
     return BY_NAME[name]
 
 
 def build_chart(metric: DisplayMetric) -> Chart:
+    """Return the title, format and scale for a plot of a metric."""
     scale = partial(fit_scale, metric, fine=True) if metric.log else None
     return Chart(metric.title, metric.form, metric.high, metric.min_top, metric.binary, scale)
 
 
 def list_series(*names: str) -> frozenset[str]:
-    """The series that plots of these metrics need."""
-    return frozenset((*names, "loss") if "rtt" in names else names)
+    """Return the series that plots of these metrics need. A plot of round trips also shows lost pings."""
+    if "rtt" in names:
+        return frozenset((*names, "loss"))
+    return frozenset(names)
 
 
 def cycle_metric(metric: DisplayMetric, among: Iterable[DisplayMetric] = METRICS, step: int = 1) -> DisplayMetric:
-    """The next (1) or previous (-1) metric, wrapping around."""
-    known = list(among)
-    return known[(known.index(metric) + step) % len(known)] if metric in known else known[0]
+    """Return the next (`step` 1) or previous (`step` -1) metric, wrapping around."""
+    choices = list(among)
+    if metric not in choices:
+        return choices[0]
+    return choices[(choices.index(metric) + step) % len(choices)]
 
 
 def fit_scale(metric: DisplayMetric, values: Iterable[float], fine: bool = False) -> Scale:
-    """A scale with round ends, so that small changes do not move it. `fine` ignores the colour floor, for curves."""
+    """Return a scale for these values. It has round ends, so that small changes do not move it.
+
+    `fine` is for curves, and ignores the metric's `colour_floor`.
+    """
     if metric.high is not None:
         return Scale(metric.low, metric.high)
-    known = [value for value in values if value == value and value > 0 and value != math.inf]
-    top = max(known, default=metric.min_top)
+
+    usable = [value for value in values if 0 < value < math.inf]  # also drops NaN
+    largest = max(usable, default=metric.min_top)
     if not metric.log:
-        return Scale(metric.low, ceiling((top,), metric.min_top))
+        return Scale(metric.low, ceiling((largest,), metric.min_top))
+
     # Whole powers only: finer limits would change with the jitter of the slowest node.
     base = 32.0 if metric.binary else 10.0
-    high = _power(max(top, metric.min_top), base, up=True)
-    low = _power(min(known, default=metric.min_top), base, up=False)
+    smallest = min(usable, default=metric.min_top)
+    high = _round_to_power(max(largest, metric.min_top), base, up=True)
+    low = _round_to_power(smallest, base, up=False)
     if not fine:
         low = max(low, metric.colour_floor)
     if metric.binary:
         low = max(low, metric.min_top)  # a few bytes per second are noise
-    return Scale(max(min(low, high / base), high / math.pow(base, 4)), high, log=True)
+
+    # The scale spans at least one power of the base, and at most four.
+    low = min(low, high / base)
+    low = max(low, high / math.pow(base, 4))
+    return Scale(low, high, log=True)
 
 
-def _power(value: float, base: float, up: bool) -> float:
+def _round_to_power(value: float, base: float, up: bool) -> float:
+    """Round a value up or down to a whole power of `base`."""
     exponent = math.log(value, base)
-    whole = math.ceil(exponent - 1e-9) if up else math.floor(exponent + 1e-9)
+    tolerance = 1e-9  # the logarithm of an exact power may have a rounding error
+    whole = math.ceil(exponent - tolerance) if up else math.floor(exponent + tolerance)
     return math.pow(base, whole)

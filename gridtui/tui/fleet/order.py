@@ -1,4 +1,11 @@
-"""Sort and group nodes, and compute group totals. The generators are run by `kit.slices`."""
+"""Sort and group nodes, and compute group totals.
+
+A function that returns `Work[X]` is a generator with the result X. Each bare `yield` is a place where `kit.slices` may
+pause it, so that a large fleet does not delay keys. The argument `status` returns the status of a node by its name.
+
+A grouping says what the nodes are grouped by: `group` (the inventory's groups), `state`, `system` or `label:NAME`. A
+gateway is a node through which others are reached. When it fails, the nodes behind it are shown as one bundle.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +20,15 @@ from ..kit.states import STATE_LABELS, StateKind, display_state
 from ..kit.text import plural
 from .columns import BY_NAME, COLUMNS, INDENT, MIN_RTT_RANGE, format_kernel, format_system
 
+# Round trips and loss come from pings, all other totals from samples.
 _TOTALS = [column.total for column in COLUMNS if column.total is not None and column.name not in ("rtt", "loss")]
 _MEANS = tuple(total.metric for total in _TOTALS if not total.summed)
 _SUMS = (*(total.metric for total in _TOTALS if total.summed), "mem.used", "mem.total")  # the summary line needs memory
-_ALL = tuple({*_MEANS, *_SUMS})
+_SAMPLED_METRICS = tuple({*_MEANS, *_SUMS})
 GroupPath = tuple[tuple[int, str], ...]
 """A node's groups as (sort rank, title), outermost first."""
 _MAX_REASONS = 1000
+"""The distance between the ranks of two states, which no number of reasons can bridge."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,26 +37,31 @@ class GroupHeader:
 
     title: str
     counts: Mapping[StateKind, int]
+    """The number of nodes in each state."""
     means: Mapping[str, float] = field(default_factory=dict)
     sums: Mapping[str, float] = field(default_factory=dict)
     worst: str | None = None
     """The first node in the worst state; None if all are up."""
     key: str = ""
-    """Stable across updates."""
+    """Identifies the group across updates, such as `group/web`."""
     members: Sequence[str] = ()
     """The sorted nodes, including those of subgroups."""
     depth: int = 0
+    """The number of groups around this one."""
     folded: bool = False
     gateway: str = ""
     """Set if the group holds the nodes behind this failed gateway."""
     since: float = 0.0
-    """When they were cut off."""
+    """When the nodes behind the gateway were cut off."""
     unsteady: bool = False
     """Whether a node's round trips vary enough for a sparkline."""
 
     @property
     def label(self) -> str:
-        return f"{INDENT * self.depth}{'▸' if self.folded else '▾'} {self.title}"
+        """The indented title, after an arrow that shows whether the group is folded."""
+        indent = INDENT * self.depth
+        arrow = "▸" if self.folded else "▾"
+        return f"{indent}{arrow} {self.title}"
 
 
 Line = str | GroupHeader
@@ -55,6 +69,7 @@ Line = str | GroupHeader
 
 
 def count_states(names: Sequence[str], status: Callable[[str], Status]) -> Work[Mapping[StateKind, int]]:
+    """Return how many of these nodes are in each state."""
     counts: Counter[StateKind] = Counter()
     for batch in batches(names):
         counts.update([display_state(status(name)).kind for name in batch])
@@ -63,78 +78,108 @@ def count_states(names: Sequence[str], status: Callable[[str], Status]) -> Work[
 
 
 class _GroupTotals:
-    """Accumulates nodes and other totals, so that nested groups visit each node only once."""
+    """The running totals of a group of nodes.
+
+    The totals of a subgroup can be added as a whole, so that nested groups visit each node only once.
+    """
 
     def __init__(self) -> None:
         self._counts: defaultdict[StateKind, int] = defaultdict(int)
-        self._totals: defaultdict[str, float] = defaultdict(float)
-        self._known: defaultdict[str, int] = defaultdict(int)
-        self._worst: tuple[StateKind, str] | None = None
+        self._sums: defaultdict[str, float] = defaultdict(float)
+        self._value_counts: defaultdict[str, int] = defaultdict(int)
+        """For each metric, the number of nodes whose value is in `_sums`."""
+        self._worst_kind = StateKind.UP
+        self._worst_node: str | None = None
         self._unsteady = False
 
     def add(self, status: Status) -> None:
-        totals, known = self._totals, self._known  # 2 µs per node
+        """Add one node. This takes about 2 µs, and runs for every node of the fleet."""
+        sums = self._sums
+        value_counts = self._value_counts
+
         state = display_state(status)
         self._counts[state.kind] += 1
-        if state.kind is not StateKind.UP and (self._worst is None or state.kind < self._worst[0]):
-            self._worst = (state.kind, status.node.name)
+        if state.kind < self._worst_kind:  # worse states have lower numbers
+            self._worst_kind = state.kind
+            self._worst_node = status.node.name
+
         trips = status.trips
         if trips.last is not None:
-            totals["rtt"] += trips.last
-            known["rtt"] += 1
+            sums["rtt"] += trips.last
+            value_counts["rtt"] += 1
             if trips.jitter and trips.jitter > MIN_RTT_RANGE / 5:
                 self._unsteady = True
         if trips.sent and not state.no_data:
-            totals["loss"] += trips.loss
-            known["loss"] += 1
+            sums["loss"] += trips.loss
+            value_counts["loss"] += 1
+
         if status.sample is None or state.no_data:
             return
-        known_value = status.sample.metrics.get
-        for name in _ALL:
-            value = known_value(name)
-            if value is not None and value == value:
-                totals[name] += value
-                known[name] += 1
+        read_metric = status.sample.metrics.get
+        for name in _SAMPLED_METRICS:
+            value = read_metric(name)
+            if value is not None and value == value:  # only NaN differs from itself
+                sums[name] += value
+                value_counts[name] += 1
 
     def join(self, other: _GroupTotals) -> None:
-        for kind, number in other._counts.items():
-            self._counts[kind] += number
-        for name, total in other._totals.items():
-            self._totals[name] += total
-            self._known[name] += other._known[name]
-        if other._worst is not None and (self._worst is None or other._worst[0] < self._worst[0]):
-            self._worst = other._worst
+        """Add the totals of a subgroup."""
+        for kind, count in other._counts.items():
+            self._counts[kind] += count
+        for name, total in other._sums.items():
+            self._sums[name] += total
+            self._value_counts[name] += other._value_counts[name]
+        if other._worst_kind < self._worst_kind:
+            self._worst_kind = other._worst_kind
+            self._worst_node = other._worst_node
 
-    def group(
+    def build_header(
         self, title: str, key: str = "", members: Sequence[str] = (), depth: int = 0, folded: bool = False
     ) -> GroupHeader:
-        totals = self._totals
-        known = self._known
-        means = {name: totals[name] / known[name] for name in ("rtt", "loss", *_MEANS) if known[name]}
-        sums = {name: totals[name] for name in _SUMS if known[name]}
-        worst = self._worst[1] if self._worst is not None else None
+        """Return a group header with these totals."""
+        value_counts = self._value_counts
+        means = {name: self._sums[name] / value_counts[name] for name in ("rtt", "loss", *_MEANS) if value_counts[name]}
+        sums = {name: self._sums[name] for name in _SUMS if value_counts[name]}
         return GroupHeader(
-            title, dict(self._counts), means, sums, worst, key, members, depth, folded, unsteady=self._unsteady
+            title,
+            dict(self._counts),
+            means,
+            sums,
+            self._worst_node,
+            key,
+            members,
+            depth,
+            folded,
+            unsteady=self._unsteady,
         )
 
 
 def total_nodes(names: Sequence[str], status: Callable[[str], Status]) -> Work[GroupHeader]:
+    """Return the totals of these nodes, as a header without a title."""
     total = _GroupTotals()
     for batch in batches(names):
         for name in batch:
             total.add(status(name))
         yield
-    return total.group("")
+    return total.build_header("")
 
 
 def group_keys(nodes: Iterable[Node]) -> tuple[str, ...]:
-    """The available groupings in cycling order, starting with '' for none."""
-    labels: dict[str, None] = {}
-    groups = False
+    """Return the groupings that these nodes allow, in cycling order. The first is "", for no grouping."""
+    labels: set[str] = set()
+    has_groups = False
     for node in nodes:
-        groups = groups or bool(node.groups)
-        labels.update(dict.fromkeys(node.labels))
-    return ("", *(("group",) if groups else ()), "state", *(f"label:{name}" for name in sorted(labels)), "system")
+        labels.update(node.labels)
+        if node.groups:
+            has_groups = True
+
+    groupings = [""]
+    if has_groups:
+        groupings.append("group")
+    groupings.append("state")
+    groupings += [f"label:{name}" for name in sorted(labels)]
+    groupings.append("system")
+    return tuple(groupings)
 
 
 def arrange_nodes(
@@ -147,116 +192,155 @@ def arrange_nodes(
     score: Callable[[str], int | None] | None = None,
     folded: Set[str] = frozenset(),
 ) -> Work[list[Line]]:
-    """The lines of the table. Ties keep the order of `names`, and unknown values come last in both directions.
+    """Return the lines of the table: the sorted nodes, each below the header of its group.
 
-    `score` returns a node's posture score, `paths` comes from `group_paths`, and groups in `folded` show only their header.
+    Ties keep the order of `names`, and unknown values come last in both directions. `group` is the grouping, and
+    `paths` comes from `group_paths`. `score` returns a node's posture score. The groups whose keys are in `folded` show
+    only their header.
     """
-    ordered = yield from _sorted(names, status, sort, descending, score)
+    ordered = yield from _sort_nodes(names, status, sort, descending, score)
     if not group:
         return list(ordered)
-    group_key = _grouping_key(status, group, paths or {})
-    grouped: dict[Hashable, list[str]] = {}
+
+    read_value = _grouping_key(status, group, paths or {})
+    nodes_by_value: dict[Hashable, list[str]] = {}
     for batch in batches(ordered):
         for name in batch:
-            grouped.setdefault(group_key(name), []).append(name)
+            nodes_by_value.setdefault(read_value(name), []).append(name)
         yield
     # Build one path per group instead of one per node.
-    own = {_path(what, group): names for what, names in grouped.items()}
-    members, sums = yield from _total_groups(own, status)
+    direct_members = {_build_group_path(value, group): nodes for value, nodes in nodes_by_value.items()}
+    all_members, totals = yield from _total_groups(direct_members, status)
+
     lines: list[Line] = []
-    closed: GroupPath | None = None
-    for path in sorted(members):  # subgroups sort directly after their parent
-        if closed is not None and path[: len(closed)] == closed:
+    last_folded: GroupPath | None = None
+    for path in sorted(all_members):  # subgroups sort directly after their parent
+        is_inside_folded = last_folded is not None and path[: len(last_folded)] == last_folded
+        if is_inside_folded:
             continue
-        title = path[-1][1]
+        _rank, title = path[-1]
         key = f"{group}/{title}"
-        lines.append(sums[path].group(title, key, members[path], len(path) - 1, key in folded))
-        if key in folded:
-            closed = path
+        is_folded = key in folded
+        lines.append(totals[path].build_header(title, key, all_members[path], depth=len(path) - 1, folded=is_folded))
+        if is_folded:
+            last_folded = path
         else:
-            lines += own.get(path, ())
+            lines += direct_members.get(path, ())
     return lines
 
 
-def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], expanded: Set[str]) -> Work[list[Line]]:
-    """Within each group, gather the nodes behind a failed gateway under one header, folded unless its key is in `expanded`.
+@dataclass(slots=True)
+class _Section:
+    """A header and the nodes up to the next header. The nodes before the first header have none."""
 
-    The header follows the gateway. If the gateway is not in that group, the header takes the place of the first node.
+    header: GroupHeader | None
+    names: list[str] = field(default_factory=list)
+    behind: dict[str, list[str]] = field(default_factory=dict)
+    """Those of the nodes that are cut off, by their failed gateway."""
+
+
+def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], expanded: Set[str]) -> Work[list[Line]]:
+    """Within each group, gather the nodes behind a failed gateway under one header. Return the new lines.
+
+    Such a header is folded unless its key is in `expanded`.
     """
-    sections: list[tuple[GroupHeader | None, list[str], dict[str, list[str]]]] = [(None, [], {})]
+    section = _Section(None)
+    sections = [section]
     for batch in batches(lines):
         for line in batch:
             if isinstance(line, GroupHeader):
-                sections.append((line, [], {}))
+                section = _Section(line)
+                sections.append(section)
                 continue
-            sections[-1][1].append(line)
+            section.names.append(line)
             verdict = status(line).verdict
-            # In a chain of failed gateways, the monitor blames the topmost one.
-            if verdict.blamed and verdict.blamed != CONTROLLER and verdict.layer and not verdict.maintenance:
-                sections[-1][2].setdefault(verdict.blamed, []).append(line)
+            # In a chain of failed gateways, the monitor blames the topmost one. It may also blame this machine.
+            gateway = verdict.blamed
+            if gateway and gateway != CONTROLLER and verdict.layer and not verdict.maintenance:
+                section.behind.setdefault(gateway, []).append(line)
         yield
-    result: list[Line] = []
-    for parent, names, behind in sections:
-        behind = {gateway: members for gateway, members in behind.items() if len(members) > 1}
-        loose = set(names).difference(*behind.values())
-        after: dict[str, list[Line]] = {}
-        for gateway, members in behind.items():
-            key = f"behind/{gateway}/{parent.key if parent else ''}"
-            header = GroupHeader(
-                plural(len(members), "node"),
-                {StateKind.EXPLAINED: len(members)},
-                key=key,
-                members=members,
-                depth=parent.depth + 1 if parent else 0,
-                folded=key not in expanded,
-                gateway=gateway,
-                since=status(members[0]).verdict.problem_since,
-            )
-            after[gateway if gateway in loose else members[0]] = [header] if header.folded else [header, *members]
-        result += [parent] if parent else []
-        for name in names:
-            if name in loose:
-                result.append(name)
-            result += after.get(name, ())
+
+    new_lines: list[Line] = []
+    for section in sections:
+        new_lines += _bundle_section(section, status, expanded)
         yield
-    return result
+    return new_lines
+
+
+def _bundle_section(section: _Section, status: Callable[[str], Status], expanded: Set[str]) -> list[Line]:
+    """Return the lines of a section, with one bundle for each gateway that cuts off several of its nodes.
+
+    A bundle follows its gateway. If the gateway is not in this section, the bundle takes the place of its first node.
+    """
+    parent = section.header
+    parent_key = parent.key if parent else ""
+    depth = parent.depth + 1 if parent else 0
+    bundles = {gateway: members for gateway, members in section.behind.items() if len(members) > 1}
+    unbundled = set(section.names).difference(*bundles.values())
+
+    bundle_lines: dict[str, list[Line]] = {}  # by the node at whose place they are inserted
+    for gateway, members in bundles.items():
+        key = f"behind/{gateway}/{parent_key}"
+        header = GroupHeader(
+            plural(len(members), "node"),
+            {StateKind.EXPLAINED: len(members)},
+            key=key,
+            members=members,
+            depth=depth,
+            folded=key not in expanded,
+            gateway=gateway,
+            since=status(members[0]).verdict.problem_since,
+        )
+        place = gateway if gateway in unbundled else members[0]
+        bundle_lines[place] = [header] if header.folded else [header, *members]
+
+    lines: list[Line] = [parent] if parent else []
+    for name in section.names:
+        if name in unbundled:
+            lines.append(name)
+        lines += bundle_lines.get(name, ())
+    return lines
 
 
 def find_parents(lines: Sequence[Line]) -> list[GroupHeader | None]:
-    """The innermost header above each node, and None for headers."""
+    """Return the innermost header that each line belongs to. It is None for headers and for nodes outside groups."""
     parents: list[GroupHeader | None] = []
-    group = bundle = None
-    left = 0
+    group = None
+    bundle = None
+    # A group lasts until the next header. A bundle ends after its members, and its group then continues.
+    left_in_bundle = 0
     for line in lines:
         if isinstance(line, str):
-            parents.append(bundle if left > 0 else group)
-            left -= 1
+            parents.append(bundle if left_in_bundle > 0 else group)
+            left_in_bundle -= 1
             continue
+
         parents.append(None)
         if line.gateway:
             bundle = line
-            left = 0 if line.folded else len(line.members)
+            left_in_bundle = 0 if line.folded else len(line.members)
         else:
             group = line
     return parents
 
 
 def _total_groups(
-    own: Mapping[GroupPath, Sequence[str]], status: Callable[[str], Status]
+    direct_members: Mapping[GroupPath, Sequence[str]], status: Callable[[str], Status]
 ) -> Work[tuple[Mapping[GroupPath, Sequence[str]], Mapping[GroupPath, _GroupTotals]]]:
-    """The members and totals of every group, including its subgroups."""
+    """Return the members and the totals of every group. Both include the nodes of its subgroups."""
     members: dict[GroupPath, list[str]] = {}
-    sums: dict[GroupPath, _GroupTotals] = {}
-    for path, names in own.items():
-        mine = _GroupTotals()
+    totals: dict[GroupPath, _GroupTotals] = {}
+    for path, names in direct_members.items():
+        direct_totals = _GroupTotals()
         for batch in batches(names):
             for name in batch:
-                mine.add(status(name))
+                direct_totals.add(status(name))
             yield
+        # The nodes count in their own group and in every group around it.
         for depth in range(1, len(path) + 1):
             members.setdefault(path[:depth], []).extend(names)
-            sums.setdefault(path[:depth], _GroupTotals()).join(mine)
-    return members, sums
+            totals.setdefault(path[:depth], _GroupTotals()).join(direct_totals)
+    return members, totals
 
 
 def _grouping_key(
@@ -273,18 +357,31 @@ def _grouping_key(
     return lambda name: status(name).node.labels.get(label)
 
 
-def _path(grouped: Hashable, group: str) -> GroupPath:
-    if group == "group":
-        assert isinstance(grouped, tuple)
-        return tuple((0, title) for title in grouped) or ((1, "(no group)"),)
-    if group == "state":
-        assert isinstance(grouped, StateKind)
-        return ((grouped, STATE_LABELS[grouped]),)
-    if group == "system":
-        assert isinstance(grouped, tuple)
-        return ((0, ", ".join(grouped)) if all(grouped) else (1, "(not known)"),)
-    label = group.removeprefix("label:")
-    return ((1, f"(no {label})") if grouped is None else (0, f"{label}={grouped}"),)
+def _build_group_path(value: Hashable, grouping: str) -> GroupPath:
+    """Return the path of the group whose nodes have this `value`, which comes from `_grouping_key`.
+
+    Nodes without a value get the rank 1 instead of 0, so that their group comes last.
+    """
+    if grouping == "group":
+        assert isinstance(value, tuple)  # the names of nested groups
+        if not value:
+            return ((1, "(no group)"),)
+        return tuple((0, title) for title in value)
+
+    if grouping == "state":
+        assert isinstance(value, StateKind)
+        return ((value, STATE_LABELS[value]),)
+
+    if grouping == "system":
+        assert isinstance(value, tuple)  # the distribution and the kernel
+        if not all(value):
+            return ((1, "(not known)"),)
+        return ((0, ", ".join(value)),)
+
+    label = grouping.removeprefix("label:")
+    if value is None:
+        return ((1, f"(no {label})"),)
+    return ((0, f"{label}={value}"),)
 
 
 def listed_nodes(lines: Iterable[Line]) -> list[str]:
@@ -299,67 +396,75 @@ def listed_nodes(lines: Iterable[Line]) -> list[str]:
 
 
 def group_paths(nodes: Mapping[str, Node]) -> dict[str, tuple[str, ...]]:
-    """The groups that each node is shown under, outermost first.
+    """Return the groups that each node is shown under, outermost first. Nodes without a group are left out.
 
-    A node belongs to its smallest group, and a group to its smallest strict superset. Groups that contain every node are omitted.
+    A node belongs to its smallest group. A group belongs to the smallest larger group that contains all its nodes.
+    Groups that contain every node are omitted, unless there are no others.
     """
-    holds: defaultdict[str, set[str]] = defaultdict(set)
+    members: defaultdict[str, set[str]] = defaultdict(set)
     for name, node in nodes.items():
         for group in node.groups:
-            holds[group].add(name)
-    useful = {group for group, names in holds.items() if group not in ("all", "ungrouped") and len(names) < len(nodes)}
-    if not useful:
-        useful = set(holds) - {"all", "ungrouped"}
+            members[group].add(name)
+    named_groups = set(members) - {"all", "ungrouped"}
+    partial_groups = {group for group in named_groups if len(members[group]) < len(nodes)}
+    shown_groups = partial_groups or named_groups
 
-    def smallest(groups: Iterable[str]) -> str | None:
-        return min(groups, key=lambda group: (len(holds[group]), group), default=None)
+    def find_smallest(groups: Iterable[str]) -> str | None:
+        candidates = shown_groups.intersection(groups)
+        return min(candidates, key=lambda group: (len(members[group]), group), default=None)
 
-    above: dict[str, tuple[str, ...]] = {}
+    known_paths: dict[str, tuple[str, ...]] = {}
 
-    def path(group: str) -> tuple[str, ...]:
-        if group not in above:
-            mine = holds[group]
-            candidates = nodes[next(iter(mine))].groups
-            parent = smallest(candidate for candidate in candidates if candidate in useful and holds[candidate] > mine)
-            above[group] = (*path(parent), group) if parent is not None else (group,)
-        return above[group]
+    def find_path(group: str) -> tuple[str, ...]:
+        if group not in known_paths:
+            # A group around this one contains each of its nodes, so the groups of any one node are enough.
+            any_member = nodes[next(iter(members[group]))]
+            parent = find_smallest(other for other in any_member.groups if members[other] > members[group])
+            parent_path = () if parent is None else find_path(parent)
+            known_paths[group] = (*parent_path, group)
+        return known_paths[group]
 
-    return {
-        name: path(innermost)
-        for name, node in nodes.items()
-        if (innermost := smallest(group for group in node.groups if group in useful)) is not None
-    }
+    paths = {}
+    for name, node in nodes.items():
+        innermost = find_smallest(node.groups)
+        if innermost is not None:
+            paths[name] = find_path(innermost)
+    return paths
 
 
-def _sorted(
+def _sort_nodes(
     names: Sequence[str],
     status: Callable[[str], Status],
     sort: str,
     descending: bool,
     score: Callable[[str], int | None] | None,
 ) -> Work[Sequence[str]]:
+    """Sort nodes by a column, by `problems` or as in the `inventory`. Nodes without a value come last."""
     if sort == "inventory":
         return list(reversed(names)) if descending else names
-    key: Callable[[Status], float | str | None] | None = _severity if sort == "problems" else BY_NAME[sort].key
-    assert key is not None
-    known: dict[str, float | str] = {}
-    unknown: list[str] = []
+
+    read_key = _rank_severity if sort == "problems" else BY_NAME[sort].key
+    assert read_key is not None
+    read_score = score if sort == "posture" else None  # the score is not part of a status
+
+    keys: dict[str, float | str] = {}
+    without_key: list[str] = []
     for batch in batches(names):
         for name in batch:
-            value = score(name) if score is not None and sort == "posture" else key(status(name))
-            if value is None:
-                unknown.append(name)
+            key = read_key(status(name)) if read_score is None else read_score(name)
+            if key is None:
+                without_key.append(name)
             else:
-                known[name] = value
+                keys[name] = key
         yield
     # Python's sort is also stable in reverse, so ties keep the inventory order.
-    return sorted(known, key=known.__getitem__, reverse=descending) + unknown
+    return sorted(keys, key=keys.__getitem__, reverse=descending) + without_key
 
 
-def _severity(status: Status) -> int:
-    """Worst state first; within a state, most reasons first."""
+def _rank_severity(status: Status) -> int:
+    """Return a sort key that puts the worst state first and, within a state, the most confirmed reasons."""
     kind = display_state(status).kind
     if kind is not StateKind.CRITICAL and kind is not StateKind.WARNING:
         return kind * _MAX_REASONS
-    counted = sum(not reason.soft and reason.state is not State.OK for reason in status.verdict.reasons)
-    return kind * _MAX_REASONS - min(counted, _MAX_REASONS - 1)
+    reason_count = sum(not reason.soft and reason.state is not State.OK for reason in status.verdict.reasons)
+    return kind * _MAX_REASONS - min(reason_count, _MAX_REASONS - 1)

@@ -1,4 +1,8 @@
-"""Why a node is unhealthy, in words that start with the cause."""
+"""Why a node is unhealthy, in words that start with the cause.
+
+A reason is the monitor's full message, such as `down at tcp: root@web1:22: connection refused`. Its cause is the part
+that a row shows: `connection refused`. The layer, here `tcp`, is the step of the connection that failed.
+"""
 
 from __future__ import annotations
 
@@ -10,22 +14,39 @@ from ..kit import text
 from ..kit.states import DisplayState, StateKind
 
 _LAYER = re.compile(r"^down(?: at \w+)?: ")
+"""Matches `down: ` and `down at tcp: `."""
 _KEY_DETAILS = re.compile(r"(?:the (?:\S+ )?)?host key(?: SHA256:\S+)?(?: of \S+)?")
-_ADVICE = re.compile(r"(; |(?<=CHANGED): ).*|(?<=^ALARM: )\S+ presents an? ")
-_ABBREVIATIONS = (
-    (re.compile(r" \(.*\)"), ""),
-    (re.compile(r"\.service\b"), ""),
-    (re.compile(r"^the | is(?= )| has(?= CHANGED)"), ""),
-    (re.compile(r"^/\S+(?=/)"), "…"),
+"""Matches `the ssh-ed25519 host key SHA256:abc of web1`, and the same with fewer details."""
+_ADVICE = re.compile(
+    r"(; |(?<=CHANGED): ).*"  # all that follows a semicolon, or the colon of `CHANGED: `
+    r"|(?<=^ALARM: )\S+ presents an? "  # `web1 presents a ` after `ALARM: `
 )
-"""Applied one by one until a cause fits, because truncating it would remove the value at its end."""
+_ABBREVIATIONS = (
+    (re.compile(r" \(.*\)"), ""),  # remarks in parentheses
+    (re.compile(r"\.service\b"), ""),
+    (re.compile(r"^the | is(?= )| has(?= CHANGED)"), ""),  # small words
+    (re.compile(r"^/\S+(?=/)"), "…"),  # `/var/lib/docker` becomes `…/docker`
+)
+"""Patterns and their replacements, which are applied one by one until a cause fits.
+
+Truncating a cause instead would remove the value at its end.
+"""
 
 
 def format_cause(reason: str) -> str:
-    """A reason without the layer and the address, which its row already shows."""
-    progress, separator, cause = reason.partition(" (was: ")
-    if separator and cause.endswith(")"):  # start with the cause
-        return f"was: {_LAYER.sub('', text.strip_address(cause[:-1]))} ({text.plain(progress)})"
+    """Return a reason without the layer and the address, which its row already shows.
+
+    A node that is recovering has the reason `PROGRESS (was: REASON)`. That becomes `was: CAUSE (PROGRESS)`.
+    """
+    progress, separator, earlier_reason = reason.partition(" (was: ")
+    if separator and earlier_reason.endswith(")"):
+        cause = _strip_layer_and_address(earlier_reason.removesuffix(")"))
+        progress = text.plain(progress)
+        return f"was: {cause} ({progress})"
+    return _strip_layer_and_address(reason)
+
+
+def _strip_layer_and_address(reason: str) -> str:
     return _LAYER.sub("", text.strip_address(reason))
 
 
@@ -40,7 +61,7 @@ def drop_key_details(cause: str) -> str:
 
 
 def list_causes(status: Status, state: DisplayState) -> list[str]:
-    """Worst first. A node without values has only one."""
+    """Return the causes of a node's problems, worst first. A node without current values has only one."""
     verdict = status.verdict
     if state.kind is StateKind.EXPLAINED:
         return [text.plain(state.label)]
@@ -48,20 +69,24 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
         return [format_cause(status.reach.error) or "waiting for the first reply"]
     if status.reach.failed is not None and status.reach.error:
         return [format_cause(describe_outage(status.reach))]
-    return [format_cause(reason.text) for reason in verdict.reasons[: 1 if state.no_data else None]]
+    reasons = verdict.reasons[:1] if state.no_data else verdict.reasons
+    return [format_cause(reason.text) for reason in reasons]
 
 
 def fit_causes(causes: list[str], width: int) -> str:
-    """All causes if they fit, otherwise the first and the number of others."""
+    """Return all causes if they fit `width`, otherwise the first and the number of others, as in `disk 95% +2`."""
     causes = [shorten_cause(cause) for cause in causes]
     if not causes:
         return ""
-    if text.width(whole := "; ".join(causes)) <= width:
-        return whole
-    more = f" +{len(causes) - 1}" if len(causes) > 1 else ""
+    joined = "; ".join(causes)
+    if text.width(joined) <= width:
+        return joined
+
+    other_count = len(causes) - 1
+    suffix = f" +{other_count}" if other_count else ""
+    space = width - len(suffix)
     first = causes[0]
-    width = width - len(more)
     for pattern, replacement in _ABBREVIATIONS:
-        if text.width(first) > width:
+        if text.width(first) > space:
             first = pattern.sub(replacement, first)
-    return text.fit(first, width).rstrip() + more
+    return text.fit(first, space).rstrip() + suffix

@@ -1,4 +1,8 @@
-"""The text of the fleet table's rows: nodes, groups, nodes behind a gateway, and titles."""
+"""The text of the fleet table's rows: nodes, groups, nodes behind a gateway, and titles.
+
+A row is a tuple of spans. A span is a text with its role, which the theme turns into a colour. A gateway is a node
+through which other nodes are reached. WHY is the column with the cause of a node's problem.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +25,17 @@ if TYPE_CHECKING:
     from ...monitor.posture.model import Posture
 
 STALE_AFTER = 3.0
-"""Fast intervals without a sample after which values are dimmed."""
+"""The number of sampling intervals without a sample after which a node's values are dimmed."""
 
 
 def is_stale(status: Status, now: float, interval: float) -> bool:
+    """Return whether a node's last sample is too old. `interval` is the default time between samples, in seconds."""
     sample = status.sample
-    return sample is not None and now - sample.time > STALE_AFTER * (status.node.interval or interval) + 1
+    if sample is None:
+        return False
+    node_interval = status.node.interval or interval
+    max_age = STALE_AFTER * node_interval + 1
+    return now - sample.time > max_age
 
 
 def node_row(
@@ -40,69 +49,124 @@ def node_row(
     depth: int = 0,
     usage: Callable[[Status], Usage] = lambda status: Usage(),
 ) -> StyledText:
-    """`interval` is the time between fast samples, in seconds."""
+    """Return the row of a node.
+
+    `interval` is the time between fast samples, in seconds. `CellData` describes the other arguments.
+    """
     stale = is_stale(status, now, interval)
     data = CellData(status, display_state(status), now, trips, stale, posture, history, depth, usage)
-    parts: list[Span] = []
-    gap = (" " * layout.gap, "text")
-    unused = 0
+    if data.state.no_data:
+        spans = _format_unreachable_node(data, layout)
+    else:
+        gap = (" " * layout.gap, "text")
+        spans = []
+        for column, width in layout.columns:
+            spans += column.cell(data, width)
+            spans.append(gap)
+    return _merge_row(tuple(spans), layout.width - GUTTER)
+
+
+def _format_unreachable_node(data: CellData, layout: TableLayout) -> list[Span]:
+    """Return the spans of a node that has no current values.
+
+    The columns for such values stay empty. The node's error takes their place if WHY is too narrow or not shown.
+    """
     why = BY_NAME["why"]
-    explained = not data.state.no_data or any(column is why for column, _ in layout.columns)
+    has_place_for_error = any(column is why for column, _ in layout.columns)
+    gap = (" " * layout.gap, "text")
+    spans: list[Span] = []
+    empty_width = 0  # of the empty columns just before the current one
+
     for column, width in layout.columns:
-        if data.state.no_data and column.live:
-            unused += width + layout.gap
+        if column.live:
+            empty_width += width + layout.gap
             continue
-        # The error of an unreachable node takes the place of its values if WHY is too narrow or absent.
-        if unused and column is why and why.cell(data, width)[0][0].endswith("…"):
-            width += unused
-        elif unused:
-            parts += ((" " * unused, "text"),) if explained else (*why.cell(data, unused - layout.gap), gap)
-            explained = True
-        unused = 0
-        parts += (*column.cell(data, width), gap)
-    if not explained:
-        parts += why.cell(data, layout.width - GUTTER - text.total_width(parts))
-    return _merge_row(tuple(parts), layout.width - GUTTER)
+
+        if empty_width:
+            if column is why and _is_truncated(why.cell(data, width)):
+                width += empty_width
+            elif has_place_for_error:
+                spans.append((" " * empty_width, "text"))
+            else:
+                spans += why.cell(data, empty_width - layout.gap)
+                spans.append(gap)
+                has_place_for_error = True
+            empty_width = 0
+        spans += column.cell(data, width)
+        spans.append(gap)
+
+    if not has_place_for_error:
+        remaining_width = layout.width - GUTTER - text.total_width(spans)
+        spans += why.cell(data, remaining_width)
+    return spans
+
+
+def _is_truncated(cell: StyledText) -> bool:
+    content, _role = cell[0]
+    return content.endswith("…")
 
 
 def group_row(group: GroupHeader, layout: TableLayout, now: float = 0.0) -> StyledText:
-    """A group's name, number of healthy nodes, and the total of each column."""
-    values = {
-        "name": (group.label, "text" if group.gateway else "title"),
-        "state": format_health(group),
-        "age": (rounding.age(now - group.since) if group.since else "", "dim"),
-        "why": (f" {format_problems(group)}" if group.folded or group.gateway else "", "dim"),
+    """Return the row of a group: its name, its number of healthy nodes, and the total of each column."""
+    health, health_role = format_health(group)
+    name_role = "text" if group.gateway else "title"
+    age = rounding.age(now - group.since) if group.since else ""
+    problems = " " + format_problems(group) if group.folded or group.gateway else ""
+    cells = {
+        "name": (group.label, name_role),
+        "state": (health, health_role),
+        "age": (age, "dim"),
+        "why": (problems, "dim"),
     }
-    if all(column.name != "name" for column, _ in layout.columns) and layout.columns:
-        values[layout.columns[0][0].name] = (f"{values['state'][0][0]} {group.label}", "title")
-    parts: list[Span] = []
+
+    # Without a column for names, the first column shows the group's name.
+    column_names = [column.name for column, _ in layout.columns]
+    if column_names and "name" not in column_names:
+        glyph = health[0]
+        cells[column_names[0]] = (f"{glyph} {group.label}", "title")
+
+    spans: list[Span] = []
     for column, width in layout.columns:
-        value, role = values.get(column.name) or (_format_total(group, column.total), "dim")
-        parts.append((column.align(value, width) + " " * layout.gap, role))
-    return _merge_spans(parts, layout.width - GUTTER)
+        if column.name in cells:
+            content, role = cells[column.name]
+        else:
+            content = _format_total(group, column.total)
+            role = "dim"
+        spans.append((column.align(content, width) + " " * layout.gap, role))
+    return _merge_spans(spans, layout.width - GUTTER)
 
 
 def format_health(group: GroupHeader) -> Span:
-    """`▲ 10/11 up`."""
-    counts = group.counts
-    worst = min(counts, default=StateKind.UP)
-    label = STATE_LABELS[worst] if group.gateway else f"{counts.get(StateKind.UP, 0)}/{sum(counts.values())} up"
+    """Return a group's health, such as `▲ 10/11 up`, with the glyph and the colour of its worst state."""
+    worst = min(group.counts, default=StateKind.UP)
+    if group.gateway:
+        label = STATE_LABELS[worst]
+    else:
+        up = group.counts.get(StateKind.UP, 0)
+        total = sum(group.counts.values())
+        label = f"{up}/{total} up"
     return f"{GLYPHS[worst]} {label}", ROLES[worst]
 
 
 def format_problems(group: GroupHeader) -> str:
-    """`behind gw1`, or `1 down, 2 warning; worst: db1`."""
+    """Return what is wrong in a group, such as `1 down, 2 warning; worst: db1` or `behind gw1`."""
     if group.gateway:
         return f"behind {group.gateway}"
-    counts = group.counts
-    label = ", ".join(f"{counts[kind]} {STATE_LABELS[kind]}" for kind in sorted(counts) if kind is not StateKind.UP)
-    return f"{label}; worst: {group.worst}" if group.worst is not None else label
+
+    bad_kinds = sorted(kind for kind in group.counts if kind is not StateKind.UP)
+    counts = ", ".join(f"{group.counts[kind]} {STATE_LABELS[kind]}" for kind in bad_kinds)
+    if group.worst is None:
+        return counts
+    return f"{counts}; worst: {group.worst}"
 
 
 def _format_total(group: GroupHeader, total: ColumnTotal | None) -> str:
-    if total is None or (value := (group.sums if total.summed else group.means).get(total.metric)) is None:
+    """Return a group's sum or mean for one column, or "" if it has none."""
+    if total is None:
         return ""
-    return total.form(value)
+    values = group.sums if total.summed else group.means
+    value = values.get(total.metric)
+    return "" if value is None else total.form(value)
 
 
 def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
@@ -112,49 +176,66 @@ def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
         title = column.title if width > 1 else ""
         role = "header"
         if column.name == sort:
-            title = f"{'▼' if descending else '▲'}{title}"
+            arrow = "▼" if descending else "▲"
+            title = arrow + title
             role = "header-sort"
         parts.append((column.align(title, width) + " " * layout.gap, role))
     return _merge_spans(parts, layout.width - GUTTER)
 
 
 def node_cells(status: Status, posture: Posture | None = None) -> list[tuple[str, str]]:
-    """A node's known values, neither rounded nor truncated, for the clipboard."""
+    """Return a node's known values as (title, value), for the clipboard. They are neither rounded nor truncated."""
     state = display_state(status)
-    cells = [("node", status.node.name), ("state", state.label), ("why", "; ".join(list_causes(status, state)))]
-    for metric in () if state.no_data else METRICS:
-        value = metric.value(status, posture)
-        if metric.name != "state" and value is not None:
-            cells.append((metric.title, metric.form(value)))
-    return [(title, text.plain(value)) for title, value in (*cells, ("labels", format_labels(status))) if value]
-
-
-def group_cells(group: GroupHeader) -> list[tuple[str, str]]:
-    cells = (("group", group.title), ("state", format_health(group)[0][2:]), ("why", format_problems(group)))
+    causes = "; ".join(list_causes(status, state))
+    cells = [("node", status.node.name), ("state", state.label), ("why", causes)]
+    if not state.no_data:
+        for metric in METRICS:
+            value = metric.value(status, posture)
+            if metric.name != "state" and value is not None:
+                cells.append((metric.title, metric.form(value)))
+    cells.append(("labels", format_labels(status)))
     return [(title, text.plain(value)) for title, value in cells if value]
 
 
-def _merge_spans(parts: Sequence[Span], width: int) -> StyledText:
-    """Merge adjacent spans of the same role, which paints faster, and pad or truncate to `cells`."""
-    joined: list[Span] = []
-    left = width
-    for content, role in parts:
-        if left <= 0:
+def group_cells(group: GroupHeader) -> list[tuple[str, str]]:
+    """Return a group's name, health and problems as (title, value), for the clipboard."""
+    health, _role = format_health(group)
+    _glyph, _, state = health.partition(" ")
+    cells = (("group", group.title), ("state", state), ("why", format_problems(group)))
+    return [(title, text.plain(value)) for title, value in cells if value]
+
+
+def _merge_spans(spans: Sequence[Span], width: int) -> StyledText:
+    """Merge adjacent spans of the same role, which paints faster, and pad or truncate them to `width` cells."""
+    merged: list[Span] = []
+    last_role = "dim"
+    space = width
+    for content, role in spans:
+        if space <= 0:
             break
-        take = text.width(content)
-        if take > left:
-            label = content.rstrip()
-            content = text.fit(label if text.width(label) <= left else content, left)
-            take = left
-        left -= take
-        if joined and (joined[-1][1] == role or not content.strip()):
-            joined[-1] = (joined[-1][0] + content, joined[-1][1])
+
+        needed = text.width(content)
+        if needed > space:
+            # If only padding is too much, drop it. Truncating it would add an ellipsis.
+            unpadded = content.rstrip()
+            if text.width(unpadded) <= space:
+                content = unpadded
+            content = text.fit(content, space)
+            needed = space
+        space -= needed
+
+        # Blanks look the same in every role.
+        if merged and (role == last_role or not content.strip()):
+            last_content, _ = merged[-1]
+            merged[-1] = (last_content + content, last_role)
         else:
-            joined.append((content, role))
-    if left > 0:
-        joined.append((" " * left, joined[-1][1] if joined else "dim"))
-    return tuple(joined)
+            merged.append((content, role))
+            last_role = role
+
+    if space > 0:
+        merged.append((" " * space, last_role))
+    return tuple(merged)
 
 
 _merge_row = lru_cache(256)(_merge_spans)
-"""Rows are built more often than their values change."""
+"""`_merge_spans` with a cache, because rows are built more often than their values change."""

@@ -1,4 +1,8 @@
-"""The fleet table, and the `Pane` protocol that it shares with the map and the board."""
+"""The fleet table, and the `Pane` protocol that it shares with the map and the board.
+
+A line is either a node's name (a `str`) or a `GroupHeader`. A header with a `gateway` stands for the nodes that are cut
+off behind that failed node. The user marks nodes to run an action on all of them.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +44,7 @@ class FleetLines(Lines):
         self._marked = marked
         self._lines: Sequence[Line] = ()
         self._depths: Sequence[int] = ()
+        """For each line, the number of groups around its node."""
         self.name_width = 0
         """The longest indented name so far. It only grows, so that filtering and folding do not move the columns."""
 
@@ -48,48 +53,63 @@ class FleetLines(Lines):
         raise NotImplementedError
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """Return the (title, value) pairs of a line, for the clipboard."""
         line = self._lines[index]
         return node_cells(self._status(line)) if isinstance(line, str) else group_cells(line)
 
     def show(self, lines: Sequence[Line]) -> None:
+        """Replace the lines. The cursor follows its node or header."""
         if lines != self._lines or not self.name_width:
             self._depths = [0 if parent is None else parent.depth + 1 for parent in find_parents(lines)]
             self._lines = lines
-            labels = [
-                INDENT * depth + line if isinstance(line, str) else line.label
-                for line, depth in zip(lines, self._depths, strict=True)
-            ]
-            longest = max(map(width, labels), default=0)
+            longest = self._measure_longest_name()
             if longest > self.name_width:
                 self.name_width = longest
                 self.lay_out()
         self.reload_lines(len(lines), at_once=False)
 
+    def _measure_longest_name(self) -> int:
+        """Return the width of the longest name of a node or group, with its indent."""
+        labels = []
+        for line, depth in zip(self._lines, self._depths, strict=True):
+            label = INDENT * depth + line if isinstance(line, str) else line.label
+            labels.append(label)
+        return max(map(width, labels), default=0)
+
     def top(self) -> int:
-        """The first node or row of nodes behind a gateway, skipping headers."""
-        return self._index(lambda line: isinstance(line, str) or bool(line.gateway)) or 0
+        """Return where the cursor starts: at the first node or row of nodes behind a gateway, not at a group header."""
+        for index, line in enumerate(self._lines):
+            if isinstance(line, str) or line.gateway:
+                return index
+        return 0
 
     def line_key(self, index: int) -> Hashable:
+        """Identify a line: a node by its name, and a header by its key in a tuple, which no name can equal."""
         line = self._lines[index]
         return line if isinstance(line, str) else (line.key,)
 
     def find(self, key: Hashable) -> int | None:
-        """For a node in a folded group, return the group's header."""
+        """Return the index of the line with this key. For a node in a folded group, that is the group's header."""
         index = super().find(key)
-        if index is None and isinstance(key, str):
-            index = self._index(lambda line: isinstance(line, GroupHeader) and line.folded and key in line.members)
-        return index
+        if index is not None or not isinstance(key, str):
+            return index
+        for index, line in enumerate(self._lines):
+            if isinstance(line, GroupHeader) and line.folded and key in line.members:
+                return index
+        return None
 
     @property
     def _selected_key(self) -> Hashable:
+        """The key of the line under the cursor, or of one that was removed there before the user could react."""
         if self.removed_key is not None:
             return self.removed_key
         return self.line_key(self.cursor) if self.cursor < self.count else None
 
     @property
     def node(self) -> str | None:
-        here = self._selected_key
-        return here if isinstance(here, str) else None
+        """The selected node, if any."""
+        key = self._selected_key
+        return key if isinstance(key, str) else None
 
     @property
     def chosen_node(self) -> str | None:
@@ -98,14 +118,16 @@ class FleetLines(Lines):
 
     @property
     def group(self) -> str | None:
-        here = self._selected_key
-        return here[0] if isinstance(here, tuple) else None
+        """The key of the selected group header, if any."""
+        key = self._selected_key
+        return key[0] if isinstance(key, tuple) else None
 
     @property
     def names(self) -> list[str]:
         return [line for line in self._lines if isinstance(line, str)]
 
     def seek(self, name: str) -> None:
+        """Select a node, or the header of its folded group."""
         index = self.find(name)
         if index is not None:
             self.move_cursor(index)
@@ -116,10 +138,12 @@ class FleetLines(Lines):
             self.move_cursor(index)
 
     def surface(self, index: int) -> str:
+        """Return the name of a line's background colour."""
         line = self._lines[index]
         return "base" if isinstance(line, str) or line.gateway else "group"
 
     def marker(self, index: int) -> str:
+        """Return the character that shows whether a node is marked, or all or some nodes of a group."""
         line = self._lines[index]
         if isinstance(line, str):
             return MARK if self._marked(line) else " "
@@ -127,12 +151,13 @@ class FleetLines(Lines):
             return " "
         return MARK if all(map(self._marked, line.members)) else PARTIAL_MARK
 
-    def _index(self, matches: Callable[[Line], bool]) -> int | None:
-        return next((index for index, line in enumerate(self._lines) if matches(line)), None)
-
 
 class FleetTable(FleetLines):
-    """Calls `status` and `history` for visible nodes only."""
+    """The table of nodes, with one column per value.
+
+    It calls `status` and `history` only for the visible nodes. `interval` is the time between samples, in seconds, and
+    `columns` the user's choice of columns.
+    """
 
     def __init__(
         self,
@@ -149,11 +174,11 @@ class FleetTable(FleetLines):
     ) -> None:
         super().__init__(status, marked, id=id)
         self._interval = interval
-        self._only = columns
+        self._chosen_columns = columns
         self._clock = clock
         self._posture = posture
         self._sort = ""
-        self._asked: Sequence[str] = ()
+        self._asked_columns: Sequence[str] = ()
         self._history = history
         self._usage = usage
         self.hidden_columns = OPTIONAL
@@ -161,21 +186,22 @@ class FleetTable(FleetLines):
 
     def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
         """Keep the sort column visible, and those that the filter has asked for."""
-        if (column, asked) != (self._sort, self._asked):
+        if (column, asked) != (self._sort, self._asked_columns):
             self._sort = column
-            self._asked = asked
+            self._asked_columns = asked
             self.lay_out()
 
     def choose(self, columns: Sequence[str]) -> None:
         """Set the columns and their order. Empty means all that fit."""
-        if tuple(columns) != tuple(self._only):
-            self._only = tuple(columns)
+        if tuple(columns) != tuple(self._chosen_columns):
+            self._chosen_columns = tuple(columns)
             self.lay_out()
             self.update_lines()
 
     @property
     def chosen(self) -> Sequence[str]:
-        return self._only
+        """The columns that the user chose, in order. Empty means all that fit."""
+        return self._chosen_columns
 
     @property
     def visible_columns(self) -> frozenset[str]:
@@ -188,13 +214,17 @@ class FleetTable(FleetLines):
             self.lay_out()
 
     def parts(self, index: int) -> StyledText:
+        """Return the text of a line."""
         line = self._lines[index]
         if isinstance(line, GroupHeader):
             return group_row(line, self.column_layout, self._clock())
+
+        status = self._status(line)
+        round_trips = self._history(line, "echoes") if "trips" in self.visible_columns else ()
         return node_row(
-            self._status(line),
+            status,
             self.column_layout,
-            self._history(line, "echoes") if "trips" in self.visible_columns else (),
+            round_trips,
             self._clock(),
             self._interval,
             self._posture(line),
@@ -208,9 +238,10 @@ class FleetTable(FleetLines):
         super().on_resize(event)
 
     def lay_out(self) -> None:
+        """Fit the columns to the widget's width, and repaint all lines."""
         width = self.scrollable_content_region.width or self.column_layout.width  # no width while another pane is shown
         self.column_layout = arrange_columns(
-            width, self.name_width, self.hidden_columns, self._only, self._sort, self._asked
+            width, self.name_width, self.hidden_columns, self._chosen_columns, self._sort, self._asked_columns
         )
         self._line_cache.clear()
         self._strips.clear()
@@ -236,19 +267,22 @@ class TableHeader(Widget):
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._column_layout: TableLayout | None = None
-        self._sort = ("", False)
+        self._sort = ""
+        self._descending = False
 
     def show(self, layout: TableLayout, sort: str, descending: bool) -> None:
-        if (layout, (sort, descending)) != (self._column_layout, self._sort):
+        """Show the titles of these columns, with an arrow at the column `sort`."""
+        if (layout, sort, descending) != (self._column_layout, self._sort, self._descending):
             self._column_layout = layout
-            self._sort = (sort, descending)
+            self._sort = sort
+            self._descending = descending
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
-        if self._column_layout is None or y:
+        if self._column_layout is None or y != 0:
             return strip((), colours, self.size.width)
-        parts = header_row(self._column_layout, *self._sort)
+        parts = header_row(self._column_layout, self._sort, self._descending)
         return strip(((" " * GUTTER, "header"), *parts), colours, self.size.width, "raised")
 
     def on_click(self, event: events.Click) -> None:
