@@ -1,11 +1,15 @@
-"""Compare two to six nodes: shared plots, values side by side, and differing facts."""
+"""Compare two to six nodes: shared plots, values side by side, and differing facts.
+
+Values are measurements, such as the CPU in use. Facts rarely change, such as the kernel. A bounded metric has a fixed
+scale, as percentages do. Styled text is a tuple of (text, role) pairs, and the theme turns a role into a colour.
+"""
 
 from __future__ import annotations
 
 import statistics
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from textual.app import ComposeResult
 from textual.binding import BindingType
@@ -14,6 +18,7 @@ from textual.containers import Container, VerticalScroll
 from ...errors import UsageError
 from ...model import Facts, Status
 from ...model import size as in_bytes
+from ...monitor.timeline import Track
 from ..actions import bindings
 from ..history.plots import PagePlots, PlotRequest
 from ..kit import text
@@ -40,8 +45,11 @@ DIFFERS = "≠"
 LABEL_WIDTH = 16
 _VALUE_WIDTH = max(metric.cells for metric in METRICS if metric.name != "state")
 OUTLIER_FACTOR = 1.5
-"""Highlight values that differ from the median by this factor, or for bounded metrics by `OUTLIER_SHARE` of the range."""
+"""A value is highlighted if it is worse than the median by this factor."""
 OUTLIER_SHARE = 0.2
+"""A value of a bounded metric is highlighted if it is worse than the median by this share of the scale."""
+MIN_FACTOR = 1.1
+"""Smaller distances from the median are not shown."""
 _FACTS: tuple[tuple[str, Callable[[Facts], str]], ...] = (
     ("system", lambda facts: facts.os_name or f"{facts.os} {facts.os_version}".strip()),
     ("kernel", lambda facts: facts.kernel),
@@ -55,189 +63,256 @@ _FACTS: tuple[tuple[str, Callable[[Facts], str]], ...] = (
     ("shell", lambda facts: facts.shell),
     ("supports", lambda facts: " ".join(sorted(facts.capabilities))),
 )
+"""The title of each fact, and a function that formats it. An unknown fact gives ""."""
 
 
 def choose_nodes(marked: Sequence[str], selected: Sequence[str], shown: Sequence[str]) -> tuple[list[str], str]:
-    """Return the nodes to compare and a notice for the user. Raises UsageError if there are too few.
+    """Return the nodes to compare, and a notice for the user or "". Raises UsageError if there are too few.
 
-    A single marked node is compared with the selected one. Without marks, all visible nodes are compared if there are few enough.
+    A single marked node is compared with the selected one. Without marks, all visible nodes are compared if there are
+    few enough.
     """
     names = list(dict.fromkeys(marked))
-    if len(names) == 1:
-        names += [name for name in selected[:1] if name not in names]
+    if len(names) == 1 and selected and selected[0] not in names:
+        names.append(selected[0])
     if not names and MIN_NODES <= len(shown) <= MAX_NODES:
         names = list(shown)
+
     if len(names) < MIN_NODES:
         raise UsageError("mark 2 to 6 nodes to compare")
-    detail = f"comparing only the first {MAX_NODES} of {len(names)} nodes" if len(names) > MAX_NODES else ""
-    return names[:MAX_NODES], detail
+    if len(names) > MAX_NODES:
+        return names[:MAX_NODES], f"comparing only the first {MAX_NODES} of {len(names)} nodes"
+    return names, ""
 
 
 def curve_role(number: int) -> str:
+    """Return the colour of the node with this index."""
     return f"curve{number % MAX_NODES}"
 
 
 def format_legend(names: Sequence[str], states: Sequence[DisplayState], width: int, chosen: int) -> list[StyledText]:
-    """`A ● web01` for each node, with the selected one in brackets."""
-    space = max(4, width // max(1, len(names)) - 7)
+    """Return a chunk such as `A ● web01` for each node. The one with the index `chosen` is in brackets."""
+    name_width = max(4, width // max(1, len(names)) - 7)  # the letter, glyph, brackets and blanks take the rest
     chunks: list[StyledText] = []
     for number, (name, state) in enumerate(zip(names, states, strict=True)):
-        words = text.plain(name)
-        words = words if text.width(words) <= space else text.fit(words, space)
-        left, right = ("[", "]") if number == chosen else ("", "")
-        chunks.append(
-            (
-                (f"{left}{LETTERS[number]} ", curve_role(number)),
-                (f"{state.glyph} ", state.role),
-                (words, "strong" if number == chosen else "text"),
-                (right, curve_role(number)),
-            )
+        is_chosen = number == chosen
+        left, right = ("[", "]") if is_chosen else ("", "")
+        name_role = "strong" if is_chosen else "text"
+        chunk = (
+            (f"{left}{LETTERS[number]} ", curve_role(number)),
+            (f"{state.glyph} ", state.role),
+            (_shorten_name(name, name_width), name_role),
+            (right, curve_role(number)),
         )
+        chunks.append(chunk)
     return chunks
 
 
+def _shorten_name(name: str, width: int) -> str:
+    """Sanitise a name and truncate it to `width`, without padding it."""
+    name = text.plain(name)
+    return name if text.width(name) <= width else text.fit(name, width)
+
+
 def _column_width(width: int, nodes: int) -> int:
+    """Return the width of one node's column, if this many nodes share a panel of `width` cells."""
     return max(8, min(44, (width - LABEL_WIDTH) // max(1, nodes)))
 
 
 def value_rows(
     statuses: Sequence[Status], scores: Sequence[float | None], width: int, chosen: int = 0
 ) -> list[StyledText]:
-    """One row per metric, with each node's value and its distance from the median."""
-    column = _column_width(width, len(statuses))
-    lines = [_header(statuses, column, chosen)]
+    """Return a table with one row per metric, which has each node's value and its distance from the median.
+
+    `scores` are the nodes' posture scores, and `chosen` is the index of the selected node.
+    """
+    column_width = _column_width(width, len(statuses))
     states = [display_state(status) for status in statuses]
-    lines.append(
-        (
-            (text.fit("state", LABEL_WIDTH), "dim"),
-            *((text.fit(f"{state.glyph} {state.label}", column - 1) + " ", state.role) for state in states),
-        )
-    )
+    state_row = [(text.fit("state", LABEL_WIDTH), "dim")]
+    for state in states:
+        cell = text.fit(f"{state.glyph} {state.label}", column_width - 1)
+        state_row.append((cell + " ", state.role))
+    lines = [_format_header(statuses, column_width, chosen), tuple(state_row)]
+
     for metric in METRICS:
         if metric.name == "state":
             continue
-        values = [
-            scores[at] if metric.name == "posture" else None if state.no_data else metric.value(status, None)
-            for at, (status, state) in enumerate(zip(statuses, states, strict=True))
-        ]
-        if any(values) or (metric.name != "loss" and 0 in values):
-            lines.append(_row(metric, values, column))
+        if metric.name == "posture":
+            values = scores
+        else:
+            values = [
+                None if state.no_data else metric.value(status, None)
+                for status, state in zip(statuses, states, strict=True)
+            ]
+
+        # A row needs a known value, and the row of lost pings needs some loss.
+        is_known = any(value is not None for value in values)
+        is_worth_showing = any(values) if metric.name == "loss" else is_known
+        if is_worth_showing:
+            lines.append(_format_metric_row(metric, values, column_width))
     return lines
 
 
-def _header(statuses: Sequence[Status], column: int, chosen: int) -> StyledText:
-    parts: list[Span] = [(text.fit("", LABEL_WIDTH), "header")]
+def _format_header(statuses: Sequence[Status], column_width: int, chosen: int) -> StyledText:
+    """Return the column titles: each node's letter and name. The one with the index `chosen` is in brackets."""
+    spans: list[Span] = [(text.fit("", LABEL_WIDTH), "header")]
     for number, status in enumerate(statuses):
         left, right = ("[", "]") if number == chosen else ("", "")
-        words = text.plain(status.node.name)
-        space = column - 3 - len(left + right)
-        words = words if text.width(words) <= space else text.fit(words, space)
-        parts.append((text.fit(f"{left}{LETTERS[number]} {words}{right}", column), curve_role(number)))
-    return tuple(parts)
+        name_width = column_width - 3 - len(left + right)  # the letter and two blanks take three cells
+        name = _shorten_name(status.node.name, name_width)
+        title = f"{left}{LETTERS[number]} {name}{right}"
+        spans.append((text.fit(title, column_width), curve_role(number)))
+    return tuple(spans)
 
 
-def _row(metric: DisplayMetric, values: Sequence[float | None], column: int) -> StyledText:
+def _format_metric_row(metric: DisplayMetric, values: Sequence[float | None], column_width: int) -> StyledText:
+    """Return the row of a metric. Each value is followed by a tick if it is the best, or else by its distance."""
     known = [value for value in values if value is not None]
     median = statistics.median(known)
-    best = _best(metric, known)
-    parts: list[Span] = [(text.fit(metric.title, LABEL_WIDTH), "dim")]
-    width = min(_VALUE_WIDTH, column - 1)
+    best = _find_best(metric, known)
+    value_width = min(_VALUE_WIDTH, column_width - 1)
+
+    spans: list[Span] = [(text.fit(metric.title, LABEL_WIDTH), "dim")]
     for value in values:
-        shown = text.fit(metric.form(value), width, right=True)
-        parts.append((shown, "faint" if value is None else "text"))
-        words = ""
-        role = "dim"
-        if value is not None and len(known) > 1:
-            if value == best:
-                words = f" {BEST}"
-                role = "ok"
-            else:
-                words = f" {difference(metric, value, median)}"
-                role = _difference_role(metric, value, median)
-        parts.append((text.fit(words, column - width - 1) + " ", role))
-    return tuple(parts)
+        value_role = "faint" if value is None else "text"
+        spans.append((text.fit(metric.form(value), value_width, right=True), value_role))
+
+        if value is None or len(known) == 1:
+            note = ""
+            note_role = "dim"
+        elif value == best:
+            note = f" {BEST}"
+            note_role = "ok"
+        else:
+            note = " " + difference(metric, value, median)
+            note_role = _difference_role(metric, value, median)
+        spans.append((text.fit(note, column_width - value_width - 1) + " ", note_role))
+    return tuple(spans)
 
 
-def _best(metric: DisplayMetric, known: Sequence[float]) -> float | None:
-    """None if the metric has no bad direction or all values are equal."""
+def _find_best(metric: DisplayMetric, known: Sequence[float]) -> float | None:
+    """Return the best value, or None if the metric has no bad direction or all values are equal."""
     if not metric.bad or max(known) == min(known):
         return None
     return min(known) if metric.bad == "high" else max(known)
 
 
 def difference(metric: DisplayMetric, value: float, median: float) -> str:
-    """The distance from the median: in points for bounded metrics, otherwise as a factor. Empty if negligible."""
+    """Return a value's distance from the median, or "" if it is negligible.
+
+    For a bounded metric, it is in points, such as `+12`. Otherwise it is a factor, such as `×2.5` or `÷3.0`.
+    """
     if metric.high is not None:
         points = round(value - median)
-        return f"{points:+d}".replace("-", "−") if points else ""
+        if not points:
+            return ""
+        return f"{points:+d}".replace("-", "−")  # a typographic minus sign
+
     if value <= 0 or median <= 0:
         return ""
-    if value >= median:
-        return f"×{_format_factor(value / median)}" if value / median >= 1.1 else ""
-    return f"÷{_format_factor(median / value)}" if median / value >= 1.1 else ""
+    if value / median >= MIN_FACTOR:
+        return "×" + _format_factor(value / median)
+    if median / value >= MIN_FACTOR:
+        return "÷" + _format_factor(median / value)
+    return ""
 
 
 def _format_factor(ratio: float) -> str:
-    return f"{ratio:.1f}" if ratio < 10 else text.number(float(round(ratio))) if ratio < 10_000 else "9999"
+    """Format a factor in about four cells: `2.5`, `40.0`, `300`."""
+    if ratio < 10:
+        return f"{ratio:.1f}"
+    if ratio < 10_000:
+        return text.number(float(round(ratio)))
+    return "9999"
 
 
 def _difference_role(metric: DisplayMetric, value: float, median: float) -> str:
+    """Return the colour of a distance: a warning if the value is much worse than the median."""
     if not metric.bad:
         return "dim"
-    worse = value > median if metric.bad == "high" else value < median
+    is_worse = value > median if metric.bad == "high" else value < median
     if metric.high is not None:
-        far = abs(value - median) >= OUTLIER_SHARE * (metric.high - metric.low)
+        is_far = abs(value - median) >= OUTLIER_SHARE * (metric.high - metric.low)
     else:
-        far = max(value, median) >= OUTLIER_FACTOR * min(value, median)
-    return "warning" if worse and far else "dim"
+        is_far = max(value, median) >= OUTLIER_FACTOR * min(value, median)
+    return "warning" if is_worse and is_far else "dim"
 
 
 # ---- facts ----
 
 
+class _Fact(NamedTuple):
+    """One fact about all compared nodes."""
+
+    title: str
+    values: Sequence[str]
+    """The value of each node; "" if it is unknown."""
+    is_list: bool = False
+    """Whether a value is a list of words."""
+
+
 def fact_rows(statuses: Sequence[Status], width: int) -> list[StyledText]:
-    """One row per differing fact, then the names of identical ones. Lists omit the items that all nodes share."""
-    column = _column_width(width, len(statuses))
+    """Return one row for each fact that differs between the nodes, followed by the titles of the identical facts."""
+    column_width = _column_width(width, len(statuses))
     lines: list[StyledText] = []
-    same: list[str] = []
-    for title, read in _FACTS:
-        values = [text.plain(read(status.facts)) if status.facts is not None else "" for status in statuses]
-        _add_fact(lines, same, title, values, column, words=title == "supports")
-    _add_fact(lines, same, "groups", [" ".join(status.node.groups) for status in statuses], column, words=True)
-    names = dict.fromkeys(name for status in statuses for name in status.node.labels)
-    for name in names:
-        _add_fact(lines, same, text.plain(name), [status.node.labels.get(name, "") for status in statuses], column)
+    identical: list[str] = []
+    for fact in _collect_facts(statuses):
+        if not any(fact.values):
+            continue
+        if len(set(fact.values)) == 1:
+            identical.append(fact.title)
+        else:
+            lines.append(_format_fact_row(fact, column_width))
+
     if not lines:
         lines.append((("no known differences", "dim"),))
-    if same:
-        rest = text.wrap(f"identical: {', '.join(same)}", max(8, width))
-        lines += [((line, "faint"),) for line in rest]
+    if identical:
+        note = "identical: " + ", ".join(identical)
+        lines += [((line, "faint"),) for line in text.wrap(note, max(8, width))]
     return lines
 
 
-def _add_fact(
-    lines: list[StyledText], same: list[str], title: str, values: Sequence[str], column: int, words: bool = False
-) -> None:
-    known = [value for value in values if value]
-    if not known:
-        return
-    if len(known) == len(values) and len(set(values)) == 1:
-        same.append(title)
-        return
-    common, times = Counter(known).most_common(1)[0]
-    shown = list(values)
-    if words:
-        everywhere = set.intersection(*({*value.split()} for value in known))
-        shown = [" ".join(word for word in value.split() if word not in everywhere) for value in values]
-    parts: list[Span] = [(text.fit(title, LABEL_WIDTH), "dim")]
-    for value, detail in zip(values, shown, strict=True):
+def _collect_facts(statuses: Sequence[Status]) -> list[_Fact]:
+    """Return what the nodes report about themselves, then their groups and labels from the inventory."""
+    facts = []
+    for title, read in _FACTS:
+        values = ["" if status.facts is None else text.plain(read(status.facts)) for status in statuses]
+        facts.append(_Fact(title, values, is_list=title == "supports"))
+
+    groups = [" ".join(status.node.groups) for status in statuses]
+    facts.append(_Fact("groups", groups, is_list=True))
+
+    labels = dict.fromkeys(label for status in statuses for label in status.node.labels)
+    for label in labels:
+        values = [status.node.labels.get(label, "") for status in statuses]
+        facts.append(_Fact(text.plain(label), values))
+    return facts
+
+
+def _format_fact_row(fact: _Fact, column_width: int) -> StyledText:
+    """Return the row of a fact, with a sign before each value that differs from the most common one.
+
+    Lists omit the items that all nodes share.
+    """
+    known = [value for value in fact.values if value]
+    most_common, count = Counter(known).most_common(1)[0]
+    shared_words: set[str] = set()
+    if fact.is_list:
+        shared_words = set.intersection(*(set(value.split()) for value in known))
+
+    spans: list[Span] = [(text.fit(fact.title, LABEL_WIDTH), "dim")]
+    for value in fact.values:
+        shown = value
+        if fact.is_list:
+            shown = " ".join(word for word in value.split() if word not in shared_words)
+
         if not value:
-            parts.append((text.fit(text.UNKNOWN, column), "faint"))
-        elif value == common and times > 1:
-            parts.append((text.fit(f"  {detail}", column - 1) + " ", "text"))
+            spans.append((text.fit(text.UNKNOWN, column_width), "faint"))
+        elif value == most_common and count > 1:
+            spans.append((text.fit(f"  {shown}", column_width - 1) + " ", "text"))
         else:
-            parts.append((text.fit(f"{DIFFERS} {detail}", column - 1) + " ", "accent"))
-    lines.append(tuple(parts))
+            spans.append((text.fit(f"{DIFFERS} {shown}", column_width - 1) + " ", "accent"))
+    return tuple(spans)
 
 
 class CompareBody(VerticalScroll, inherit_bindings=False):
@@ -265,19 +340,22 @@ class CompareBody(VerticalScroll, inherit_bindings=False):
 
 
 class CompareScreen(Page):
+    """The page that compares a few nodes. One of them is selected, and keys such as "open" act on it."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("compare")]
     plots: PagePlots
-    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (70, "-medium"), (120, "-wide"), (200, "-huge")]  # noqa: RUF012 - as declared by Textual
+    # Textual declares this without `ClassVar`.
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (70, "-medium"), (120, "-wide"), (200, "-huge")]  # noqa: RUF012
 
     def __init__(self, names: Sequence[str]) -> None:
         super().__init__()
         self.names = list(names)
         self.chosen = 0
         """The index of the selected node."""
-        self._plots = {
-            metric.name: Plot(build_chart(metric), id=f"plot-{metric.name.replace('.', '-')}")
-            for metric in WITH_HISTORY
-        }
+        self._plots: dict[str, Plot] = {}
+        for metric in WITH_HISTORY:
+            widget_id = "plot-" + metric.name.replace(".", "-")
+            self._plots[metric.name] = Plot(build_chart(metric), id=widget_id)
         self.plots = PagePlots(self, self._request_plots, self._draw_plots)
 
     @property
@@ -316,46 +394,59 @@ class CompareScreen(Page):
         self.plots.draw()
 
     def update_view(self, changed: bool) -> None:
+        """Show the current data. Nodes that have left the inventory are dropped, and the page closes with the last."""
         context = self.context
         names = [name for name in self.names if name in context.fleet.nodes]
         if not names:
             context.app.warn("the compared nodes are no longer in the inventory")
             self.action_back()
             return
-        self.names, self.chosen = names, names.index(self.node) if self.node in names else 0
-        statuses = [context.feed.fresh_status(name) for name in self.names]
-        scores = [context.posture.score(name) for name in self.names]
-        legend = format_legend(names, [display_state(status) for status in statuses], self.size.width, self.chosen)
+        chosen = names.index(self.node) if self.node in names else 0
+        self.names = names
+        self.chosen = chosen
+
+        statuses = [context.feed.fresh_status(name) for name in names]
+        scores = [context.posture.score(name) for name in names]
+        states = [display_state(status) for status in statuses]
+        legend = format_legend(names, states, self.size.width, chosen)
         self.query_one("#summary", TextLine).show((legend, self.status_chunks()))
+
         self.plots.update(changed)
-        body = self.query_one(CompareBody)
-        plots = self.query_one("#plots")
-        if (body.children[0] is plots) == context.time_view.is_default:  # once the user asks for them, they come first
-            body.sort_children(key=lambda child: (child is plots) == context.time_view.is_default)
-        chosen = self.chosen
+        self._place_plots()
         self.query_one("#values", Panel).show(lambda width: value_rows(statuses, scores, width, chosen))
         self.query_one("#facts", Panel).show(lambda width: fact_rows(statuses, width))
 
+    def _place_plots(self) -> None:
+        """Put the plots above the tables once the user has chosen a time, and below them otherwise."""
+        body = self.query_one(CompareBody)
+        plots = self.query_one("#plots")
+        are_first = body.children[0] is plots
+        should_be_first = not self.context.time_view.is_default
+        # False sorts before True.
+        if should_be_first and not are_first:
+            body.sort_children(key=lambda child: child is not plots)
+        elif are_first and not should_be_first:
+            body.sort_children(key=lambda child: child is plots)
+
     def _request_plots(self) -> PlotRequest:
-        cells = min((plot.cells for plot in self._plots.values() if plot.display and plot.cells), default=0)
-        return PlotRequest(tuple(self.names), list_series(*self._plots), cells)
+        """Return which history to load: all metrics of all nodes, for the width of the narrowest plot."""
+        widths = [plot.cells for plot in self._plots.values() if plot.display and plot.cells]
+        return PlotRequest(tuple(self.names), list_series(*self._plots), min(widths, default=0))
 
     def _draw_plots(self) -> None:
+        """Draw one curve per node in every plot. A plot without data is hidden, except that of the CPU."""
         timeline = self.plots.timeline
         axis = self.plots.build_axis(self.names, self.node)
         for metric, plot in self._plots.items():
-            curves = [
-                Curve(
-                    "",
-                    timeline.track(name, metric),
-                    curve_role(at),
-                    LETTERS[at],
-                    timeline.track(name, "loss" * (metric == "rtt")).means,
-                )
-                for at, name in enumerate(self.names)
-            ]
-            curves.append(curves.pop(self.chosen))  # on top
-            plot.display = metric == "cpu" or any(curve.track.means or curve.loss for curve in curves)
+            curves = []
+            for number, name in enumerate(self.names):
+                loss = timeline.track(name, "loss") if metric == "rtt" else Track()
+                curves.append(Curve("", timeline.track(name, metric), curve_role(number), LETTERS[number], loss.means))
+            # The selected node is drawn last, and so on top.
+            curves.append(curves.pop(self.chosen))
+
+            has_data = any(curve.track.means or curve.loss for curve in curves)
+            plot.display = metric == "cpu" or has_data
             plot.show(curves, axis, self.plots.note)
 
     # ---- keys ----
@@ -367,6 +458,7 @@ class CompareScreen(Page):
         self._pick(1)
 
     def _pick(self, step: int) -> None:
+        """Select the next (`step` 1) or previous (`step` -1) node."""
         self.chosen = (self.chosen + step) % len(self.names)
         self.update_view(False)
         self.plots.draw()

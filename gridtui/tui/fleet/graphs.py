@@ -1,8 +1,13 @@
-"""Plots of the whole fleet and the selected node: in the lines that a small fleet leaves empty, or on request."""
+"""The plots below the fleet table, which show the mean of all nodes and the selected node.
+
+They appear in the lines that a small fleet leaves empty, or on request. A timeline holds the loaded history of some
+nodes. A track is one series in it, with a mean and a peak for each point in time.
+"""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 from textual.app import ComposeResult
 from textual.containers import Horizontal
@@ -20,47 +25,77 @@ MIN_HEIGHT = 7
 MAX_HEIGHT = 30
 MIN_WIDTH = 38
 INTERVAL = 15.0
-"""Seconds between redraws. Every cell of a plot moves, so each redraw costs as much traffic as seconds of the table."""
+"""Seconds between redraws.
+
+Every cell of a plot moves, so one redraw sends as much to the terminal as the table does in several seconds.
+"""
+FIRST_INTERVAL = 2.0
+"""Seconds between redraws just after the start, when every sample is news."""
+MIN_PEAK_RANGE = 600
+"""The shortest range, in seconds, for which peaks are plotted. For the present, the table names the busiest node."""
 _METRICS = ("cpu", "mem", "rtt", "net.rx")
 
 
+def _average_nodes(timeline: Timeline, nodes: Sequence[str], metric: str) -> Track:
+    """Return one track with the mean of a metric over all `nodes`."""
+    track = combine_tracks(timeline.track(node, metric) for node in nodes)
+    if timeline.window.until - timeline.window.since < MIN_PEAK_RANGE:
+        return Track(means=track.means, peaks=track.means)
+    return track
+
+
 class FleetGraphs(Horizontal):
+    """A row of plots: CPU, memory, round trips and received bytes, as many as fit."""
+
     DEFAULT_CSS = "FleetGraphs { display: none; Plot { width: 1fr; height: 100%; } }"
 
     def __init__(self) -> None:
         super().__init__()
         self.request = PlotRequest()
         self._plots = {name: Plot(build_chart(BY_NAME[name])) for name in _METRICS}
-        self._means: tuple[Timeline | None, dict[str, Track]] = None, {}
+        self._means: dict[str, Track] = {}
+        """The mean of all nodes, by metric."""
+        self._means_timeline: Timeline | None = None
+        """The timeline from which `_means` was computed."""
         self._started = time.monotonic()
 
     def compose(self) -> ComposeResult:
         yield from self._plots.values()
 
     def arrange_plots(self, fleet: FleetSource, width: int, lines: int) -> None:
-        """`lines` is the free height."""
-        has_pings = fleet.live.ping_method not in (PingMethod.LOCAL, PingMethod.NONE)
-        names = [name for name in _METRICS if has_pings or name != "rtt"][: max(1, width // MIN_WIDTH)]
+        """Show the plots that fit `width` cells and `lines` free lines, and set `request` to the data they need."""
         self.display = lines >= MIN_HEIGHT and width >= MIN_WIDTH and bool(fleet.nodes)
         self.request = PlotRequest()
-        if self.display:
-            self.styles.height = min(lines, MAX_HEIGHT)
-            for name, plot in self._plots.items():
-                plot.display = name in names
-            interval = INTERVAL if time.monotonic() > self._started + INTERVAL else 2.0  # the first samples are news
-            self.request = PlotRequest(tuple(fleet.nodes), frozenset(names), width // len(names) - MARGIN, interval)
+        if not self.display:
+            return
+
+        names = list(_METRICS)
+        if fleet.live.ping_method in (PingMethod.LOCAL, PingMethod.NONE):
+            names.remove("rtt")
+        names = names[: max(1, width // MIN_WIDTH)]
+        self.styles.height = min(lines, MAX_HEIGHT)
+        for name, plot in self._plots.items():
+            plot.display = name in names
+
+        has_just_started = time.monotonic() <= self._started + INTERVAL
+        interval = FIRST_INTERVAL if has_just_started else INTERVAL
+        plot_width = width // len(names) - MARGIN
+        self.request = PlotRequest(tuple(fleet.nodes), frozenset(names), plot_width, interval)
 
     def draw(self, plots: PagePlots, node: str | None) -> None:
+        """Draw the fleet's mean in every plot. In a fleet of several nodes, also draw the selected `node`."""
         timeline = plots.timeline
         nodes = self.request.nodes
-        if self._means[0] is not timeline:
-            tracks = {name: combine_tracks(timeline.track(node, name) for node in nodes) for name in _METRICS}
-            if timeline.window.until - timeline.window.since < 600:  # the table names the busiest node of the present
-                tracks = {name: Track(track.means, track.means) for name, track in tracks.items()}
-            self._means = timeline, tracks
+        if self._means_timeline is not timeline:
+            self._means = {name: _average_nodes(timeline, nodes, name) for name in _METRICS}
+            self._means_timeline = timeline
+
+        has_several_nodes = len(nodes) > 1
+        mean_label = "mean" if has_several_nodes else ""
         axis = plots.build_axis(nodes, node)
         for name, plot in self._plots.items():
-            curves = [Curve("mean" * bool(nodes[1:]), self._means[1][name], "flow1")]
-            if node and nodes[1:]:
-                curves.append(Curve(fit(plain(node), 16).rstrip(), timeline.track(node, name), "second"))
+            curves = [Curve(mean_label, self._means[name], "flow1")]
+            if node and has_several_nodes:
+                node_label = fit(plain(node), 16).rstrip()
+                curves.append(Curve(node_label, timeline.track(node, name), "second"))
             plot.show(curves, axis, plots.note)

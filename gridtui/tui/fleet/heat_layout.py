@@ -1,11 +1,15 @@
-"""The layout and text of the heat map.
+"""The layout and text of the heat map, which has one tile per node.
 
-A tile shows its value as a bar in seven steps and a shade, plus number and name if they fit. Tiles shrink until all nodes fit on the
-screen, down to two cells. Beyond that, the map scrolls. In small fleets, tiles grow to cards with a bar and the cause of a problem.
+A tile shows its value as a bar in seven steps and a shade, plus number and name if they fit. Tiles shrink until all
+nodes fit on the screen, down to two cells. Beyond that, the map scrolls. In small fleets, tiles grow to cards of
+several lines, with a bar and the cause of a problem.
+
+Widths are in terminal cells. A role names the colour of a text, and a surface the colour of its background.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -22,10 +26,15 @@ BARS = "▁▂▃▄▅▆▇"
 """One glyph per step. No full block, which would touch the row above."""
 
 MAX_NAME_WIDTH = 18
+MIN_CARD_LINES = 3
+"""The height of the smallest card: the tile, a bar or a cause, and a gap."""
+MAX_CARD_LINES = 4
+"""The height of a card that has both a bar and a cause."""
 
 TileSpan = tuple[str, str, str]
 """Text, role and surface."""
 _STATE_SURFACES = {"ok": "heat0", "warning": "heat4", "critical": "heat6", "unknown": "flow3"}
+"""The background of a tile that shows a state, by the state's role."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +47,13 @@ class TileSize:
 
     @property
     def cells(self) -> int:
-        return 1 + self.bars + (1 + self.name if self.name else 0) + (1 + self.value if self.value else 0)
+        """The width of the whole tile, with the cursor's cell and a blank before the name and the value."""
+        cells = 1 + self.bars
+        if self.name:
+            cells += 1 + self.name
+        if self.value:
+            cells += 1 + self.value
+        return cells
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,63 +78,78 @@ class TileGrid:
 
     def place(self, name: str) -> tuple[int, int] | None:
         """The row and column of a node."""
-        for at, row in enumerate(self.rows):
+        for index, row in enumerate(self.rows):
             if name in row.names:
-                return at, row.names.index(name)
+                return index, row.names.index(name)
         return None
 
     def column(self, x: int) -> int | None:
-        """The tile column at cell `x`, if any."""
-        at = (x - self.label) // self.tile.cells
-        return at if x >= self.label and at < self.columns else None
+        """Return the column of tiles at the horizontal position `x`, if there is one."""
+        if x < self.label:
+            return None
+        column = (x - self.label) // self.tile.cells
+        return column if column < self.columns else None
 
 
-def tile_sizes(longest: int, value: int) -> tuple[TileSize, ...]:
-    """Largest first."""
-    name = min(longest, MAX_NAME_WIDTH)
+def tile_sizes(longest_name: int, value_width: int) -> tuple[TileSize, ...]:
+    """Return the possible sizes of a tile, the largest first."""
+    name_width = min(longest_name, MAX_NAME_WIDTH)
     return (
-        TileSize(1, name, max(value, 7)),  # wide enough for `pending`
-        TileSize(1, min(name, 10), value),
-        TileSize(1, 0, value),
-        TileSize(2),
-        TileSize(1),
+        TileSize(bars=1, name=name_width, value=max(value_width, len("pending"))),
+        TileSize(bars=1, name=min(name_width, 10), value=value_width),
+        TileSize(bars=1, value=value_width),
+        TileSize(bars=2),
+        TileSize(bars=1),
     )
 
 
 def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, width: int, height: int) -> TileGrid:
-    """Place all nodes in `cells` cells and, if that is possible, `height` rows."""
+    """Place all nodes with the largest tiles that fit `width` cells and `height` lines, or else with the smallest."""
+    blocks = _split_at_headers(lines)
+    longest_name = max([text.width(line) for line in lines if isinstance(line, str)], default=0)
+    longest_title = max([text.width(header.label) for header, _ in blocks if header is not None], default=0)
+    label_width = 0
+    if longest_title:
+        # The title, the group's mean, and five cells for a glyph and blanks.
+        label_width = min(longest_title + metric.cells + 5, max(8, width // 3))
+
+    for tile in tile_sizes(longest_name, metric.cells):
+        columns = max(1, (width - label_width - 1) // tile.cells)
+        row_count = sum(max(1, math.ceil(len(names) / columns)) for _, names in blocks)
+        if row_count <= height and label_width + tile.cells < width:
+            break
+
+    rows: list[TileRow] = []
+    for header, names in blocks:
+        rows.append(TileRow(names[:columns], header))
+        rows += [TileRow(names[start : start + columns]) for start in range(columns, len(names), columns)]
+
+    lines_per_row = min(MAX_CARD_LINES, height // max(1, len(rows)))
+    if not tile.name or lines_per_row < MIN_CARD_LINES:
+        lines_per_row = 1
+    return TileGrid(tile, columns, label_width, rows, lines_per_row)
+
+
+def _split_at_headers(lines: Sequence[Line]) -> list[tuple[GroupHeader | None, list[str]]]:
+    """Return each header with the nodes that follow it. Nodes before the first header get None."""
     blocks: list[tuple[GroupHeader | None, list[str]]] = []
-    longest = widest = 0
+    names: list[str] = []
+    if lines and isinstance(lines[0], str):
+        blocks.append((None, names))
     for line in lines:
         if isinstance(line, str):
-            if not blocks:
-                blocks.append((None, []))
-            blocks[-1][1].append(line)
-            longest = max(longest, text.width(line))
+            names.append(line)
         else:
-            blocks.append((line, []))
-            widest = max(widest, text.width(line.label))
-    label = min(widest + metric.cells + 5, max(8, width // 3)) if widest else 0
-    grid = TileGrid(TileSize(1), 1, label, ())
-    for tile in tile_sizes(longest, metric.cells):
-        columns = max(1, (width - label - 1) // tile.cells)
-        count = sum(max(1, -(-len(names) // columns)) for _, names in blocks)
-        grid = TileGrid(tile, columns, label, ())
-        if count <= height and label + tile.cells < width:
-            break
-    rows: list[TileRow] = []
-    for group, names in blocks:
-        rows.append(TileRow(names[: grid.columns], group))
-        rows += [TileRow(names[at : at + grid.columns]) for at in range(grid.columns, len(names), grid.columns)]
-    max_lines = min(4, height // max(1, len(rows)))
-    return TileGrid(grid.tile, grid.columns, label, rows, max_lines if grid.tile.name and max_lines >= 3 else 1)
+            names = []
+            blocks.append((line, names))
+    return blocks
 
 
 def same_positions(tile_grid: TileGrid, other: TileGrid) -> bool:
     """Whether all nodes and headers have the same positions. Group totals may differ."""
 
     def positions(grid: TileGrid) -> object:
-        rows = [(row.names, row.group and row.group.key) for row in grid.rows]
+        rows = [(row.names, row.group.key if row.group else None) for row in grid.rows]
         return grid.tile, grid.columns, grid.label, grid.lines, rows
 
     return positions(tile_grid) == positions(other)
@@ -128,7 +158,11 @@ def same_positions(tile_grid: TileGrid, other: TileGrid) -> bool:
 def format_tile(
     name: str, state: DisplayState, value: float | None, metric: DisplayMetric, scale: Scale, size: TileSize
 ) -> tuple[TileSpan, ...]:
-    """A tile without its cursor cell. An unreachable node shows its state instead of the metric."""
+    """Return the bar, name and value of a tile, as far as `size` has them. The cursor's cell is not included.
+
+    An unreachable node shows its state instead of the metric.
+    """
+    shows_number = False
     if metric.name == "state" or state.no_data:
         glyph = state.glyph
         role = state.role
@@ -142,121 +176,165 @@ def format_tile(
         surface = "group"
         label = text.UNKNOWN
     else:
+        shows_number = True
         step = scale.step(value)
         glyph = BARS[step]
         role = shade(step)
         surface = role
         label = metric.form(value)
-    is_value = role == surface
-    unhealthy = state.kind in (StateKind.CRITICAL, StateKind.WARNING)
-    if unhealthy:
+
+    # The colour of a problem replaces the shade of the value.
+    is_unhealthy = state.kind in (StateKind.CRITICAL, StateKind.WARNING)
+    if is_unhealthy:
         role = state.role
         surface = _STATE_SURFACES[state.role]
-    parts = [(glyph * size.bars, role, surface)]
+    spans = [(glyph * size.bars, role, surface)]
+
     if size.name:
-        name_role = state.role if unhealthy else "dim" if state.no_data else "text"
-        parts.append((" " + text.fit(name, size.name), name_role, surface))
+        name_role = "dim" if state.no_data else "text"
+        spans.append((" " + text.fit(name, size.name), role if is_unhealthy else name_role, surface))
+
     if size.value:
-        if is_value:  # the shades are too faint for digits
-            role = state.role if unhealthy and not size.name else "text"
-            if unhealthy and text.width(label) + 2 <= size.value:
+        if shows_number:
+            # The shades are too faint for digits. Without a name, the digits get the colour of a problem.
+            role = state.role if is_unhealthy and not size.name else "text"
+            if is_unhealthy and text.width(label) + 2 <= size.value:
                 label = f"{state.glyph} {label}"
-        parts.append((" " + text.fit(label, size.value, right=True), role, surface))
-    return tuple(parts)
+        spans.append((" " + text.fit(label, size.value, right=True), role, surface))
+    return tuple(spans)
 
 
 def format_card(
     status: Status, value: float | None, metric: DisplayMetric, scale: Scale, grid: TileGrid
 ) -> list[tuple[TileSpan, ...]]:
-    """The lines of a tile. If there is room for only one more, a cause replaces the bar."""
+    """Return the lines of a node's card: its tile and, if the grid has room, a bar and the cause of its problem.
+
+    If there is room for only one of the two, a cause replaces the bar.
+    """
     state = display_state(status)
-    first = format_tile(status.node.name, state, value, metric, scale, grid.tile)
+    tile = format_tile(status.node.name, state, value, metric, scale, grid.tile)
     if grid.lines == 1:
-        return [first]
-    _, role, surface = first[0]
-    width = grid.tile.cells - 1
-    share = None if value is None or metric.name == "state" or state.no_data else 100 * scale.share(value)
-    filled, rest = text.bar(share, width)
-    bar = ((filled, role, surface), (rest, "track", surface))
+        return [tile]
+
+    _glyph, role, surface = tile[0]
+    width = grid.tile.cells - 1  # without the cursor's cell
+    percent = None
+    if value is not None and metric.name != "state" and not state.no_data:
+        percent = 100 * scale.share(value)
+    filled, rest = text.bar(percent, width)
+    bar_line = ((filled, role, surface), (rest, "track", surface))
+
     cause = fit_causes(list_causes(status, state), width)
-    why = ((text.fit(cause, width), "dim", surface),)
-    return [first, bar, why] if grid.lines > 3 else [first, why if cause else bar]
+    cause_line = ((text.fit(cause, width), "dim", surface),)
+    if grid.lines > MIN_CARD_LINES:
+        return [tile, bar_line, cause_line]
+    return [tile, cause_line if cause else bar_line]
 
 
 def shade(step: int) -> str:
-    """The role of a step. Only states are warm."""
+    """Return the role for a step of the scale. These are cool colours, because warm ones mean a problem."""
     return f"flow{step}"
 
 
 def format_label(row: TileRow, metric: DisplayMetric, width: int) -> StyledText:
-    """The group's name and mean, or padding in rows without a header."""
+    """Return the text left of a row: its group's name, worst state and mean. A row without a header gets blanks."""
     group = row.group
     if group is None:
         return ((" " * width, "dim"),)
+
     worst = min(group.counts, default=StateKind.UP)
-    total = sum(group.counts.values())
+    node_count = sum(group.counts.values())
     mean = group.means.get(metric.name)
     if mean is not None:
         summary = metric.form(mean)
     elif metric.name == "state":
-        summary = f"{group.counts.get(StateKind.UP, 0)}/{total}"
+        up_count = group.counts.get(StateKind.UP, 0)
+        summary = f"{up_count}/{node_count}"
     else:
-        summary = str(total)
-    space = width - 4 - metric.cells
-    if space < 4:
+        summary = str(node_count)
+
+    # The glyph and three blanks take four cells. With the summary, there is one more blank.
+    title_width = width - 5 - metric.cells
+    if title_width < 3:  # no room for the summary
         return ((" " + text.fit(group.label, width - 4), "title"), (f" {GLYPHS[worst]} ", ROLES[worst]))
     return (
-        (" " + text.fit(group.label, space - 1) + " ", "title"),
+        (" " + text.fit(group.label, title_width) + " ", "title"),
         (f"{GLYPHS[worst]} ", ROLES[worst]),
         (text.fit(summary, metric.cells, right=True) + " ", "dim"),
     )
 
 
 def format_legend(metric: DisplayMetric, scale: Scale, width: int, kinds: Sequence[StateKind] = ()) -> StyledText:
-    """The metric, its scale and the symbols for missing values."""
-    parts: list[Span] = [(" ", "text"), (metric.title, "title")]
+    """Return the line above the map: the metric's title, its scale, and the symbols for missing values.
+
+    `kinds` are the states that occur on the map. The legend has as much detail as fits `width`.
+    """
+    title: list[Span] = [(" ", "text"), (metric.title, "title")]
     if metric.name == "state":
-        steps = [((f"  {GLYPHS[kind]}", ROLES[kind]), (f" {STATE_LABELS[kind]}", "dim")) for kind in kinds]
-        return _append_while_fits(parts, [part for pair in steps for part in pair], width)
-    ends = (f"  {metric.form(scale.low)} ", f" {metric.form(scale.high)}")
+        return _append_while_fits(title, _format_state_symbols(kinds, "dim"), width)
+
+    # The compact scale labels only its ends, and the full one each step.
+    low = metric.form(scale.low)
+    high = metric.form(scale.high)
     bars = [(BARS[step], shade(step)) for step in range(STEPS)]
-    compact = [(ends[0], "dim"), *bars, (ends[1], "dim")]
-    full: list[Span] = []
+    compact_scale = [(f"  {low} ", "dim"), *bars, (f" {high}", "dim")]
+    full_scale: list[Span] = []
     for step in range(STEPS):
-        full += [("  " + BARS[step] * 2, shade(step)), (f" {metric.form(scale.edge(step))}", "dim")]
-    full.append((f" to{ends[1]}", "dim"))
-    signs: list[Span] = [(f"   {text.UNKNOWN} unknown", "faint")]
+        step_start = metric.form(scale.edge(step))
+        full_scale += [("  " + BARS[step] * 2, shade(step)), (f" {step_start}", "dim")]
+    full_scale.append((f" to {high}", "dim"))
+
+    kinds_without_value = [kind for kind in kinds if kind in (StateKind.DOWN, StateKind.PENDING, StateKind.EXPLAINED)]
+    symbols = [(f"   {text.UNKNOWN} unknown", "faint"), *_format_state_symbols(kinds_without_value, "faint")]
+
+    for details in (full_scale + symbols, compact_scale + symbols, compact_scale):
+        if text.total_width(title) + text.total_width(details) <= width:
+            return (*title, *details)
+    return _append_while_fits(title, compact_scale, width)
+
+
+def _format_state_symbols(kinds: Sequence[StateKind], label_role: str) -> list[Span]:
+    """Return the glyph and the label of each state, such as `✖ down`."""
+    spans: list[Span] = []
     for kind in kinds:
-        if kind in (StateKind.DOWN, StateKind.PENDING, StateKind.EXPLAINED):
-            signs += [(f"  {GLYPHS[kind]}", ROLES[kind]), (f" {STATE_LABELS[kind]}", "faint")]
-    for attempt in ([*full, *signs], [*compact, *signs], compact):
-        if text.total_width(parts) + text.total_width(attempt) <= width:
-            return (*parts, *attempt)
-    return _append_while_fits(parts, compact, width)
+        spans.append((f"  {GLYPHS[kind]}", ROLES[kind]))
+        spans.append((f" {STATE_LABELS[kind]}", label_role))
+    return spans
 
 
-def _append_while_fits(parts: list[Span], more: Sequence[Span], width: int) -> StyledText:
-    for part in more:
-        if text.total_width(parts) + text.width(part[0]) > width:
+def _append_while_fits(spans: list[Span], more: Sequence[Span], width: int) -> StyledText:
+    """Append spans of `more` to `spans` until the next one would exceed `width`, and return the whole."""
+    for content, role in more:
+        if text.total_width(spans) + text.width(content) > width:
             break
-        parts.append(part)
-    return tuple(parts)
+        spans.append((content, role))
+    return tuple(spans)
 
 
 def next_position(
-    grid: TileGrid, row: int, column: int, preferred: int, rows: int, columns: int
+    grid: TileGrid, row: int, column: int, preferred: int, row_step: int, column_step: int
 ) -> tuple[int, int, int]:
-    """The cursor's next (row, column, preferred column). Horizontal moves wrap; vertical moves keep the preferred column."""
-    last = len(grid.rows) - 1
-    if columns:
-        at = column + columns
-        if at < 0 and row > 0:
-            row -= 1
-            at = len(grid.rows[row].names) - 1
-        elif at >= max(1, len(grid.rows[row].names)) and row < last:
-            row = row + 1
-            at = 0
-        at = max(0, min(at, len(grid.rows[row].names) - 1))
-        return row, at, at
-    row = max(0, min(last, row + rows))
-    return row, max(0, min(preferred, len(grid.rows[row].names) - 1)), preferred
+    """Move the cursor by `column_step` or else by `row_step`. Return its new row, column and preferred column.
+
+    A horizontal move wraps to the neighbouring row, and sets the preferred column. A vertical move goes as close to
+    the preferred column as the row allows, so that a short row on the way does not shift the cursor for good.
+    """
+    last_row = len(grid.rows) - 1
+
+    def last_column(row: int) -> int:
+        return max(0, len(grid.rows[row].names) - 1)
+
+    if not column_step:
+        row = max(0, min(row + row_step, last_row))
+        column = max(0, min(preferred, last_column(row)))
+        return row, column, preferred
+
+    column += column_step
+    if column < 0 and row > 0:
+        row -= 1
+        column = last_column(row)
+    elif column > last_column(row) and row < last_row:
+        row += 1
+        column = 0
+    column = max(0, min(column, last_column(row)))
+    return row, column, column

@@ -1,7 +1,11 @@
 """The latency board: statistics and a timeline of round trips, or another metric, for each node.
 
-All rows share one scale and one time axis, so simultaneous events line up. A cell shows the worst value of its time span, and a lost ping
-is worse than any value.
+All rows share one scale and one time axis, so simultaneous events line up. A cell shows the worst value of its time
+span, and a lost ping is worse than any value.
+
+The history is loaded in buckets, which are short spans of time, and `split` buckets make one cell. A track is one
+series of one node, with a mean and a peak for each bucket. These are NaN where nothing was measured. A node's presence
+says whether it was up, down, off on purpose or unseen. The cursor is the point in time that the user has selected.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ MIN_TIMELINE_WIDTH = 16
 INTERVAL = 5.0
 """Seconds between two loads, about the time of a cell. The column NOW follows every sample."""
 MIN_BUCKETS = 150
-"""For the statistics of a row: one for every sample of five minutes."""
+"""The least number of buckets from which a row's statistics are computed: one for each sample of five minutes."""
 _COLUMNS = ("now", "min", "med", "p95", "max", "loss", "up")
 _DROP_ORDER = ("min", "max", "med", "p95", "up", "loss", "now")
 """The order in which columns are dropped in narrow terminals."""
@@ -57,26 +61,36 @@ class HistoryStats:
     lost: float | None = None
     """A percentage of the pings sent."""
     available: float | None = None
+    """The percentage of the time in which the node was up."""
 
 
 def compute_stats(track: Track, loss: Track, available: float | None = None) -> HistoryStats:
-    lost = loss.summarise()[0] if loss.means else None
-    known = sorted(value for value in track.means if value == value)
+    """Return the statistics of a node's values in `track`, and of its lost pings in `loss`."""
+    lost = None
+    if loss.means:
+        lost, _peak = loss.summarise()
+    known = sorted(value for value in track.means if not math.isnan(value))
     if not known:
         return HistoryStats(lost=lost, available=available)
+
     p95 = known[math.ceil(0.95 * len(known)) - 1]
-    return HistoryStats(known[0], statistics.median(known), p95, track.summarise()[1], lost, available)
+    _mean, peak = track.summarise()
+    return HistoryStats(known[0], statistics.median(known), p95, peak, lost, available)
 
 
 def list_cells(track: Track, loss: Track, presence: Sequence[Presence], split: int) -> list[float | Presence]:
-    """Return each cell's peak, infinity for lost pings, or else the node's presence."""
+    """Return what each cell of a node's timeline shows: its peak, infinity for lost pings, or the node's presence."""
     cells: list[float | Presence] = []
-    for at in range(0, len(presence), split):
-        buckets = slice(at, at + split)
-        peak = track.summarise(buckets)[1]
-        worst = max(presence[buckets])
-        is_lost = any(percent >= MIN_LOSS for percent in loss.means[buckets])
-        cells.append(worst if worst > Presence.UP else math.inf if is_lost else peak if peak == peak else worst)
+    for start in range(0, len(presence), split):
+        buckets = slice(start, start + split)
+        worst_presence = max(presence[buckets])
+        if worst_presence > Presence.UP:  # off or down
+            cells.append(worst_presence)
+        elif any(percent >= MIN_LOSS for percent in loss.means[buckets]):
+            cells.append(math.inf)
+        else:
+            _mean, peak = track.summarise(buckets)
+            cells.append(worst_presence if math.isnan(peak) else peak)
     return cells
 
 
@@ -86,25 +100,41 @@ class BoardLayout:
 
     width: int
     name: int
+    """The width of the names."""
     stats: Sequence[str]
     """The names of the visible statistics."""
     cells: int
     """The width of each statistic."""
     timeline: int
+    """The width of the timeline."""
 
 
 def arrange_board(width: int, longest: int, metric: DisplayMetric) -> BoardLayout:
-    cells = max(metric.cells, 6) + (2 if width >= 100 else 1)
-    name = max(8, min(longest, 24 if width >= 120 else 14 if width >= 60 else 10))
-    names = [column for column in _COLUMNS if column != "loss" or metric.name == "rtt"]
-    rest = width - GUTTER - 4
-    for column in _DROP_ORDER:
-        if rest - name - len(names) * cells >= max(MIN_TIMELINE_WIDTH, 0.4 * width):
+    """Share `width` cells between the names, of which `longest` is the widest, the statistics and the timeline."""
+    gap = 2 if width >= 100 else 1
+    stat_width = max(metric.cells, 6) + gap
+    if width >= 120:
+        name_limit = 24
+    elif width >= 60:
+        name_limit = 14
+    else:
+        name_limit = 10
+    name_width = max(8, min(longest, name_limit))
+
+    stats = list(_COLUMNS)
+    if metric.name != "rtt":
+        stats.remove("loss")
+    space = width - GUTTER - 4  # the state's glyph and the gap before the timeline take two cells each
+    min_timeline_width = max(MIN_TIMELINE_WIDTH, 0.4 * width)
+    for dropped in _DROP_ORDER:
+        if space - name_width - len(stats) * stat_width >= min_timeline_width:
             break
-        names = [name for name in names if name != column]
-    name = max(4, min(name, rest - MIN_TIMELINE_WIDTH)) if not names else name
-    space = rest - name - len(names) * cells
-    return BoardLayout(width, name, names, cells, max(0, space))
+        stats = [stat for stat in stats if stat != dropped]
+    if not stats:  # only the names are left to shrink
+        name_width = max(4, min(name_width, space - MIN_TIMELINE_WIDTH))
+
+    timeline_width = max(0, space - name_width - len(stats) * stat_width)
+    return BoardLayout(width, name_width, stats, stat_width, timeline_width)
 
 
 def format_row(
@@ -118,57 +148,113 @@ def format_row(
     word: Span | None = None,
     depth: int = 0,
 ) -> StyledText:
-    """`value` is that of now or of the cursor, and infinite for a lost ping. A `word` replaces it."""
+    """Return the row of a node: its state, name and statistics, and then its timeline, `line`.
+
+    `value` is that of now or of the cursor, and is infinite for a lost ping. A `word`, such as `down`, replaces it.
+    `depth` is the number of groups around the node.
+    """
+    quiet_role = "faint" if state.no_data else "dim"
+    cells = {"now": word or _format_current_value(value, metric)}
+    for column, number in (("min", stats.minimum), ("med", stats.median), ("p95", stats.p95), ("max", stats.maximum)):
+        cells[column] = (metric.form(number), "faint" if number is None else quiet_role)
+
+    if stats.lost is None:
+        cells["loss"] = (text.UNKNOWN, "faint")
+    elif state.no_data or stats.lost < 1:
+        cells["loss"] = (rounding.loss(stats.lost), quiet_role)
+    else:
+        cells["loss"] = (rounding.loss(stats.lost), "critical" if stats.lost >= 20 else "warning")
+
+    had_outage = stats.available not in (None, 100)
+    cells["up"] = (format_availability(stats.available), "text" if had_outage else "dim")
+
     indent = (INDENT * depth)[: layout.name // 2]
-    parts: list[Span] = [(f"{indent}{state.glyph} ", state.role)]
-    parts.append((text.fit(name, layout.name - len(indent)), "dim" if state.no_data else "text"))
-    lost = stats.lost
-    quiet = "faint" if state.no_data else "dim"
-    values = {"min": stats.minimum, "med": stats.median, "p95": stats.p95, "max": stats.maximum}
-    cells = {column: (metric.form(value), "faint" if value is None else quiet) for column, value in values.items()}
-    cells["now"] = word or (
-        metric.form(value),
-        "faint" if value is None else "critical" if value == math.inf else "text",
-    )
-    role = quiet if state.no_data or (lost or 0) < 1 else "critical" if (lost or 0) >= 20 else "warning"
-    cells["loss"] = (text.UNKNOWN, "faint") if lost is None else (rounding.loss(lost), role)
-    cells["up"] = format_availability(stats.available), "dim" if stats.available in (None, 100) else "text"
-    parts += [(text.fit(cells[column][0], layout.cells, right=True), cells[column][1]) for column in layout.stats]
-    return (*parts, ("  ", "text"), *line)
+    name_role = "dim" if state.no_data else "text"
+    spans = [(f"{indent}{state.glyph} ", state.role), (text.fit(name, layout.name - len(indent)), name_role)]
+    for column in layout.stats:
+        content, role = cells[column]
+        spans.append((text.fit(content, layout.cells, right=True), role))
+    return (*spans, ("  ", "text"), *line)
+
+
+def _format_current_value(value: float | None, metric: DisplayMetric) -> Span:
+    if value is None:
+        return metric.form(value), "faint"
+    is_lost = value == math.inf
+    return metric.form(value), "critical" if is_lost else "text"
 
 
 def format_cells(cells: Sequence[float | Presence], scale: Scale, cursor: int | None = None) -> StyledText:
-    steps = [(BARS[step], shade(step)) for step in range(STEPS)]
+    """Draw the result of `list_cells` with one character per cell. `cursor` is the index of the highlighted cell."""
+    bars = [(BARS[step], shade(step)) for step in range(STEPS)]
     edges = [scale.edge(step) for step in range(1, STEPS)]
-    signs = {**PRESENCE, Presence.UP: (" ", "text")}
-    spans = [
-        signs[cell]
-        if isinstance(cell, Presence)
-        else (text.LOST, "warning")
-        if cell == math.inf
-        else steps[bisect_right(edges, cell)]
-        for cell in cells
-    ]
-    if cursor is not None and spans:
-        spans[cursor] = spans[cursor][0].strip() or "│", "strong"
-    return tuple(join_cells([char for char, _ in spans], [role for _, role in spans]))
+    presence_signs = {**PRESENCE, Presence.UP: (" ", "text")}
+
+    chars = []
+    roles = []
+    for cell in cells:
+        if isinstance(cell, Presence):
+            char, role = presence_signs[cell]
+        elif cell == math.inf:
+            char = text.LOST
+            role = "warning"
+        else:
+            char, role = bars[bisect_right(edges, cell)]
+        chars.append(char)
+        roles.append(role)
+
+    if cursor is not None and cells:
+        chars[cursor] = chars[cursor].strip() or "│"  # a blank would not show the cursor
+        roles[cursor] = "strong"
+    return tuple(join_cells(chars, roles))
 
 
 def format_group(group: GroupHeader, metric: DisplayMetric, layout: BoardLayout) -> StyledText:
-    """A group's name, number of healthy nodes and mean."""
+    """Return the row of a group: its name, its number of healthy nodes, and its mean or the gateway it is behind."""
     mean = group.means.get(metric.name)
-    more = format_problems(group) if group.gateway else f"mean {metric.form(mean)}" if mean is not None else ""
-    health, role = format_health(group)
+    if group.gateway:
+        note = format_problems(group)
+    elif mean is not None:
+        note = "mean " + metric.form(mean)
+    else:
+        note = ""
+
     title = text.plain(group.label)
-    return (
-        (text.fit(title, max(layout.name + 2, text.width(title))), "text" if group.gateway else "title"),
-        (f"  {health}", role),
-        (f"  {text.plain(more)}", "dim"),
-    )
+    title_width = max(layout.name + 2, text.width(title))  # at least as wide as a node's glyph and name
+    title_role = "text" if group.gateway else "title"
+    health, health_role = format_health(group)
+    return ((text.fit(title, title_width), title_role), (f"  {health}", health_role), ("  " + text.plain(note), "dim"))
+
+
+def _find_value_at(track: Track, loss: Track, buckets: slice) -> float | None:
+    """Return the peak in these buckets. Without one, return infinity if pings were lost, and otherwise None."""
+    _mean, peak = track.summarise(buckets)
+    if not math.isnan(peak):
+        return peak
+    mean_loss, _peak = loss.summarise(buckets)
+    return math.inf if mean_loss > 0 else None
+
+
+def _describe_missing_value(status: Status, state: DisplayState, metric: DisplayMetric) -> Span | None:
+    """Return the word that stands for a node's current value, such as `down` or `lost`, or None to show the value."""
+    if state.no_data:
+        return STATE_LABELS[state.kind], state.role
+    if metric.name != "rtt":
+        return None
+
+    trips = status.trips
+    if trips.method is PingMethod.LOCAL:
+        return "local", "dim"
+    if trips.last is None and trips.sent:
+        return "lost", "critical" if trips.received else "faint"
+    return None
 
 
 class LatencyBoard(FleetLines):
-    """A `MetricPane`. Only the visible nodes are loaded, and they decide the scale."""
+    """Shows the history of one metric, with one row per node. This is a `MetricPane`.
+
+    Only the visible nodes are loaded, and they decide the scale.
+    """
 
     HEADER_LINES = 3
 
@@ -185,6 +271,7 @@ class LatencyBoard(FleetLines):
         self._timeline = Timeline(Window(0, 0, 1.0))
         self._axis = TimeAxis(self._timeline.window)
         self._rows: dict[str, tuple[HistoryStats, StyledText]] = {}
+        """The statistics and the drawn timeline of each node, cached until the history or the layout changes."""
         self._board_layout = arrange_board(80, 8, self._metric)
 
     @property
@@ -202,15 +289,18 @@ class LatencyBoard(FleetLines):
 
     @property
     def request(self) -> PlotRequest:
+        """The history that the board needs: the current metric of the visible nodes."""
         first, last = self._visible()
         names = tuple(sorted(line for line in self._lines[first:last] if isinstance(line, str)))
         return PlotRequest(names, list_series(self._metric.name), self._board_layout.timeline, INTERVAL, self._split)
 
     @property
     def _split(self) -> int:
+        """The number of buckets in one cell."""
         return math.ceil(MIN_BUCKETS / max(1, self._board_layout.timeline))
 
     def set_timeline(self, timeline: Timeline, axis: TimeAxis) -> None:
+        """Show the loaded history, and fit the scale to it."""
         if timeline.window.length != self._split * self._board_layout.timeline:
             return  # loaded for another width
         if timeline is not self._timeline or axis.cursor != self._axis.cursor:
@@ -223,54 +313,72 @@ class LatencyBoard(FleetLines):
         self.update_lines()
 
     def parts(self, index: int) -> StyledText:
+        """Return the text of a row."""
         line = self._lines[index]
         layout = self._board_layout
         metric = self._metric
         if isinstance(line, GroupHeader):
             return format_group(line, metric, layout)
-        status = self._status(line)
+
+        name = line
+        status = self._status(name)
         timeline = self._timeline
-        cursor = self._axis.locate_cursor(self._split)
-        track = timeline.track(line, metric.name)
-        loss = timeline.track(line, "loss" * (metric.name == "rtt"))
-        if line not in self._rows and line in timeline.nodes:
-            cells = list_cells(track, loss, timeline.list_presence(line), self._split)
-            stats = compute_stats(track, loss, timeline.measure_availability([line]))
-            self._rows[line] = stats, format_cells(cells, self._scale, cursor.start // self._split if cursor else None)
+        track = timeline.track(name, metric.name)
+        loss = timeline.track(name, "loss") if metric.name == "rtt" else Track()
+        cursor_buckets = self._axis.locate_cursor(self._split)
+
+        if name not in self._rows and name in timeline.nodes:
+            cells = list_cells(track, loss, timeline.list_presence(name), self._split)
+            stats = compute_stats(track, loss, timeline.measure_availability([name]))
+            cursor_cell = cursor_buckets.start // self._split if cursor_buckets else None
+            self._rows[name] = (stats, format_cells(cells, self._scale, cursor_cell))
+        stats, drawn_timeline = self._rows.get(name, (HistoryStats(), ()))
+
         state = display_state(status)
-        value = metric.value(status, None)
-        word = None
-        if cursor:
-            peak = track.summarise(cursor)[1]
-            value = peak if peak == peak else math.inf if loss.summarise(cursor)[0] > 0 else None
-        elif state.no_data:
-            word = STATE_LABELS[state.kind], state.role
-        elif metric.name == "rtt" and status.trips.method is PingMethod.LOCAL:
-            word = "local", "dim"
-        elif metric.name == "rtt" and value is None and status.trips.sent:
-            word = "lost", "critical" if status.trips.received else "faint"
-        stats, spans = self._rows.get(line, (HistoryStats(), ()))
-        return format_row(line, state, value, stats, spans, metric, layout, word, self._depths[index])
+        if cursor_buckets:
+            value = _find_value_at(track, loss, cursor_buckets)
+            word = None
+        else:
+            value = metric.value(status, None)
+            word = _describe_missing_value(status, state, metric)
+        return format_row(name, state, value, stats, drawn_timeline, metric, layout, word, self._depths[index])
 
     def heading(self, y: int) -> StyledText:
+        """Return a line above the rows: the legend (0), the times (1), or the column titles and the time axis (2)."""
+        if y == 0:
+            return self._format_legend()
+
         layout = self._board_layout
-        if not y:
-            parts = heat_layout.format_legend(self._metric, self._scale, self.size.width)
-            lost = (("   × lost", "warning"),) if self._metric.name == "rtt" else ()
-            return (*parts[:-1], *lost) if parts and parts[-1][0].strip().startswith("·") else parts
-        names = ("cursor" if name == "now" and self._axis.cursor else name for name in layout.stats)
         titles = " " * (GUTTER + 2) + text.fit("NODE", layout.name)
-        titles += "".join(text.fit(name.upper(), layout.cells, right=True) for name in names) + "  "
-        baseline, labels = (
-            draw_axis(replace(self._axis, presence=()), self._split) if self._axis.window.length else ([], "")
-        )
-        return ((" " * len(titles) + labels, "header"),) if y == 1 else ((titles, "header"), *baseline)
+        for stat in layout.stats:
+            title = "cursor" if stat == "now" and self._axis.cursor else stat
+            titles += text.fit(title.upper(), layout.cells, right=True)
+        titles += "  "
+
+        baseline: Sequence[Span] = ()
+        times = ""
+        if self._axis.window.length:
+            baseline, times = draw_axis(replace(self._axis, presence=()), self._split)
+        if y == 1:
+            return ((" " * len(titles) + times, "header"),)
+        return ((titles, "header"), *baseline)
+
+    def _format_legend(self) -> StyledText:
+        """Return the heat map's legend without `· unknown` at its end. For round trips, `× lost` takes that place."""
+        legend = heat_layout.format_legend(self._metric, self._scale, self.size.width)
+        last_text, _role = legend[-1]
+        if not last_text.strip().startswith(text.UNKNOWN):  # there was no room for it
+            return legend
+        if self._metric.name == "rtt":
+            return (*legend[:-1], ("   × lost", "warning"))
+        return legend[:-1]
 
     def on_resize(self, event: events.Resize) -> None:
         self.lay_out()
         self.post_message(Plot.Resized())
 
     def lay_out(self) -> None:
+        """Fit the columns to the widget's width, and repaint. History that was loaded for another width is dropped."""
         layout = arrange_board(self.scrollable_content_region.width or 80, self.name_width, self._metric)
         if layout.timeline != self._board_layout.timeline:
             self._timeline = Timeline(Window(0, 0, 1.0))
