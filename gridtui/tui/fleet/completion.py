@@ -1,4 +1,11 @@
-"""Complete selections such as `@web & state=down`. The language itself is defined in `inventory`."""
+"""Complete selections such as `@web & state=down`. The language itself is defined in `inventory`.
+
+A selection is made of operands, with an operator such as `&` between two of them. An operand is a node (`web01`), a
+range of nodes (`web[01-20]`), a group (`@web`) or a condition (`load>4`). A condition has a field, a comparison and a
+value. The field is a metric, a label from the inventory, or a fact that nodes report, such as `kernel`.
+
+A `Word` is a suggested word with its description.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +14,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Literal
+from itertools import chain
+from typing import Literal, NamedTuple
 
 from ...model import Facts, Layer, Node, State, Status, clean
 from ...model.metrics import METRICS, Unit
@@ -15,7 +23,9 @@ from ..kit.completion import MAX_COMPLETIONS, Completion, Word, best_matches
 from ..kit.text import plural
 
 _NUMBERED = re.compile(r"(.*?)(\d{1,9})(\D*)", re.ASCII)
+"""Splits a name at its last number: `web01.eu` has the prefix `web`, the digits `01` and the suffix `.eu`."""
 _NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]*[A-Za-z0-9_])?", re.ASCII)
+"""A name of a node or group that needs no quotes, such as `web-1.eu`."""
 _LABEL = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*", re.ASCII)
 FACTS: Mapping[str, Callable[[Facts], tuple[str, ...]]] = {
     "os": lambda facts: (facts.os,),
@@ -50,7 +60,7 @@ COMPARISONS: Mapping[str, str] = {
     "!=": "not equal",
     "~": "matches a regular expression",
 }
-_VALUES: Mapping[Unit, Sequence[str]] = {
+_EXAMPLE_VALUES: Mapping[Unit, Sequence[str]] = {
     "%": ("50", "80", "90"),
     "B": ("1G", "8G", "64G"),
     "B/s": ("1M", "10M", "100M"),
@@ -60,6 +70,7 @@ _VALUES: Mapping[Unit, Sequence[str]] = {
     "1/s": ("0", "10"),
     "": ("0", "1", "4"),
 }
+"""The values that are suggested for a metric, by its unit."""
 _FACT_HELP = {
     "os": "distribution",
     "os.version": "distribution version",
@@ -74,13 +85,28 @@ _FACT_HELP = {
     "state": "up, down or a health state",
     "layer": "first failed layer: " + ", ".join(layer.value for layer in Layer),
 }
-_NUMBERS = ("cpus", "cores", *METRICS)
+_NUMERIC_FIELDS = ("cpus", "cores", *METRICS)
+"""The fields that are compared as numbers."""
 _CONDITION = re.compile(r"([A-Za-z][A-Za-z0-9_.-]*)\s*(!=|<=|>=|=|<|>|~)\s*")
-_ENDS = " \t\r\n\f\v,&!^()"
+"""The field and the comparison that start a condition, such as `load >= `."""
+_WORD_ENDS = " \t\r\n\f\v,&!^()"
+"""The characters that end a word without quotes."""
+_QUOTES = "\"'"
+_INVALID_STARTS = ",&^)\"'=<>~|;"
+"""The characters with which no operand starts."""
+_MAX_BARE_GROUPS = 4
+"""The most groups that are suggested first for a word without `@`."""
+
+
+_NamePattern = tuple[str, str, int]
+"""The prefix, suffix and padding of numbered names. `web01` has the padding 2, and `web1` and `web10` have 0."""
 
 
 class SelectionIndex:
-    """The names, groups and labels that a selection can use. Indexing 5,000 nodes takes about 40 ms, so call `warm` in a thread."""
+    """The names, groups and labels that a selection can use.
+
+    Indexing 5,000 nodes takes about 40 ms, so call `warm` in a thread.
+    """
 
     def __init__(self, nodes: Mapping[str, Node], status: Callable[[str], Status]) -> None:
         self._nodes = nodes
@@ -93,8 +119,9 @@ class SelectionIndex:
 
     @cached_property
     def groups(self) -> Mapping[str, int]:
-        """The node count of each group, largest first."""
-        return _count(group for node in self._nodes.values() for group in node.groups if _NAME.fullmatch(group))
+        """The node count of each group whose name needs no quoting, largest first."""
+        groups = chain.from_iterable(node.groups for node in self._nodes.values())
+        return _count_words(group for group in groups if _NAME.fullmatch(group))
 
     @cached_property
     def labels(self) -> Mapping[str, Mapping[str, int]]:
@@ -104,56 +131,62 @@ class SelectionIndex:
             for label, value in node.labels.items():
                 if _LABEL.fullmatch(label) and value:
                     counts.setdefault(label, Counter())[value] += 1
-        return {label: _count(counts[label].elements()) for label in sorted(counts)}
+        return {label: dict(counts[label].most_common()) for label in sorted(counts)}
 
     @cached_property
     def sets(self) -> Mapping[str, int]:
         """The size of each gapless range of names, such as `web[01-20]`."""
-        stems: dict[tuple[str, str, int], set[int]] = {}
+        numbers_by_pattern: dict[_NamePattern, set[int]] = {}
         for name in self.nodes:
             if match := _NUMBERED.fullmatch(name):
-                padded = len(match[2]) if match[2][0] == "0" else 0
-                stems.setdefault((match[1], match[3], padded), set()).add(int(match[2]))
+                prefix, digits, suffix = match.groups()
+                padding = len(digits) if digits.startswith("0") else 0
+                numbers_by_pattern.setdefault((prefix, suffix, padding), set()).add(int(digits))
+
         sets: dict[str, int] = {}
-        for (before, after), numbers, pad in _merge_padded(stems):
+        for (prefix, suffix, padding), numbers in _merge_padded(numbers_by_pattern).items():
             first = min(numbers)
             last = max(numbers)
-            if len(numbers) > 1 and last - first + 1 == len(numbers):
-                sets[f"{before}[{first:0{pad}d}-{last:0{pad}d}]{after}"] = len(numbers)
+            is_gapless = last - first + 1 == len(numbers)
+            if len(numbers) > 1 and is_gapless:
+                sets[f"{prefix}[{first:0{padding}d}-{last:0{padding}d}]{suffix}"] = len(numbers)
         return sets
 
-    def facts(self, word: str) -> Mapping[str, int]:
-        """The current node count for each value of a fact."""
-        read = FACTS[word]
-        all_facts = (status.facts for status in map(self._status, self._nodes) if status.facts is not None)
-        return _count(value for facts in all_facts for value in read(facts) if value and clean(value) == value)
+    def facts(self, field: str) -> Mapping[str, int]:
+        """Return the current node count for each value of a fact. Values that are not clean text are left out."""
+        read = FACTS[field]
+        values: list[str] = []
+        for name in self._nodes:
+            facts = self._status(name).facts
+            if facts is not None:
+                values += read(facts)
+        return _count_words(value for value in values if value and clean(value) == value)
 
     def warm(self) -> None:
         """Compute the cached properties."""
         _ = self.nodes, self.groups, self.labels, self.sets
 
 
-def _count(words: Iterable[str]) -> dict[str, int]:
+def _count_words(words: Iterable[str]) -> dict[str, int]:
+    """Return how often each word occurs, the most common one first."""
     return dict(Counter(words).most_common())
 
 
-def _merge_padded(
-    stems: Mapping[tuple[str, str, int], set[int]],
-) -> list[tuple[tuple[str, str], set[int], int]]:
-    """Merge unpadded numbers into the padded set of the same width: `10` belongs with `01` to `09`."""
-    joined = {key: set(numbers) for key, numbers in stems.items() if key[2]}
-    for (before, after, pad), numbers in stems.items():
-        if pad:
+def _merge_padded(numbers_by_pattern: Mapping[_NamePattern, set[int]]) -> dict[_NamePattern, set[int]]:
+    """Move numbers without padding to the padded pattern of the same width: `web10` belongs with `web01` to `web09`."""
+    merged: dict[_NamePattern, set[int]] = {}
+    for (prefix, suffix, padding), numbers in numbers_by_pattern.items():
+        if padding:
+            merged[prefix, suffix, padding] = set(numbers)
+
+    for (prefix, suffix, padding), numbers in numbers_by_pattern.items():
+        if padding:
             continue
-        left = set(numbers)
-        for (head, tail, width), padded in joined.items():
-            if (head, tail) == (before, after):
-                same = {number for number in left if len(str(number)) == width}
-                padded |= same
-                left -= same
-        if left:
-            joined[before, after, 0] = left
-    return [((before, after), numbers, pad) for (before, after, pad), numbers in joined.items()]
+        for number in numbers:
+            padded_pattern = (prefix, suffix, len(str(number)))
+            pattern = padded_pattern if padded_pattern in merged else (prefix, suffix, 0)
+            merged.setdefault(pattern, set()).add(number)
+    return merged
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,163 +194,196 @@ class LastToken:
     """The unfinished token at the end of a selection."""
 
     kind: Literal["operand", "value", "operator", "nothing"]
+    """What the selection expects at its end. `nothing` means that it is invalid."""
     start: int
+    """The index at which the token starts."""
     typed: str = ""
+    """The part of the token that has been typed."""
     field: str = ""
     """For a value, its field. For an operator, the bare word before it."""
 
 
 def last_token(text: str) -> LastToken:
-    """Never raises: invalid text gives the kind `nothing`."""
-    at = 0
-    wanted = True
-    depth = 0
-    bare = ""
-    while True:
-        while at < len(text) and text[at].isspace():
-            at += 1
-        if at == len(text):
-            return LastToken("operand" if wanted else "operator", at, field=bare)
-        char = text[at]
-        if not wanted:
-            if char == ")" and depth:
-                depth = depth - 1
-                at = at + 1
-                bare = ""
+    """Scan a selection, and return the token that is being typed at its end. Invalid text gives the kind `nothing`."""
+    position = 0
+    expects_operand = True
+    open_parentheses = 0
+    bare_word = ""  # the previous token if it was a plain word, which may be the field of a condition
+    while position < len(text):
+        char = text[position]
+        if char.isspace():
+            position += 1
+        elif not expects_operand:
+            if char == ")" and open_parentheses:
+                open_parentheses -= 1
             elif char in OPERATORS:
-                wanted = True
-                at = at + 1
-                bare = ""
+                expects_operand = True
             else:
-                return LastToken("nothing", at)
-        elif char in "(!":
-            depth = depth + (char == "(")
-            at = at + 1
-        elif char in ",&^)\"'=<>~|;":
-            return LastToken("nothing", at)
-        elif match := _CONDITION.match(text, at):
-            start = match.end()
-            end = _value_end(text, start)
-            if end is None or end == len(text):
-                return LastToken("value", start, text[start:], match[1])
-            wanted = False
-            at = end
-            bare = ""
+                return LastToken("nothing", position)
+            bare_word = ""
+            position += 1
+        elif char == "(":
+            open_parentheses += 1
+            position += 1
+        elif char == "!":
+            position += 1
+        elif char in _INVALID_STARTS:
+            return LastToken("nothing", position)
+        elif match := _CONDITION.match(text, position):
+            value_start = match.end()
+            position = _value_end(text, value_start)
+            if position == len(text):
+                return LastToken("value", value_start, text[value_start:], field=match.group(1))
+            expects_operand = False
         else:
-            end = _word_end(text, at)
-            if end is None or end == len(text):
-                return LastToken("operand", at, text[at:])
-            wanted, at, bare = False, end, text[at:end]
+            word_start = position
+            position = _word_end(text, word_start)
+            if position == len(text):
+                return LastToken("operand", word_start, text[word_start:])
+            bare_word = text[word_start:position]
+            expects_operand = False
+    return LastToken("operand" if expects_operand else "operator", position, field=bare_word)
 
 
-def _value_end(text: str, start: int) -> int | None:
-    quote = text[start : start + 1]
-    if quote and quote in "\"'":
-        end = text.find(quote, start + 1)
-        return end + 1 if 0 <= end < len(text) - 1 else None
-    return _word_end(text, start)
+def _value_end(text: str, start: int) -> int:
+    """Return the index after the value at `start`, which may be in quotes. An unfinished one ends with the text."""
+    is_quoted = start < len(text) and text[start] in _QUOTES
+    if not is_quoted:
+        return _word_end(text, start)
+    closing_quote = text.find(text[start], start + 1)
+    return len(text) if closing_quote == -1 else closing_quote + 1
 
 
-def _word_end(text: str, start: int) -> int | None:
-    inside = False
-    for at in range(start, len(text)):
-        if inside:
-            inside = text[at] != "]"
-        elif text[at] == "[":
-            inside = True
-        elif text[at] in _ENDS or text[at].isspace():
-            return at
-    return None if inside else len(text)
+def _word_end(text: str, start: int) -> int:
+    """Return the index after the word at `start`. Nothing ends a word inside brackets, as in `web[1,3]`."""
+    is_in_brackets = False
+    for index in range(start, len(text)):
+        char = text[index]
+        if is_in_brackets:
+            is_in_brackets = char != "]"
+        elif char == "[":
+            is_in_brackets = True
+        elif char in _WORD_ENDS or char.isspace():
+            return index
+    return len(text)
 
 
 def complete(text: str, index: SelectionIndex) -> list[Completion]:
-    """The completions for the end of a selection, best first."""
-    end = last_token(text)
-    before = text[: end.start]
-    if end.kind == "operand":
-        return [
-            Completion(before + word, word, description, ends)
-            for word, description, ends in _operands(end.typed, index)
-        ]
-    if end.kind == "value":
-        typed = end.typed.lstrip("\"'")
-        matches = best_matches(typed, _values(end.field, index))
-        return [
-            Completion(before + quoted, word, description) for word, description in matches if (quoted := quote(word))
-        ]
-    if end.kind == "operator":
-        completions: list[Completion] = []
-        if end.field and end.field not in index.nodes and _is_field(end.field, index):
-            completions = [
-                Completion(f"{text.rstrip()}{op}", op, description, False)
-                for op, description in _comparisons(end.field, index).items()
-            ]
-        return [
-            *completions,
-            *(Completion(f"{before}{op} ", op, description, False) for op, description in OPERATORS.items()),
-        ]
-    return []
+    """Return the completions for the end of a selection, best first."""
+    token = last_token(text)
+    before = text[: token.start]
+    completions = []
+
+    if token.kind == "operand":
+        for word, description, is_complete in _match_operands(token.typed, index):
+            completions.append(Completion(before + word, word, description, is_complete))
+
+    elif token.kind == "value":
+        typed = token.typed.lstrip(_QUOTES)
+        for value, description in best_matches(typed, _list_values(token.field, index)):
+            quoted = quote(value)
+            if quoted:
+                completions.append(Completion(before + quoted, value, description))
+
+    elif token.kind == "operator":
+        # After a word such as `load`, a comparison may follow too.
+        word = token.field
+        if word and word not in index.nodes and _is_field(word, index):
+            for comparison, description in _list_comparisons(word).items():
+                completions.append(Completion(text.rstrip() + comparison, comparison, description, final=False))
+        for operator, description in OPERATORS.items():
+            completions.append(Completion(f"{before}{operator} ", operator, description, final=False))
+    return completions
 
 
 def quote(value: str) -> str:
-    """Quote a value for a selection. Empty if that is impossible or the value would act as a pattern."""
-    if any(char in "*?[]" for char in value) or clean(value) != value:
+    """Return a value as a selection needs it, in quotes if necessary.
+
+    Return "" if it cannot be quoted, or if it would act as a pattern.
+    """
+    is_pattern = any(char in "*?[]" for char in value)
+    if is_pattern or clean(value) != value:
         return ""
-    if value and not any(char.isspace() or char in _ENDS or char in "\"'" for char in value):
+
+    has_special_char = any(char.isspace() or char in _WORD_ENDS or char in _QUOTES for char in value)
+    if value and not has_special_char:
         return value
-    return next((f"{mark}{value}{mark}" for mark in "\"'" if mark not in value), "")
+    for mark in _QUOTES:
+        if mark not in value:
+            return f"{mark}{value}{mark}"
+    return ""
 
 
-def _operands(typed: str, index: SelectionIndex) -> list[tuple[str, str, bool]]:
-    ends: dict[str, bool] = {}
+class _Operand(NamedTuple):
+    """A suggestion for an operand."""
 
-    def words() -> Iterator[Word]:
-        for word, description, end in _all_operands(typed, index):
-            if word not in ends:
-                ends[word] = end
+    word: str
+    description: str
+    is_complete: bool = True
+    """False for the start of a condition, such as `load>`."""
+
+
+def _match_operands(typed: str, index: SelectionIndex) -> list[_Operand]:
+    """Return the operands that match what has been `typed`, best first."""
+    if typed.startswith("@"):
+        groups = ((word.removeprefix("@"), description) for word, description in _list_groups(index))
+        matches = best_matches(typed.removeprefix("@"), groups)
+        return [_Operand(f"@{name}", description) for name, description in matches]
+
+    is_complete_by_word: dict[str, bool] = {}
+
+    def list_unique_words() -> Iterator[Word]:
+        # A generator, because `best_matches` stops reading when it has enough.
+        for word, description, is_complete in _list_operands(typed, index):
+            if word not in is_complete_by_word:
+                is_complete_by_word[word] = is_complete
                 yield word, description
 
-    if typed.startswith("@"):
-        groups = best_matches(typed[1:], ((word[1:], description) for word, description in _groups(index)))
-        return [(f"@{word}", description, True) for word, description in groups]
-    matches = best_matches(typed, words())
-    # A group is also found by its bare name.
-    bare = [
-        (f"@{word}", description)
-        for word, description in best_matches(typed, ((name, _format_count(n)) for name, n in index.groups.items()))
-    ]
+    matches = best_matches(typed, list_unique_words())
     if typed:
-        matches = [*bare[:4], *(suggestion for suggestion in matches if suggestion not in bare)]
-    exact = typed if _is_field(typed, index) else ""
-    comparing = (
-        [(f"{typed}{op}", description, False) for op, description in _comparisons(typed, index).items()]
-        if exact
-        else []
-    )
-    rest = [(word, description, ends.get(word, True)) for word, description in matches]
-    given = {word for word, _, _ in comparing}
-    return [*comparing, *(suggestion for suggestion in rest if suggestion[0] not in given)][:MAX_COMPLETIONS]
+        # A group is also found by its name without `@`.
+        groups = ((name, _format_count(count)) for name, count in index.groups.items())
+        group_matches = [(f"@{name}", description) for name, description in best_matches(typed, groups)]
+        other_matches = [match for match in matches if match not in group_matches]
+        matches = group_matches[:_MAX_BARE_GROUPS] + other_matches
+
+    # If a whole field has been typed, its comparisons come first.
+    operands = []
+    if _is_field(typed, index):
+        for comparison, description in _list_comparisons(typed).items():
+            operands.append(_Operand(typed + comparison, description, is_complete=False))
+    conditions = {operand.word for operand in operands}
+    for word, description in matches:
+        if word not in conditions:
+            operands.append(_Operand(word, description, is_complete_by_word.get(word, True)))
+    return operands[:MAX_COMPLETIONS]
 
 
-def _all_operands(typed: str, index: SelectionIndex) -> Iterator[tuple[str, str, bool]]:
+def _list_operands(typed: str, index: SelectionIndex) -> Iterator[tuple[str, str, bool]]:
+    """Yield every operand as (word, description, whether it is complete). Groups come only if nothing is typed."""
     if not typed:
-        for word, description in _groups(index):
+        for word, description in _list_groups(index):
             yield word, description, True
-    for word in ("down", "up", "critical", "warning"):
-        yield f"state={word}", STATES[word], True
-    for label, values in index.labels.items():
-        yield f"{label}=", f"label on {_format_count(sum(values.values()))}", False
+    for state in ("down", "up", "critical", "warning"):
+        yield f"state={state}", STATES[state], True
+
+    # These conditions still need a value.
+    for label, counts in index.labels.items():
+        nodes = _format_count(sum(counts.values()))
+        yield f"{label}=", f"label on {nodes}", False
     for metric in METRICS.values():
         yield f"{metric.name}>", metric.text, False
-    for word, description in _FACT_HELP.items():
-        yield f"{word}{'>' if word in _NUMBERS else '='}", description, False
-    for word, count in index.sets.items():
-        yield word, _format_count(count), True
-    for word, description in index.nodes.items():
-        yield word, description, True
+    for field, description in _FACT_HELP.items():
+        comparison = ">" if field in _NUMERIC_FIELDS else "="
+        yield field + comparison, description, False
+
+    for name_range, count in index.sets.items():
+        yield name_range, _format_count(count), True
+    for name, address in index.nodes.items():
+        yield name, address, True
 
 
-def _groups(index: SelectionIndex) -> Iterator[Word]:
+def _list_groups(index: SelectionIndex) -> Iterator[Word]:
     yield from ((f"@{name}", _format_count(count)) for name, count in index.groups.items())
     yield "@*", "all nodes"
 
@@ -330,18 +396,19 @@ def _is_field(word: str, index: SelectionIndex) -> bool:
     return word in METRICS or word in _FACT_HELP or word in index.labels
 
 
-def _comparisons(field: str, index: SelectionIndex) -> Mapping[str, str]:
-    """The comparison operators that a field supports."""
+def _list_comparisons(field: str) -> Mapping[str, str]:
+    """Return the comparisons that a field supports, each with its description."""
     if field in ("state", "layer"):
         allowed: Iterable[str] = ("=", "!=")
-    elif field in _NUMBERS:
+    elif field in _NUMERIC_FIELDS:
         allowed = (">", "<", ">=", "<=", "=", "!=")
     else:
         allowed = ("=", "!=", "~")
-    return {op: COMPARISONS[op] for op in allowed}
+    return {comparison: COMPARISONS[comparison] for comparison in allowed}
 
 
-def _values(field: str, index: SelectionIndex) -> Iterable[Word]:
+def _list_values(field: str, index: SelectionIndex) -> Iterable[Word]:
+    """Return the values to suggest for a field, each with a description. Any unknown field is taken as a label."""
     if field == "state":
         return STATES.items()
     if field == "layer":
@@ -354,5 +421,5 @@ def _values(field: str, index: SelectionIndex) -> Iterable[Word]:
         return ((value, _format_count(count)) for value, count in index.facts(field).items())
     if field in METRICS:
         metric = METRICS[field]
-        return ((value, metric.text) for value in _VALUES[metric.unit])
+        return ((value, metric.text) for value in _EXAMPLE_VALUES[metric.unit])
     return ((value, _format_count(count)) for value, count in index.labels.get(field, {}).items())

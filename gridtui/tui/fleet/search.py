@@ -1,17 +1,21 @@
-"""Find nodes by search words, and distinguish search words from selections."""
+"""Find nodes by search words, and distinguish search words from selections.
+
+The fleet's filter accepts both. Search words, such as `oslo free`, are plain text that a node must contain. A
+selection, such as `@web & load>4`, is an expression with operators, and is evaluated elsewhere. Labels are the
+`name=value` pairs that the inventory gives to a node.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from itertools import takewhile
+from itertools import chain
 
 from ...model import Node, State, Status
 from ..kit.completion import fold_case, search_words
 from ..kit.slices import Work, batches
 from ..kit.states import STATE_LABELS, StateKind, display_state
-from ..kit.text import Span
 from .columns import format_kernel, format_system
 from .usage import Usage
 
@@ -19,10 +23,15 @@ _OPERATOR = re.compile(r"[*?\[(),&!^=<>~]|(?<!\S)@")
 """The operators of the selection language. `@` counts only at the start of a word: `root@web1` is text."""
 _LABEL = re.compile(r"""(?<!\S)([a-z][a-z0-9_.-]*)=(?=[^\s"'=]|\Z)""", re.ASCII | re.IGNORECASE)
 """The start of `site=oslo`. A quoted value makes it a selection."""
-_TITLES = {
-    **dict.fromkeys(("who", "user", "users"), ("users",)),
-    **dict.fromkeys(("os", "system", "kernel"), ("system", "kernel")),
+_COLUMN_WORDS = {
+    "who": ("users",),
+    "user": ("users",),
+    "users": ("users",),
+    "os": ("system", "kernel"),
+    "system": ("system", "kernel"),
+    "kernel": ("system", "kernel"),
 }
+"""Search words that show columns of the table, instead of narrowing down the nodes."""
 _USAGE_WORDS = ("free", "busy")
 _MIN_WORD = 3
 """Shorter words do not match the start of a user or a version: `12` is meant for `web12`."""
@@ -45,54 +54,88 @@ class NodeSearch:
         self.columns: Sequence[str] = ()
         """The columns that show why the last search matched."""
         self.names_column = False
-        """Whether it had a word such as `who`, which only the table can answer."""
+        """Whether the last search had a word such as `who`, which only the table can answer."""
 
     def is_selection(self, text: str) -> bool:
         """Whether the text contains a selection operator other than the `=` after a label name."""
-        words = _LABEL.sub(lambda label: "" if label[1].lower() in self._labels else label[0], text)
-        return _OPERATOR.search(words) is not None
+
+        def drop_known_label(match: re.Match[str]) -> str:
+            name = match.group(1)
+            return "" if name.lower() in self._label_names else match.group()
+
+        without_labels = _LABEL.sub(drop_known_label, text)
+        return _OPERATOR.search(without_labels) is not None
 
     def find(self, words: str) -> Work[list[str]]:
-        """The nodes that match every word, in inventory order."""
+        """Return the nodes that match every word, in inventory order. This generator yields where it can pause.
+
+        It also sets `columns` and `names_column`.
+        """
         phrases = self._phrases(search_words(words))
-        texts = self._texts
+        column_words = [phrase for phrase in phrases if self._is_column_word(phrase)]
+        phrases = [phrase for phrase in phrases if phrase not in column_words]
+
+        columns: set[str] = set()
+        for word in column_words:
+            columns.update(_COLUMN_WORDS[word])
+        if any(phrase in _USAGE_WORDS for phrase in phrases):
+            columns.add("users")  # also without a match, so that the nodes are asked who works on them
+
+        inventory_texts = self._inventory_texts
         names = []
-        # The name of a column shows it for all nodes, unless the inventory uses that word.
-        titles = [
-            word for word in phrases if word in _TITLES and not any(f"\n{word}" in text for text in texts.values())
-        ]
-        columns = {column for word in titles for column in _TITLES[word]}
-        columns |= {
-            "users" for word in phrases if word in _USAGE_WORDS
-        }  # also without a match, so that nodes are asked
-        phrases = [phrase for phrase in phrases if phrase not in titles]
         for batch in batches(list(self.nodes)):
             for name in batch:
-                text = texts[name]
-                missing = [phrase for phrase in phrases if phrase not in text]
-                status = self._status(name) if missing else None
-                matches = list(takewhile(bool, (self._match(status, word) for word in missing))) if status else []
-                if len(matches) == len(missing):
+                # What the inventory does not say about a node must be found in its status.
+                inventory_text = inventory_texts[name]
+                missing = [phrase for phrase in phrases if phrase not in inventory_text]
+                matched_columns = self._match_status(name, missing) if missing else ()
+                if matched_columns is not None:
                     names.append(name)
-                    columns.update(matches)
+                    columns.update(matched_columns)
             yield
+
         self.columns = tuple(sorted(columns - {"why"}))
-        self.names_column = bool(titles)
+        self.names_column = bool(column_words)
         return names
 
-    def _match(self, status: Status, word: str) -> str:
-        """Return the column in which a word matches, or ''."""
-        if word in _USAGE_WORDS:  # a reason such as `2 GB free` means the opposite
-            return "users" * (self._usage(status).word == word)
+    def _is_column_word(self, word: str) -> bool:
+        """Return whether a word names a column. It does not if a name, group or label of a node starts with it."""
+        if word not in _COLUMN_WORDS:
+            return False
+        return not any(f"\n{word}" in text for text in self._inventory_texts.values())
+
+    def _match_status(self, name: str, words: Sequence[str]) -> list[str] | None:
+        """Return the column in which each word matches a node's status, or None if a word does not match."""
+        status = self._status(name)
+        columns = []
+        for word in words:
+            column = self._match_word(status, word)
+            if not column:
+                return None
+            columns.append(column)
+        return columns
+
+    def _match_word(self, status: Status, word: str) -> str:
+        """Return the name of the column in which a word matches a node's status, or "" if it matches nowhere."""
+        if word in _USAGE_WORDS:  # not looked up in the reasons, where `2 GB free` means the opposite
+            return "users" if self._usage(status).word == word else ""
         if word in fold_case(state_text(status)):
             return "why"
+
+        users = self._usage(status).users
         if len(word) < _MIN_WORD:
-            return "users" * (word in self._usage(status).users)
-        if any(fold_case(user).startswith(word) for user in self._usage(status).users):
+            return "users" if word in users else ""
+        if any(fold_case(user).startswith(word) for user in users):
             return "users"
-        if status.facts and f" {word}" in fold_case(f" {format_system(status)} {status.facts.os}"):
-            return "system"
-        return "kernel" * fold_case(format_kernel(status)).startswith(word)
+
+        if status.facts:
+            # With the blanks, the word matches only at the start of a word.
+            system = fold_case(" " + format_system(status) + " " + status.facts.os)
+            if " " + word in system:
+                return "system"
+        if fold_case(format_kernel(status)).startswith(word):
+            return "kernel"
+        return ""
 
     def first(self, text: str, names: Sequence[str]) -> str | None:
         """The best of the matches: the node with exactly this name or address, otherwise the first."""
@@ -105,52 +148,75 @@ class NodeSearch:
     # ---- index ----
 
     @cached_property
-    def _texts(self) -> Mapping[str, str]:
-        """The static text of each node, one field per line so that no match spans two fields."""
-        pairs = {pair: "\n".join(fields) for pair, fields in self._pairs.items()}
+    def _inventory_texts(self) -> Mapping[str, str]:
+        """The name, address, groups and labels of each node as one text.
+
+        Each field has a line break before and after it, so that no match spans two fields.
+        """
+        label_texts = {label: "\n".join(spellings) for label, spellings in self._spellings_by_label.items()}
         texts: dict[str, str] = {}
         for name, node in self.nodes.items():
-            own = fold_case("\n".join((name, node.address, *node.groups)))
-            texts[name] = "\n".join(["", own, *[pairs[pair] for pair in node.labels.items()], ""])
+            names = fold_case("\n".join((name, node.address, *node.groups)))
+            labels = [label_texts[label] for label in node.labels.items()]
+            texts[name] = "\n".join(["", names, *labels, ""])
         return texts
 
     @cached_property
-    def _pairs(self) -> Mapping[Span, Sequence[str]]:
-        """The search texts of each label and value: `rack=a`, `rack a` and `a`."""
-        every = {pair for node in self.nodes.values() for pair in node.labels.items()}
-        return {
-            (label, value): [" ".join(search_words(text)) for text in (f"{label}={value}", f"{label} {value}", value)]
-            for label, value in every
-        }
+    def _spellings_by_label(self) -> Mapping[tuple[str, str], Sequence[str]]:
+        """The ways to search for each (name, value) of a label: `rack=a`, `rack a` and `a`."""
+        labels = {label for node in self.nodes.values() for label in node.labels.items()}
+        spellings = {}
+        for name, value in labels:
+            variants = (f"{name}={value}", f"{name} {value}", value)
+            spellings[name, value] = [" ".join(search_words(variant)) for variant in variants]
+        return spellings
 
     @cached_property
-    def _labels(self) -> frozenset[str]:
-        return frozenset(label.lower() for label, _ in self._pairs)
+    def _label_names(self) -> frozenset[str]:
+        """The names of all labels, in lower case."""
+        return frozenset(name.lower() for name, _value in self._spellings_by_label)
 
     @cached_property
-    def _values(self) -> frozenset[str]:
-        return frozenset(text for fields in self._pairs.values() for text in fields)
+    def _label_spellings(self) -> frozenset[str]:
+        """All ways to search for any label."""
+        return frozenset(chain.from_iterable(self._spellings_by_label.values()))
 
     def _phrases(self, words: Sequence[str]) -> list[str]:
-        """Join words that form a label, such as `rack a`. On its own, `a` would match every `rack`."""
+        """Return the texts to search for: the words, of which those that form a label, such as `rack a`, are joined.
+
+        On its own, `a` would match every `rack`.
+        """
         phrases: list[str] = []
-        at = 0
-        while at < len(words):
-            ends = range(min(len(words), at + _MAX_PHRASE_WORDS), at, -1)
-            end = next((end for end in ends if " ".join(words[at:end]) in self._values), at + 1)
-            phrase = " ".join(words[at:end])
-            # A complete label matches exactly, as in selections: `rack=1` is not `rack=10`. An incomplete one matches as a substring.
-            phrases.append(f"\n{phrase}\n" if "=" in phrase and phrase in self._values else phrase)
-            at = end
+        start = 0
+        while start < len(words):
+            # Take the longest run of words that is a label, or else a single word.
+            end = min(len(words), start + _MAX_PHRASE_WORDS)
+            while end > start + 1 and " ".join(words[start:end]) not in self._label_spellings:
+                end -= 1
+            phrase = " ".join(words[start:end])
+
+            # A complete label must match a whole field, as in selections: `rack=1` is not `rack=10`.
+            # An incomplete one matches as a substring.
+            if "=" in phrase and phrase in self._label_spellings:
+                phrase = f"\n{phrase}\n"
+            phrases.append(phrase)
+            start = end
         return phrases
 
 
 def state_text(status: Status) -> str:
-    """The searchable text of a node's state and reasons."""
-    reasons = status.verdict.reasons
-    reboot = "needs a reboot" if status.reach.up and status.sample and status.sample.metrics.get("reboot") else ""
-    if not reasons and status.verdict.state is State.OK and status.reach.up and not status.verdict.maintenance:
+    """Return the searchable text of a node's state and of the reasons for it, one field per line."""
+    verdict = status.verdict
+    is_up = status.reach.up
+    needs_reboot = is_up and status.sample and status.sample.metrics.get("reboot")
+    reboot = "needs a reboot" if needs_reboot else ""
+    if is_up and verdict.state is State.OK and not verdict.reasons and not verdict.maintenance:
         return reboot  # fast path for most nodes
+
     state = display_state(status)
-    why = () if state.kind is StateKind.UP else (state.label, STATE_LABELS[state.kind], status.reach.error)
-    return "\n".join([*why, reboot, *(reason.text for reason in reasons)])
+    fields = []
+    if state.kind is not StateKind.UP:
+        fields += [state.label, STATE_LABELS[state.kind], status.reach.error]
+    fields.append(reboot)
+    fields += [reason.text for reason in verdict.reasons]
+    return "\n".join(fields)

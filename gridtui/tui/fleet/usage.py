@@ -1,6 +1,10 @@
 """Who works on each node, and which node is free.
 
-Samples show only terminals, desktops and GPU programs. The rest needs the test that `sleep` and `reboot` use, which is asked separately.
+The monitor's samples show only terminals, desktops and GPU programs. All other uses of a node need the test that
+`gridtui sleep` and `gridtui reboot` run, so the survey asks the nodes separately.
+
+Two kinds of use are special. `unknown` means that running work may be hidden from our login. `unseen` means that there
+are job files which only root can read, and does not keep a node from being free.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import GridtuiError
-from ...model import NOTHING, PingMethod, Status
+from ...model import NOTHING, PingMethod, Sample, Status
 from ...settings import state_folder
 from ..feed import StatusFeed
 from ..kit.states import StateKind, display_state
@@ -22,17 +26,24 @@ from ..kit.states import StateKind, display_state
 if TYPE_CHECKING:
     from ...playbooks.uses import NodeUse
 
-INTERVAL, ASKED_INTERVAL = 120.0, 5.0
-"""Seconds between two questions to a node: for the column, and while the user searches."""
+INTERVAL = 120.0
+"""Seconds between two questions to a node while the column USERS is shown."""
+ASKED_INTERVAL = 5.0
+"""Seconds between two questions to a node while the user searches for users or free nodes."""
 MAX_AGE = 270.0
 """Seconds for which an answer counts."""
 MAX_UNASKED_NODES = 100
+"""The largest fleet that is surveyed only because the column is shown."""
 CONCURRENCY = 16
-BUSY_CPU, BUSY_LOAD = 25.0, 0.5
-"""The percentage, and the load per CPU, from which a node without users is not free."""
+BUSY_CPU = 25.0
+"""The CPU percentage from which a node without users is not free."""
+BUSY_LOAD = 0.5
+"""The load per CPU from which a node without users is not free."""
 
 
 class Usage(NamedTuple):
+    """Who works on a node, or else whether it is free."""
+
     users: Sequence[str] = ()
     word: str = ""
     """Without users: `free`, `busy`, or empty if that is not known."""
@@ -42,100 +53,169 @@ class Usage(NamedTuple):
 
 
 def is_loaded(status: Status) -> bool:
+    """Return whether a node's CPU or load is too high for it to count as free."""
     metrics = status.sample.metrics if status.sample and status.reach.up else NOTHING
     return bool(metrics.get("cpu", 0) >= BUSY_CPU or metrics.get("load.cpu", 0) >= BUSY_LOAD)
 
 
 def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
-    """`uses` is None if the node was not asked. It is then never free."""
+    """Decide who works on a node, from its last sample and from the `uses` that it reported when it was asked.
+
+    `uses` is None if the node was not asked. It is then never free.
+    """
     state = display_state(status)
-    if state.no_data or (sample := status.sample) is None:
+    sample = status.sample
+    if state.no_data or sample is None:
         return Usage()
-    logins, gpus = (part if isinstance(part := sample.parts.get(name), tuple) else () for name in ("users", "gpus"))
-    users = {login.user for login in logins if uses is None or not login.user.startswith("uid ")}
-    users |= {use.user for use in uses or () if use.kind != "unseen"}
-    users |= {process.user for gpu in gpus for process in gpu.processes}
+
+    users = _collect_users(sample, uses)
     names = sorted(users - {""})
     if names:
         return Usage(names)
-    cpu = sample.metrics.get("cpu")
-    kinds = {use.kind for use in uses or ()}
-    if (users and kinds != {"unknown"}) or is_loaded(status):
+
+    # What is left in `users` is a use by nobody in particular. If it is only a doubt, the node may not be busy.
+    has_nameless_use = bool(users)
+    is_only_doubt = uses and all(use.kind == "unknown" for use in uses)
+    if (has_nameless_use and not is_only_doubt) or is_loaded(status):
         return Usage(word="busy")
+
     is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
-    return Usage(word="free" * (is_usable and cpu is not None and uses is not None and not users))
+    is_known = uses is not None and sample.metrics.get("cpu") is not None
+    if is_usable and is_known and not has_nameless_use:
+        return Usage(word="free")
+    return Usage()
+
+
+def _collect_users(sample: Sample, uses: Sequence[NodeUse] | None) -> set[str]:
+    """Return the users of logins, GPU programs and other uses. "" stands for a use by nobody in particular."""
+    users: set[str] = set()
+
+    # A part of a sample is a tuple only if it was measured.
+    logins = sample.parts.get("users")
+    if isinstance(logins, tuple):
+        users.update(login.user for login in logins)
+    if uses is not None:
+        # A sample may know a user only as `uid 1000`. The node's answer has the name.
+        users = {user for user in users if not user.startswith("uid ")}
+        users.update(use.user for use in uses if use.kind != "unseen")
+
+    gpus = sample.parts.get("gpus")
+    if isinstance(gpus, tuple):
+        for gpu in gpus:
+            users.update(process.user for process in gpu.processes)
+    return users
 
 
 def _read_queue_time() -> float:
-    """Return when the job queue last changed."""
+    """Return when the job queue last changed, or 0 if that is not known."""
     with suppress(OSError):
         return (state_folder() / "queue.db-wal").stat().st_mtime
     return 0.0
 
 
+class _Answer(NamedTuple):
+    """What a node said about its uses."""
+
+    asked_at: float
+    uses: Sequence[NodeUse] | None
+    """None if the question failed."""
+
+
 class UsageSurvey:
-    """Asks the nodes only while the fleet screen needs the answers."""
+    """Asks the nodes who works on them, but only while the fleet screen needs the answers."""
 
     def __init__(self, feed: StatusFeed) -> None:
         self._feed = feed
-        self._answers: dict[str, tuple[float, Sequence[NodeUse] | None]] = {}
-        """When each node was asked, and its answer; None if the question failed."""
+        self._answers: dict[str, _Answer] = {}
         self._waiting: dict[str, None] = {}
+        """The nodes that wait for their question, as an ordered set."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        """The questions that are under way, by node."""
         self._checked_at = 0.0
+        """The monotonic time at which `update` last looked for nodes to ask."""
 
     def read(self, status: Status) -> Usage:
+        """Return who works on a node, as far as that is known now."""
         name = status.node.name
-        return judge_usage(status, self._answers[name][1] if self._is_current(name) else None)
+        uses = self._answers[name].uses if self._is_current(name) else None
+        return judge_usage(status, uses)
 
     def _is_current(self, name: str) -> bool:
-        return self._feed.replay is None and 0 <= self._feed.wall_clock() - self._asked_at(name) < MAX_AGE
+        """Return whether a node has an answer that still counts. In a replay of the past, none does."""
+        if self._feed.replay is not None:
+            return False
+        age = self._feed.wall_clock() - self._asked_at(name)
+        return 0 <= age < MAX_AGE
 
     def _asked_at(self, name: str) -> float:
-        return self._answers[name][0] if name in self._answers else -math.inf
+        return self._answers[name].asked_at if name in self._answers else -math.inf
 
     def list_awaited(self) -> list[str]:
         """Return the nodes that are being asked, and have no earlier answer to show meanwhile."""
         return [name for name in (*self._tasks, *self._waiting) if not self._is_current(name)]
 
     def update(self, is_asked: bool, is_shown: bool) -> None:
-        """Unless the user has asked, a large fleet is left alone, and so is one that the background monitor watches."""
+        """Ask the nodes whose answers are due, if the user searches for them (`is_asked`) or sees them (`is_shown`).
+
+        Unless the user searches, a large fleet is left alone, and so is one that the background monitor watches.
+        """
         fleet = self._feed.fleet
-        now = time.monotonic()
         if self._feed.replay is not None or fleet.live.ping_method is PingMethod.NONE:
             return
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not fleet.live.attached
-        if (is_asked or (is_shown and is_cheap)) and now >= self._checked_at + len(fleet.nodes) / 500:
-            self._checked_at, now, queued_at = now, self._feed.wall_clock(), _read_queue_time()
+        is_needed = is_asked or (is_shown and is_cheap)
+        if not is_needed:
+            return
 
-            def is_due(name: str) -> bool:
-                status = self._feed.status(name)
-                asked_at = self._asked_at(name)
-                may_have_job = asked_at < queued_at <= now and self.read(status).word == "free"
-                pause = max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked or may_have_job else INTERVAL
-                return abs(now - asked_at) > pause and bool(status.reach.up and status.sample)
+        # Look at no more than 500 nodes per second on average.
+        checked_at = time.monotonic()
+        if checked_at < self._checked_at + len(fleet.nodes) / 500:
+            return
+        self._checked_at = checked_at
 
-            self._waiting |= dict.fromkeys(name for name in fleet.nodes if name not in self._tasks and is_due(name))
-            self._ask_waiting()
+        now = self._feed.wall_clock()
+        queue_changed_at = _read_queue_time()
+        for name in fleet.nodes:
+            if name not in self._tasks and self._is_due(name, is_asked, now, queue_changed_at):
+                self._waiting[name] = None
+        self._ask_waiting()
+
+    def _is_due(self, name: str, is_asked: bool, now: float, queue_changed_at: float) -> bool:
+        """Return whether a node is reachable and should be asked again."""
+        status = self._feed.status(name)
+        asked_at = self._asked_at(name)
+        # A free node may have got a job if the queue has changed since its answer.
+        may_have_job = asked_at < queue_changed_at <= now and self.read(status).word == "free"
+        pause = INTERVAL
+        if is_asked or may_have_job:
+            pause = max(ASKED_INTERVAL, len(self._feed.fleet.nodes) / 10)  # at most ten questions per second
+
+        has_rested = abs(now - asked_at) > pause  # the clock may have been set back
+        return has_rested and bool(status.reach.up and status.sample)
 
     def _ask_waiting(self) -> None:
-        """Each node has its own task, so that one that hangs does not delay the next questions to the others."""
+        """Start the questions to the waiting nodes, up to `CONCURRENCY` at a time.
+
+        Each node has its own task, so that one that hangs does not delay the next questions to the others.
+        """
         for name in list(islice(self._waiting, CONCURRENCY - len(self._tasks))):
             del self._waiting[name]
             self._tasks[name] = asyncio.create_task(self._ask(name))
 
     async def _ask(self, name: str) -> None:
+        """Ask one node and store its answer. Have the screen redrawn if that is news, and go on to the next node."""
         asked_at = self._feed.wall_clock()
         uses = None
         with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
             uses = await self._feed.fleet.queries.list_uses(name)
-        if not self._is_current(name) or uses != self._answers[name][1]:
+        if not self._is_current(name) or uses != self._answers[name].uses:
             self._feed.invalidate()
-        self._answers[name] = asked_at, uses
+        self._answers[name] = _Answer(asked_at, uses)
         del self._tasks[name]
         self._ask_waiting()
 
     async def close(self) -> None:
+        """Cancel all questions, and wait for them to end."""
         self._waiting.clear()
         for task in self._tasks.values():
             task.cancel()

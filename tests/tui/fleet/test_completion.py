@@ -164,8 +164,8 @@ def test_a_fleet_as_tests_show_it() -> None:
 
 PIECES = st.sampled_from(
     [
-        "@", "web", "db1", "load", "state", "site", "=", "!=", ">", "~", "&", ",", "!", "^", "(", ")", " ", "[", "0-9]", '"', "'", "up", "8G",
-        "データ", "\x1b", "*", "@web", "mem.free>1G", "",
+        "@", "web", "db1", "load", "state", "site", "=", "!=", ">", "~", "&", ",", "!", "^", "(", ")", " ", "[",
+        "0-9]", '"', "'", "up", "8G", "データ", "\x1b", "*", "@web", "mem.free>1G", "",
     ]
 )  # fmt: skip
 TEXTS = st.one_of(st.text(max_size=30), st.lists(PIECES, max_size=8).map("".join))
