@@ -1,4 +1,9 @@
-"""The fleet screen's controllers for the filter, marks, columns and saved views."""
+"""The fleet screen's controllers for the filter, marks, columns and saved views.
+
+A controller has the methods `action_…`, which are called for keys, and `command_…`, which are called for the
+dashboard's command line. The filter is either search words, such as `oslo free`, or a selection, such as `@web &
+load>4`. Marked nodes are the targets of the next action. A view is a saved filter, order, grouping and layout.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,10 @@ from .node_view import NodeView
 from .views import SavedView
 
 LARGE_FLEET = 300
-FILTER_DELAY, LARGE_FILTER_DELAY = 0.03, 0.15
+FILTER_DELAY = 0.03
 """Seconds without a key press after which a filter is applied."""
+LARGE_FILTER_DELAY = 0.15
+"""The same for a fleet of more than `LARGE_FLEET` nodes."""
 
 
 class FilterControls:
@@ -29,19 +36,20 @@ class FilterControls:
         self._page = page
         self._nodes = nodes
         self.context = nodes.context
-        self._before = ""
+        self._previous_filter = ""
         """The filter that was active when the box was opened."""
 
     def show_status(self) -> None:
         """Show the number of matches beside the text, or mark the text as invalid."""
-        invalid = self._nodes.filter_error is not None
-        self._box.set_class(invalid, "-invalid")
-        total = len(self.context.fleet.nodes)
-        self._box.note = (
-            summary.format_matches(len(self._nodes.shown), total) if self._nodes.selection and not invalid else ""
-        )
+        is_invalid = self._nodes.filter_error is not None
+        self._box.set_class(is_invalid, "-invalid")
+        if self._nodes.selection and not is_invalid:
+            self._box.note = summary.format_matches(len(self._nodes.shown), len(self.context.fleet.nodes))
+        else:
+            self._box.note = ""
 
     def filter_box(self) -> CompletingInput:
+        """Create the input box, which the page adds to its widgets."""
         context = self.context
         return CompletingInput(
             self._complete,
@@ -56,30 +64,39 @@ class FilterControls:
         """Complete a selection, or the last of several search words as a node name."""
         if self._nodes.search.is_selection(query):
             return complete(query, self.context.selection_index)
-        before, blank, last = query.rpartition(" ")
-        if not before.strip():
+
+        earlier_words, _, last_word = query.rpartition(" ")
+        if not earlier_words.strip():  # a single word may still become a selection
             return complete(query, self.context.selection_index)
-        names = best_matches(last, self.context.selection_index.nodes.items()) if last else []
-        return [Completion(f"{before}{blank}{name}", name, about) for name, about in names]
+        if not last_word:
+            return []
+        matches = best_matches(last_word, self.context.selection_index.nodes.items())
+        return [Completion(f"{earlier_words} {name}", name, address) for name, address in matches]
+
+    @property
+    def _is_open(self) -> bool:
+        """Whether the box is shown."""
+        return self._page.has_class("-filtering")
 
     @property
     def _box(self) -> CompletingInput:
         return self._page.query_one("#filter", CompletingInput)
 
     def action_filter(self) -> None:
+        """Open the box with the active filter."""
         self._page.add_class("-filtering")
         self._box.display = True
         self._page.set_focus(self._box)
-        self._before = self._nodes.selection
+        self._previous_filter = self._nodes.selection
         self._box.start(self._nodes.selection)
         self._box.select_all()  # typing replaces the filter, an arrow key edits it
 
     def command_filter(self, query: str) -> None:
-        """Raises SelectionError."""
+        """Apply a filter without the box. Raises SelectionError if it is invalid."""
         query = query.strip()
         self._nodes.check_filter(query)
         self.context.navigator.forward.clear()
-        if self._page.has_class("-filtering"):
+        if self._is_open:
             self._close()
         self._nodes.filter_error = None
         self._show(query)
@@ -93,21 +110,25 @@ class FilterControls:
         self._page.show_breadcrumbs()
 
     def action_clear(self) -> None:
-        if self._page.has_class("-filtering"):
-            self._apply(self._box.value.strip())  # apply text that is still being debounced
-        if self._nodes.selection or self._page.has_class("-filtering"):
-            left = self._nodes.selection
-            if left:
-                self.context.navigator.forward.push(ForwardStep(left, lambda: self.command_filter(left)))
+        """Close the box and remove the filter. The key for "forward" brings the filter back."""
+        if self._is_open:
+            self._apply(self._box.value.strip())  # the last keys may still be waiting for their delay
+
+        old_filter = self._nodes.selection
+        if old_filter:
+            self.context.navigator.forward.push(ForwardStep(old_filter, lambda: self.command_filter(old_filter)))
+        if old_filter or self._is_open:
             self._close()
             self._show("")
 
     def text_changed(self, text: str) -> None:
+        """Apply the text of the box after a short delay, so that fast typing is not slowed down."""
         query = text.strip()
         delay = LARGE_FILTER_DELAY if len(self.context.fleet.nodes) > LARGE_FLEET else FILTER_DELAY
         self._page.set_timer(delay, lambda: self._apply(query))
 
     def _entered(self, line: str) -> None:
+        """Handle Enter: if the text is a valid filter, apply it, add it to the history and close the box."""
         query = line.strip()
         self._apply(query)
         if self._nodes.selection == query:
@@ -117,27 +138,30 @@ class FilterControls:
             self._close()
 
     def _apply(self, query: str) -> None:
-        if self._box.value.strip() != query or not self._page.has_class("-filtering"):
-            return  # superseded by further typing
+        """Make the text of the box the active filter, or show why it is invalid."""
+        if self._box.value.strip() != query or not self._is_open:
+            return  # the user has typed more, or has closed the box
         try:
             self._nodes.check_filter(query)
         except SelectionError as error:
-            if (
-                self._nodes.selection
-                and query.startswith(self._nodes.selection)
-                and not self._nodes.search.is_selection(self._nodes.selection)
-            ):
-                self._show(self._before)  # the `load` of `load>` was not a search word
-            self._nodes.filter_error = error
-            self._nodes.on_change()
-            self._box.show_error(format_error(error))  # the completions cover the detail line
+            self._reject(query, error)
             return
+
         self._nodes.filter_error = None
         if query != self._nodes.selection:
             self.context.navigator.forward.clear()
             self._show(query)
         else:
             self._nodes.on_change()
+
+    def _reject(self, query: str, error: SelectionError) -> None:
+        """Show the error of an invalid `query`."""
+        # On the way to `load>4`, `load` was applied as a search word. `load>` shows that it was not meant as one.
+        if self._nodes.has_words and query.startswith(self._nodes.selection):
+            self._show(self._previous_filter)
+        self._nodes.filter_error = error
+        self._nodes.on_change()
+        self._box.show_error(format_error(error))  # the completions cover the detail line
 
     def _close(self) -> None:
         self._page.remove_class("-filtering")
@@ -162,16 +186,21 @@ class MarkControls:
         self._nodes.on_change()
 
     def clicked(self, event: Lines.Marked) -> None:
-        names = self._nodes.selected_nodes
+        """Handle a click with a modifier key: Shift marks a range, and the others toggle the node or group."""
         if event.extend:
             self.action_mark_range()
-        elif (name := self._nodes.node) is not None:
-            self.mark_one(name)
+            return
+
+        names = self._nodes.selected_nodes
+        node = self._nodes.node
+        if node is not None:
+            self.mark_one(node)
         elif names:
             self.context.marks.toggle_all(names)
             self.redraw()
 
     def action_mark(self) -> None:
+        """Toggle the marks of the selected node or group, and move the cursor on."""
         names = self._nodes.selected_nodes
         marks = self.context.marks
         if names:
@@ -183,7 +212,7 @@ class MarkControls:
             self.redraw()
 
     def command_mark(self, query: str) -> None:
-        """Raises SelectionError."""
+        """Mark the nodes of a selection. Without one, act like the mark key. Raises SelectionError."""
         if not query.strip():
             self.action_mark()
         else:
@@ -191,6 +220,7 @@ class MarkControls:
             self.redraw()
 
     def action_mark_range(self) -> None:
+        """Mark all nodes from the last mark to the cursor."""
         names = self._nodes.selected_nodes
         if names:
             self.context.marks.add(names)  # a range upwards ends at a group's last node
@@ -199,14 +229,17 @@ class MarkControls:
     def mark_to(self, name: str) -> None:
         """Mark the visible nodes from the last mark to this node."""
         shown = self._nodes.shown
-        if name in shown:
-            there = shown.index(name)
-            here = shown.index(self._anchor) if self._anchor in shown else there
-            self.context.marks.add(shown[min(here, there) : max(here, there) + 1])
-            self._anchor = name
-            self.redraw()
+        if name not in shown:
+            return
+        node_index = shown.index(name)
+        anchor_index = shown.index(self._anchor) if self._anchor in shown else node_index
+        first, last = sorted((anchor_index, node_index))
+        self.context.marks.add(shown[first : last + 1])
+        self._anchor = name
+        self.redraw()
 
     def mark_one(self, name: str) -> None:
+        """Toggle the mark of a node. A new mark becomes the start of the next range."""
         if self.context.marks.toggle(name):
             self._anchor = name
         self.redraw()
@@ -228,10 +261,12 @@ class MarkControls:
         self._compare(self.context.marks.names)
 
     def command_compare(self, query: str) -> None:
-        """Raises SelectionError."""
-        self._compare(self.context.fleet.selector.select(query) if query.strip() else self.context.marks.names)
+        """Compare the nodes of a selection or, without one, the marked nodes. Raises SelectionError."""
+        names = self.context.fleet.selector.select(query) if query.strip() else self.context.marks.names
+        self._compare(names)
 
     def _compare(self, names: Sequence[str]) -> None:
+        """Open the comparison of these nodes, or warn that there are too few."""
         from . import compare
 
         try:
@@ -253,8 +288,12 @@ class ViewControls:
         self.context = nodes.context
 
     def restore_columns(self) -> None:
+        """Show the columns that the user chose in an earlier session. Unknown names are skipped."""
         names = self.context.storage.get("columns").get("names")
-        if isinstance(names, list) and (known := [name for name in names if name in BY_NAME]):
+        if not isinstance(names, list):
+            return
+        known = [name for name in names if name in BY_NAME]
+        if known:
             self._nodes.table.choose(list(dict.fromkeys(known)))
 
     @property
@@ -277,65 +316,72 @@ class ViewControls:
         self._nodes.on_change()
 
     def command_columns(self, query: str) -> None:
-        """Parse a list such as `state,name,cpu`. Raises SettingsError."""
-        self.choose_columns(
-            list(dict.fromkeys(validate_columns([part for part in query.replace(",", " ").split() if part])))
-        )
+        """Choose the columns of a list such as `state,name,cpu`. Raises SettingsError for an unknown one."""
+        names = query.replace(",", " ").split()
+        validate_columns(names)
+        self.choose_columns(list(dict.fromkeys(names)))
 
     @property
     def view(self) -> SavedView:
-        metric = self._nodes.metric_pane.metric if self._nodes.metric_pane is not None else None
+        """The current state of the screen, as a view that can be saved."""
+        nodes = self._nodes
+        folded = []
+        if nodes.grouping:
+            folded = sorted(key for key in nodes.folded if key.startswith(f"{nodes.grouping}/"))
+
+        pane = nodes.metric_pane
+        default_metric = metrics.METRICS[0]
+        metric = ""
+        if pane is not None and pane.metric != default_metric:
+            metric = pane.metric.name
+
         return SavedView(
-            self._nodes.selection,
-            self._nodes.sort,
-            self._nodes.descending,
-            self._nodes.grouping,
-            tuple(
-                sorted(
-                    key
-                    for key in self._nodes.folded
-                    if self._nodes.grouping and key.startswith(f"{self._nodes.grouping}/")
-                )
-            ),
-            tuple(self.columns),
-            self._nodes.layout,
-            metric.name if metric is not None and metric != metrics.METRICS[0] else "",
+            filter=nodes.selection,
+            sort=nodes.sort,
+            descending=nodes.descending,
+            group=nodes.grouping,
+            folded=tuple(folded),
+            columns=tuple(self.columns),
+            look=nodes.layout,
+            metric=metric,
         )
 
     def show_view(self, view: SavedView) -> None:
         """Apply a view. An invalid filter or grouping is skipped with a warning."""
-        self._nodes.selection = ""
+        nodes = self._nodes
+        nodes.selection = ""
         try:
-            self._nodes.check_filter(view.filter)
-            self._nodes.selection = view.filter
+            nodes.check_filter(view.filter)
+            nodes.selection = view.filter
         except SelectionError as error:
             self.context.app.warn(f"cannot apply the view's filter: {text.plain(error.message)}")
-        self._nodes.sort = view.sort
-        self._nodes.descending = view.descending
-        self._nodes.grouping = ""
+
+        nodes.sort = view.sort
+        nodes.descending = view.descending
+        nodes.grouping = ""
         try:
-            self._nodes.group_by(view.group)
+            nodes.group_by(view.group)
         except UsageError as error:
             self.context.app.warn(f"cannot apply the view's grouping: {text.plain(str(error))}")
-        self._nodes.folded = frozenset(view.folded)
+        nodes.folded = frozenset(view.folded)
+
         self.show_columns(view.columns)
-        self._nodes.set_layout(view.look)
-        if (
-            view.metric
-            and self._nodes.metric_pane is not None
-            and metrics.BY_NAME[view.metric] in self._nodes.metric_pane.metrics
-        ):
-            self._nodes.show_metric(metrics.BY_NAME[view.metric])
-        self._nodes.order()
-        if self._nodes.selection:
-            self._nodes.go_to_match()
+        nodes.set_layout(view.look)
+        if view.metric and nodes.metric_pane is not None:
+            metric = metrics.BY_NAME[view.metric]
+            if metric in nodes.metric_pane.metrics:
+                nodes.show_metric(metric)
+
+        nodes.order()
+        if nodes.selection:
+            nodes.go_to_match()
 
     def command_view(self, query: str) -> None:
-        """Raises UsageError."""
+        """Show the view with this name. Raises UsageError if there is none."""
         self.show_view(self.context.views.find(query.strip()))
 
     def command_save(self, query: str) -> None:
-        """Raises UsageError."""
+        """Save the current view under this name. Raises UsageError if the name is invalid."""
         name = query.strip()
         self.context.views.save(name, self.view)
         self.context.app.notify(f"saved view {name}", timeout=3)

@@ -1,4 +1,8 @@
-"""Dialogs for saved views and for the table's columns."""
+"""Dialogs for saved views and for the table's columns.
+
+A view is a named filter, order, grouping and layout of the fleet screen. `Lines` is a list with a cursor, which calls
+`parts` for the text of each line. That text is a tuple of (text, role) pairs, and the theme turns a role into a colour.
+"""
 
 from __future__ import annotations
 
@@ -26,20 +30,29 @@ if TYPE_CHECKING:
     from .controls import ViewControls
 
 
+_ROW_MARGIN = 3
+"""The cells of a list that are not for text: the cursor, the marker and the scrollbar."""
+_CHECKBOX_WIDTH = 4
+_COLUMN_NAME_WIDTH = 9
+
+
 class ViewLines(Lines):
+    """The list of views, each with its name and a description."""
+
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._views: list[tuple[str, SavedView]] = []
-        self._settings: frozenset[str] = frozenset()
+        self._configured: frozenset[str] = frozenset()
 
     def set_views(self, views: Mapping[str, SavedView], settings: frozenset[str]) -> None:
-        """`settings` names the views that come from the settings file."""
+        """Show these views. `settings` names those that come from the settings file."""
         self._views = list(views.items())
-        self._settings = settings
+        self._configured = settings
         self.reload_lines(len(self._views))
 
     @property
     def selected(self) -> str | None:
+        """The name of the view under the cursor, or None if there are no views."""
         return self._views[self.cursor][0] if self._views else None
 
     def seek(self, name: str) -> None:
@@ -48,15 +61,17 @@ class ViewLines(Lines):
                 self.move_cursor(index)
 
     def parts(self, index: int) -> StyledText:
+        """Return the line of a view. The names get at most a third of the width."""
+        longest_name = max((text.width(name) for name, _ in self._views), default=0)
+        name_width = min(longest_name, max(8, self.size.width // 3))
+        gap = "  "
+        description_width = max(0, self.size.width - _ROW_MARGIN - name_width - len(gap))
+
         name, view = self._views[index]
-        width = max((text.width(view_name) for view_name, _ in self._views), default=0)
-        width = min(width, max(8, self.size.width // 3))
-        space = max(0, self.size.width - 3 - width - 2)
-        more = "  (settings)" if name in self._settings else ""
-        return (
-            (text.fit(name, width) + "  ", "strong"),
-            (text.fit(describe_view(view) + more, space), "dim"),
-        )
+        description = describe_view(view)
+        if name in self._configured:
+            description += "  (settings)"
+        return ((text.fit(name, name_width) + gap, "strong"), (text.fit(description, description_width), "dim"))
 
 
 class ViewsScreen(ModalScreen[None]):
@@ -69,6 +84,7 @@ class ViewsScreen(ModalScreen[None]):
         super().__init__()
         self._controls = controls
         self._pending_delete = ""
+        """The view for which the delete key has been pressed once."""
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
@@ -87,24 +103,32 @@ class ViewsScreen(ModalScreen[None]):
 
     def on_mount(self) -> None:
         self.query_one("#box").border_title = "Views"
-        hint = f"no saved views: press {self._controls.context.key('save_view')} to save this one"
+        save_key = self._controls.context.key("save_view")
+        hint = f"no saved views: press {save_key} to save this one"
         self._lines.placeholder = ((hint, "dim"),)
-        self._show()
+        self._show_views()
         self.set_focus(self._lines)
 
-    def _show(self, message: str = "", role: str = "text") -> None:
-        views = self._controls.context.views
-        known = views.all()
-        self._lines.set_views(known, frozenset(filter(views.is_configured, known)))
-        self.query_one("#box").styles.height = max(1, len(known)) + 5
-        self.query_one("#message", TextLine).show(([((text.plain(message), role),)], ()))
-        usable = [action for action in actions_for("views") if known or action.name in ("save_view", "back")]
-        self.query_one(KeyBar).set_actions(key_bar_actions("views", usable))
+    def _show_views(self, message: str = "", role: str = "text") -> None:
+        """Redraw the list and the keys, with a `message` below the list."""
+        store = self._controls.context.views
+        views = store.all()
+        configured = frozenset(name for name in views if store.is_configured(name))
+        self._lines.set_views(views, configured)
+        self.query_one("#box").styles.height = max(1, len(views)) + 5  # with the border and the lines below the list
+
+        message_chunk = ((text.plain(message), role),)
+        self.query_one("#message", TextLine).show(([message_chunk], ()))
+
+        actions = list(actions_for("views"))
+        if not views:
+            actions = [action for action in actions if action.name in ("save_view", "back")]
+        self.query_one(KeyBar).set_actions(key_bar_actions("views", actions))
 
     @on(Lines.Moved)
     def _moved(self) -> None:
         self._pending_delete = ""
-        self._show()
+        self._show_views()
 
     @on(Lines.Chosen)
     def action_open_view(self) -> None:
@@ -115,6 +139,7 @@ class ViewsScreen(ModalScreen[None]):
             self._controls.show_view(view)
 
     def action_save_view(self) -> None:
+        """Ask for a name for the current view. The name of the selected view is proposed."""
         self._box.display = True
         self._box.value = self._lines.selected or ""
         self._box.cursor_position = len(self._box.value)
@@ -122,45 +147,48 @@ class ViewsScreen(ModalScreen[None]):
 
     @on(Input.Submitted, "#name")
     def _name_submitted(self, event: Input.Submitted) -> None:
+        """Save the current view under the entered name. An empty name cancels."""
         event.stop()
         name = event.value.strip()
         if name:
             try:
                 self._controls.context.views.save(name, self._controls.view)
             except UsageError as error:
-                self._show(str(error), "critical")
+                self._show_views(str(error), "critical")
                 return
-        self._close()
-        self._show(f"saved {name}" if name else "")
+        self._close_name_box()
+        self._show_views(f"saved {name}" if name else "")
         self._lines.seek(name)
 
     def action_delete_view(self) -> None:
+        """Delete the selected view when the key is pressed for the second time."""
         name = self._lines.selected
         if name is None:
             return
         if self._pending_delete != name:
             self._pending_delete = name
-            self._show(f"press {self._controls.context.key('delete_view')} again to delete {name}", "warning")
+            delete_key = self._controls.context.key("delete_view")
+            self._show_views(f"press {delete_key} again to delete {name}", "warning")
             return
         self._pending_delete = ""
         try:
             self._controls.context.views.delete(name)
         except UsageError as error:
-            self._show(str(error), "critical")
+            self._show_views(str(error), "critical")
         else:
-            self._show(f"deleted {name}")
+            self._show_views(f"deleted {name}")
 
     def action_back(self) -> None:
         if self._box.has_focus:
-            self._close()
-            self._show()
+            self._close_name_box()
+            self._show_views()
         elif self.is_active:  # the key may repeat before the screen closes
             self.dismiss(None)
 
     def on_descendant_focus(self) -> None:
         self._box.display = self.focused is self._box
 
-    def _close(self) -> None:
+    def _close_name_box(self) -> None:
         self._box.display = False
         self.set_focus(self._lines)
 
@@ -174,11 +202,18 @@ class ColumnLines(Lines):
         self.read_columns()
 
     def read_columns(self) -> None:
-        """Start from the user's choice or, without one, from what the table shows or would show with data."""
+        """Set `chosen`, the ticked columns, and `names`, all columns in the order of the list.
+
+        Unless the user has chosen columns, those are ticked that the table shows, or would show if they had data.
+        """
         table = self._table
-        default = table.visible_columns | (table.hidden_columns & RARE)
-        self.chosen = list(table.chosen) or [name for name in BY_NAME if name in default]
-        self.names = [*table.chosen, *(name for name in BY_NAME if name not in table.chosen)]
+        if table.chosen:
+            self.chosen = list(table.chosen)
+        else:
+            default = table.visible_columns | (table.hidden_columns & RARE)
+            self.chosen = [name for name in BY_NAME if name in default]
+        others = [name for name in BY_NAME if name not in table.chosen]
+        self.names = [*table.chosen, *others]
 
     def show(self) -> None:
         self.reload_lines(len(self.names))
@@ -188,7 +223,7 @@ class ColumnLines(Lines):
         return self.names[self.cursor]
 
     def toggle(self) -> bool:
-        """Toggle the selected column. Return False if it is the only one left."""
+        """Tick or untick the selected column. Return False, and change nothing, if it is the last ticked one."""
         name = self.selected
         if name not in self.chosen:
             self.chosen = [other for other in self.names if other in self.chosen or other == name]
@@ -208,21 +243,25 @@ class ColumnLines(Lines):
             self.move_cursor(there)
 
     def parts(self, index: int) -> StyledText:
+        """Return the line of a column: a checkbox, its name, and its description or why it is not shown."""
         name = self.names[index]
-        on_ = name in self.chosen
-        space = max(0, self.size.width - 3 - 4 - 9)
-        note = ""
-        if on_ and name not in self._table.visible_columns:
-            note = "no data yet" if name in self._table.hidden_columns & RARE else "does not fit"
-        return (
-            ("[x] " if on_ else "[ ] ", "accent" if on_ else "dim"),
-            (fit(name, 9), "strong" if on_ else "text"),
-            (fit(note or BY_NAME[name].about, space), "warning" if note else "dim"),
-        )
+        is_chosen = name in self.chosen
+        checkbox = ("[x] ", "accent") if is_chosen else ("[ ] ", "dim")
+        name_role = "strong" if is_chosen else "text"
+
+        note = BY_NAME[name].about
+        note_role = "dim"
+        if is_chosen and name not in self._table.visible_columns:
+            lacks_data = name in RARE and name in self._table.hidden_columns
+            note = "no data yet" if lacks_data else "does not fit"
+            note_role = "warning"
+
+        note_width = max(0, self.size.width - _ROW_MARGIN - _CHECKBOX_WIDTH - _COLUMN_NAME_WIDTH)
+        return (checkbox, (fit(name, _COLUMN_NAME_WIDTH), name_role), (fit(note, note_width), note_role))
 
 
 class ColumnsScreen(ModalScreen[None]):
-    """Opens beside the table, which reflects each change immediately."""
+    """The dialog that chooses and orders columns. It opens beside the table, which shows each change at once."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("columns")]
     VERTICAL_BREAKPOINTS = [(0, "-tiny"), (9, "-short")]  # noqa: RUF012 - as declared by Textual
@@ -246,24 +285,24 @@ class ColumnsScreen(ModalScreen[None]):
         self._lines.show()
         self.set_focus(self._lines)
 
-    def _changed(self) -> None:
+    def _apply_choice(self) -> None:
         self._controls.choose_columns(self._lines.chosen)
         self._lines.show()
 
     @on(Lines.Chosen)
     def action_toggle_column(self) -> None:
         if self._lines.toggle():
-            self._changed()
+            self._apply_choice()
         else:
             self.app.notify("cannot hide the last column", timeout=3)
 
     def action_move_column_left(self) -> None:
         self._lines.move(-1)
-        self._changed()
+        self._apply_choice()
 
     def action_move_column_right(self) -> None:
         self._lines.move(1)
-        self._changed()
+        self._apply_choice()
 
     def action_reset_columns(self) -> None:
         self._controls.reset_columns()

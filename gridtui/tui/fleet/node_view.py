@@ -1,4 +1,11 @@
-"""Which nodes the fleet screen shows, in which order and groups, and in which pane: table, map or board."""
+"""Which nodes the fleet screen shows, in which order and groups, and in which pane: table, map or board.
+
+The map has one coloured tile per node, and the board one timeline per node. The filter is either search words, such as
+`oslo free`, or a selection, such as `@web & load>4`. A gateway is a node through which others are reached. When it
+fails, the nodes behind it are folded into one row.
+
+The methods `action_…` are called for keys, and `command_…` for the dashboard's command line.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +47,15 @@ if TYPE_CHECKING:
 
 Ordered = tuple[list[Line], Mapping[StateKind, int]]
 """The visible lines, and the number of nodes in each state."""
+MIN_FAR_RTT = 0.001
+"""The mean round-trip time, in seconds, from which a node counts as far away."""
 
 
 class NodeView:
-    """The page composes the table. The map and the board are mounted on first use."""
+    """The nodes of the fleet screen: their filter, order and grouping, and the pane that shows them.
+
+    The page creates the table. The map and the board are mounted here, on first use.
+    """
 
     def __init__(self, page: Page, context: DashboardContext, on_change: Callable[[], None]) -> None:
         self._page = page
@@ -57,7 +69,7 @@ class NodeView:
         """The active filter: search words or a selection."""
         self.filter_error: SelectionError | None = None
         self._search: NodeSearch | None = None
-        self._groups = group_keys(context.fleet.nodes.values())
+        self._groupings = group_keys(context.fleet.nodes.values())
         self._paths = group_paths(context.fleet.nodes)
         self.sort = "problems"
         self.descending = False
@@ -70,9 +82,13 @@ class NodeView:
         self.headers: Mapping[str, GroupHeader] = {}
         """The headers among `lines`, by key."""
         self._measured_grouping: str | None = None
+        """The grouping for which the panes have measured the width of the names."""
         self.counts: Mapping[StateKind, int] = {}
+        """The number of nodes in each state, in the whole fleet."""
         self.ordered_at = 0.0
+        """The monotonic time at which `lines` was last computed."""
         self.order_seconds = 0.0
+        """How long that took."""
         self._pending_order: SlicedWork[Ordered] | None = None
 
     @property
@@ -96,10 +112,12 @@ class NodeView:
 
     @property
     def body(self) -> Widget:
+        """The visible pane, typed as a widget."""
         return cast("Widget", self.pane)
 
     @property
     def shown(self) -> list[str]:
+        """The nodes that pass the filter, in display order. This includes those in folded groups."""
         return listed_nodes(self.lines)
 
     @property
@@ -115,18 +133,24 @@ class NodeView:
 
     @property
     def foldable(self) -> GroupHeader | None:
-        """The selected header, the nodes behind the selected gateway, or the innermost group of the selected node."""
+        """The group that the fold key acts on, if any.
+
+        That is the selected header, the nodes behind the selected gateway, or the innermost group of the selected node.
+        """
         name = self.pane.node
         if not self.headers or name is None or name not in self.lines:
             return self.header
-        at = self.lines.index(name)
-        for line in self.lines[at + 1 : at + 2]:
-            if isinstance(line, GroupHeader) and line.gateway == name:
-                return line
-        return find_parents(self.lines[: at + 1])[at]
+
+        index = self.lines.index(name)
+        if index + 1 < len(self.lines):
+            next_line = self.lines[index + 1]
+            if isinstance(next_line, GroupHeader) and next_line.gateway == name:
+                return next_line
+        return find_parents(self.lines[: index + 1])[index]
 
     @property
     def selected_nodes(self) -> list[str]:
+        """The node under the cursor, or all members of the group under it."""
         name = self.node
         if name is not None:
             return [name]
@@ -145,8 +169,9 @@ class NodeView:
     def reload(self) -> None:
         """Drop everything that was derived from the previous set of nodes."""
         nodes = self.context.fleet.nodes
-        self._groups, self._paths = group_keys(nodes.values()), group_paths(nodes)
-        if self.grouping not in self._groups:
+        self._groupings = group_keys(nodes.values())
+        self._paths = group_paths(nodes)
+        if self.grouping not in self._groupings:
             self.grouping = ""
         for pane in (self.table, *self._metric_panes.values()):
             if pane is not self.pane:
@@ -156,28 +181,42 @@ class NodeView:
         self.order()
 
     def reveal_columns(self, total: GroupHeader) -> None:
-        """Show the optional columns that have data. They then stay, so that the table does not keep moving."""
-        lossy = total.means.get("loss")
-        filled = {
-            "gpu": "gpu" in total.means,
-            "temp": "temp" in total.means,
-            "updates": total.sums.get("updates"),
-            "loss": lossy,
-            "trips": lossy or total.unsteady,
-            FAR: FAR in self.table.hidden_columns and any(map(self._is_far, self.context.fleet.nodes)),
-            "labels": any(key.startswith("label:") for key in self._groups),
-        }
-        hidden = {name for name in self.table.hidden_columns - {"rtt"} if not filled.get(name)}
-        self.table.hide_columns(hidden | {"rtt"} if self.context.fleet.live.ping_method is PingMethod.NONE else hidden)
+        """Show the optional columns for which the fleet's `total` has data.
+
+        They then stay, so that the table does not keep moving.
+        """
+        fleet = self.context.fleet
+        hidden = set(self.table.hidden_columns)
+        if "gpu" in total.means:
+            hidden.discard("gpu")
+        if "temp" in total.means:
+            hidden.discard("temp")
+        if total.sums.get("updates"):
+            hidden.discard("updates")
+        if total.means.get("loss"):
+            hidden -= {"loss", "trips"}
+        if total.unsteady:
+            hidden.discard("trips")
+        if FAR in hidden and any(map(self._is_far, fleet.nodes)):
+            hidden.discard(FAR)
+        if any(grouping.startswith("label:") for grouping in self._groupings):
+            hidden.discard("labels")
+
+        if fleet.live.ping_method is PingMethod.NONE:
+            hidden.add("rtt")
+        else:
+            hidden.discard("rtt")
+        self.table.hide_columns(hidden)
 
     def _is_far(self, name: str) -> bool:
-        return (self.context.feed.status(name).trips.avg or 0.0) >= 0.001
+        mean_rtt = self.context.feed.status(name).trips.avg or 0.0
+        return mean_rtt >= MIN_FAR_RTT
 
     # ---- filter ----
 
     @property
     def search(self) -> NodeSearch:
-        """Rebuilt when the set of nodes changes, as in a replay."""
+        """The search index. It is rebuilt when the set of nodes changes, as in a replay."""
         nodes = self.context.fleet.nodes
         if self._search is None or self._search.nodes is not nodes:
             self._search = NodeSearch(nodes, self.context.feed.status, self.context.usage.read)
@@ -203,6 +242,7 @@ class NodeView:
             except SelectionError as error:
                 self.filter_error = error  # e.g. a group that no longer exists
             else:
+                # While the filter box is open, the error is about the text in the box.
                 if not self._page.has_class("-filtering"):
                     self.filter_error = None
                 return names
@@ -220,6 +260,7 @@ class NodeView:
     # ---- table, map or board ----
 
     def create_pane(self, layout: LayoutName) -> MetricPane:
+        """Create the map or the board. Their modules are imported only now, for a faster start."""
         context = self.context
         if layout == "map":
             from .heat_map import HeatMap
@@ -230,25 +271,25 @@ class NodeView:
         return LatencyBoard(context.feed.fresh_status, context.marks.__contains__, id="board")
 
     def history(self, name: str, metric: str) -> Sequence[float]:
-        """Looks up the fleet on each call, because a replay replaces it."""
+        """Return a node's recent values of a metric. The fleet is looked up each time, because a replay replaces it."""
         return self.context.fleet.live.history(name, metric)
 
     def set_layout(self, layout: LayoutName) -> None:
-        """Switch the layout and keep the selected node."""
+        """Switch to the table, the map or the board, and keep the selected node or group."""
         if layout == self.layout:
             return
         node = self.pane.node
         group = self.pane.group
+
         self.layout = layout
         if layout != "table" and layout not in self._metric_panes:
-            pane = self._metric_panes[layout] = self.create_pane(layout)
-            self._page.mount(cast("Widget", pane), after="#table")
-            if layout == "board" and self.context.fleet.live.ping_method is PingMethod.NONE:
-                pane.set_metric(find_metric("cpu"))
-        self.table.display = self._page.query_one(TableHeader).display = layout == "table"
+            self._mount_pane(layout)
+        self.table.display = layout == "table"
+        self._page.query_one(TableHeader).display = layout == "table"
         for name, pane in self._metric_panes.items():
             cast("Widget", pane).display = name == layout
         self.order()
+
         if node is not None:
             self.pane.seek(node)
         elif group is not None:
@@ -256,6 +297,14 @@ class NodeView:
         if not self._page.has_class("-filtering"):
             self._page.set_focus(self.body)
         self.on_change()
+
+    def _mount_pane(self, layout: LayoutName) -> None:
+        """Add the map or the board to the page. Without pings, the board starts with the CPU instead of round trips."""
+        pane = self.create_pane(layout)
+        self._metric_panes[layout] = pane
+        self._page.mount(cast("Widget", pane), after="#table")
+        if layout == "board" and self.context.fleet.live.ping_method is PingMethod.NONE:
+            pane.set_metric(find_metric("cpu"))
 
     def action_show_table(self) -> None:
         self.set_layout("table")
@@ -267,7 +316,8 @@ class NodeView:
         self.set_layout("board")
 
     def action_next_layout(self) -> None:
-        self.set_layout(LAYOUTS[(LAYOUTS.index(self.layout) + 1) % len(LAYOUTS)])
+        index = LAYOUTS.index(self.layout)
+        self.set_layout(LAYOUTS[(index + 1) % len(LAYOUTS)])
 
     def action_next_metric(self) -> None:
         pane = self.metric_pane
@@ -283,11 +333,12 @@ class NodeView:
             self.on_change()
 
     def command_layout(self, query: str) -> None:
-        """Parse `table`, `map [METRIC]` or `board [METRIC]`. Raises UsageError."""
-        layout, _, name = query.strip().partition(" ")
+        """Switch to the layout that `query` names: `table`, `map [METRIC]` or `board [METRIC]`. Raises UsageError."""
+        layout, _, metric_name = query.strip().partition(" ")
+        metric_name = metric_name.strip()
         if layout not in LAYOUTS:
             raise UsageError(f"unknown layout `{text.plain(layout)}`", hint=suggest(layout, LAYOUTS))
-        metric = find_metric(name.strip()) if name.strip() else None
+        metric = find_metric(metric_name) if metric_name else None
         self.set_layout(layout)
         if metric is not None:
             if self.metric_pane is None or metric not in self.metric_pane.metrics:
@@ -305,9 +356,11 @@ class NodeView:
         self.body.refresh()  # in a single frame: the user is waiting
 
     def reorder(self) -> None:
-        """Filter, sort and group in the background, in slices."""
-        slices = self._pending_order = SlicedWork(self._compute_order())
-        if slices.run_slice():
+        """Filter, sort and group in short slices of time. What the first slice leaves continues in the background."""
+        slices = SlicedWork(self._compute_order())
+        self._pending_order = slices
+        is_complete = slices.run_slice()
+        if is_complete:
             self._apply_order(slices)
         else:
             self._page.run_worker(self._finish_order(slices), group="order", exclusive=True)
@@ -317,58 +370,79 @@ class NodeView:
         return self._pending_order is not None
 
     async def _finish_order(self, slices: SlicedWork[Ordered]) -> None:
-        if await slices.finish(lambda: slices is self._pending_order):  # otherwise superseded by a key
+        """Run the remaining slices and show the result, unless a key has started a newer order in the meantime."""
+        if await slices.finish(lambda: slices is self._pending_order):
             self._apply_order(slices)
 
     def _compute_order(self) -> Work[Ordered]:
+        """Return the lines to show, and the number of nodes in each state. This generator yields where it can pause."""
         context = self.context
         status = context.feed.status
         counts = yield from count_states(list(context.fleet.nodes), status)
         names = yield from self.filtered()
-        lines = yield from arrange_nodes(
-            names,
-            status,
+
+        sort = self.sort
+        if self.layout == "map" and sort == "problems":
             # Tiles keep their positions unless the user sorts explicitly, so that they are easy to find again.
-            "inventory" if self.layout == "map" and self.sort == "problems" else self.sort,
-            self.descending,
-            self.grouping,
-            self._paths,
-            context.posture.score,
-            self.folded,
+            sort = "inventory"
+        lines = yield from arrange_nodes(
+            names, status, sort, self.descending, self.grouping, self._paths, context.posture.score, self.folded
         )
+
         # Search words look for particular nodes, so their matches are not folded away.
-        if counts.get(StateKind.EXPLAINED) and self.layout != "map" and not self.has_words:
+        has_cut_off_nodes = counts.get(StateKind.EXPLAINED)
+        if has_cut_off_nodes and self.layout != "map" and not self.has_words:
             lines = yield from bundle_dependents(lines, status, self.expanded)
         return lines, counts
 
     def _keep_selection_visible(self) -> None:
-        """Unfold the nodes behind a gateway when the selected one joins them. Otherwise the next key would act on all of them."""
-        if not isinstance(self.pane, FleetLines) or (name := self.pane.chosen_node) is None:
+        """Unfold the nodes behind a gateway when the selected node joins them.
+
+        Otherwise the cursor would move to their header, and the next key would act on all of them.
+        """
+        pane = self.pane
+        name = pane.chosen_node if isinstance(pane, FleetLines) else None
+        if name is None:
             return
-        for at, line in enumerate(self.lines):
-            if isinstance(line, GroupHeader) and line.gateway and line.folded and name in line.members:
-                if line.key not in self.headers or name not in self.headers[line.key].members:
+
+        for index, line in enumerate(self.lines):
+            if isinstance(line, str) or not line.gateway:
+                continue
+            if line.folded and name in line.members:
+                old_header = self.headers.get(line.key)  # `headers` still has the previous order
+                has_just_joined = old_header is None or name not in old_header.members
+                if has_just_joined:
                     self.expanded |= {line.key}
-                    self.lines = [*self.lines[:at], replace(line, folded=False), *line.members, *self.lines[at + 1 :]]
+                    unfolded: list[Line] = [replace(line, folded=False), *line.members]
+                    self.lines = self.lines[:index] + unfolded + self.lines[index + 1 :]
                 return
 
     def _apply_order(self, slices: SlicedWork[Ordered]) -> None:
+        """Show the result of a finished `_compute_order`, and note how long all of it took."""
         started = time.perf_counter()
         self._pending_order = None
         self.lines, self.counts = slices.result
         self._keep_selection_visible()
-        self.headers = {line.key: line for line in self.lines if not isinstance(line, str)}
+        self.headers = {line.key: line for line in self.lines if isinstance(line, GroupHeader)}
+
+        # Another grouping has other headers and indents, so the panes measure the names again.
         if self.grouping != self._measured_grouping:
             self._measured_grouping = self.grouping
             for pane in self._page.query(FleetLines):
                 pane.name_width = 0
-        self.table.set_sort(self.sort, self.search.columns if self.has_words else ())
+
+        matched_columns = self.search.columns if self.has_words else ()
+        self.table.set_sort(self.sort, matched_columns)
         self.pane.show(self.lines)
-        if self.context.posture:
+        if self.context.posture:  # there is a security report
             self.table.hide_columns(self.table.hidden_columns - {"posture"})
-        self.on_change()  # may start to ask the nodes
-        awaited = self.context.usage.list_awaited() if self.has_words and not self.lines else ()
+        self.on_change()  # may start to ask the nodes who works on them
+
+        # Words without a match may still name a user on a node that has not answered yet.
+        has_no_match = self.has_words and not self.lines
+        awaited = self.context.usage.list_awaited() if has_no_match else ()
         self.pane.placeholder = summary.describe_empty(self.selection, self.context.key("clear"), awaited)
+
         self.ordered_at = time.monotonic()
         self.order_seconds = slices.elapsed + time.perf_counter() - started
 
@@ -381,17 +455,23 @@ class NodeView:
         self.order()
 
     def action_column_left(self) -> None:
-        self._neighbour_column(-1)
+        self._sort_by_neighbour(-1)
 
     def action_column_right(self) -> None:
-        self._neighbour_column(1)
+        self._sort_by_neighbour(1)
 
-    def _neighbour_column(self, step: int) -> None:
-        columns = [column.name for column, _ in self.table.column_layout.columns if column.key is not None]
-        if self.sort in columns:
-            self.sort_by(columns[(columns.index(self.sort) + step) % len(columns)])
-        elif columns:
-            self.sort_by(columns[0 if step > 0 else -1])
+    def _sort_by_neighbour(self, step: int) -> None:
+        """Sort by the next sortable column to the right (`step` 1) or to the left (`step` -1)."""
+        sortable = [column.name for column, _ in self.table.column_layout.columns if column.key is not None]
+        if not sortable:
+            return
+        if self.sort in sortable:
+            index = (sortable.index(self.sort) + step) % len(sortable)
+        elif step > 0:
+            index = 0
+        else:
+            index = -1
+        self.sort_by(sortable[index])
 
     def action_reverse(self) -> None:
         self.descending = not self.descending
@@ -403,15 +483,16 @@ class NodeView:
     def command_sort(self, query: str) -> None:
         """Sort by a column; a leading `-` reverses its default direction. Raises UsageError."""
         name = query.strip()
-        other = name.startswith("-")
+        is_reversed = name.startswith("-")
         name = name.removeprefix("-")
         if name not in SORTS:
             raise UsageError(f"cannot sort by `{text.plain(name)}`", hint=suggest(name, SORTS))
         self.sort_by(name)
-        if other:
+        if is_reversed:
             self.action_reverse()
 
     def toggle_sort(self, column: str) -> None:
+        """Sort by a column, or reverse the order if the table is already sorted by it."""
         if column == self.sort:
             self.action_reverse()
         else:
@@ -420,8 +501,9 @@ class NodeView:
     # ---- groups ----
 
     def action_group(self) -> None:
-        at = self._groups.index(self.grouping) if self.grouping in self._groups else -1
-        self.grouping = self._groups[(at + 1) % len(self._groups)]
+        """Switch to the next grouping."""
+        index = self._groupings.index(self.grouping) if self.grouping in self._groupings else -1
+        self.grouping = self._groupings[(index + 1) % len(self._groupings)]
         self.order()
 
     def command_group(self, query: str) -> None:
@@ -430,14 +512,20 @@ class NodeView:
         self.order()
 
     def group_by(self, name: str) -> None:
-        """Set the grouping without reordering."""
-        known = {"": "", "none": ""} | {key: key for key in self._groups}
-        known |= {key.removeprefix("label:"): key for key in self._groups if key not in ("group", "state", "system")}
-        if name not in known:
-            raise UsageError(f"cannot group by `{text.plain(name)}`", hint=suggest(name, known))
-        self.grouping = known[name]
+        """Set the grouping without reordering. Raises UsageError for an unknown one."""
+        groupings_by_name = {"": "", "none": ""}
+        groupings_by_name |= {grouping: grouping for grouping in self._groupings}
+        # `site` is short for `label:site`.
+        for grouping in self._groupings:
+            if grouping.startswith("label:"):
+                groupings_by_name[grouping.removeprefix("label:")] = grouping
+
+        if name not in groupings_by_name:
+            raise UsageError(f"cannot group by `{text.plain(name)}`", hint=suggest(name, groupings_by_name))
+        self.grouping = groupings_by_name[name]
 
     def action_fold(self) -> None:
+        """Fold the group at the cursor, or unfold it if it is folded."""
         header = self.foldable
         if header is None:
             return
@@ -450,10 +538,15 @@ class NodeView:
 
     def action_fold_all(self) -> None:
         """Fold all groups, or unfold them if all are folded."""
-        folded = all(header.folded for header in self.headers.values() if header.depth == 0)
+        are_all_folded = all(header.folded for header in self.headers.values() if header.depth == 0)
         if self.grouping:
-            kept = frozenset(key for key in self.folded if not key.startswith(f"{self.grouping}/"))
-            self.folded = kept if folded else kept | {key for key, header in self.headers.items() if not header.gateway}
+            # What is folded in other groupings stays as it is.
+            folded = {key for key in self.folded if not key.startswith(f"{self.grouping}/")}
+            if not are_all_folded:
+                folded |= {key for key, header in self.headers.items() if not header.gateway}
+            self.folded = frozenset(folded)
+        elif are_all_folded:  # without a grouping, all headers stand for nodes behind a gateway
+            self.expanded = frozenset(self.headers)
         else:
-            self.expanded = frozenset(self.headers if folded else ())
+            self.expanded = frozenset()
         self.order()

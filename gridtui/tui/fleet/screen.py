@@ -1,4 +1,9 @@
-"""The home screen: summary, nodes, detail line and filter."""
+"""The home screen: summary, nodes, detail line and filter.
+
+The nodes are shown as a table, a heat map or a latency board. A line of text is a list of chunks, a chunk is a tuple of
+(text, role) pairs, and the theme turns a role into a colour. The methods `action_…` are called for keys, and
+`command_…` for the dashboard's command line.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +33,18 @@ from .order import GroupHeader, total_nodes
 from .table import FleetTable, TableHeader
 
 REORDER_INTERVAL = 1.9
-"""Minimum seconds between reorderings while only numbers change, so that rows stay readable. Just under the time between samples."""
+"""The least seconds between two reorderings while only numbers change, so that rows stay readable.
+
+It is just under the time between two samples.
+"""
 BACKOFF_FACTOR = 60
 """Work that took t seconds waits at least this many times t before it repeats, and so uses under 2 % of a core."""
 LARGE_FLEET = 500
 """Nodes above which one update does not both total and sort: each takes about 20 ms with 5,000 nodes."""
-OTHER_LINES, MIN_TABLE_LINES = 8, 4
-"""The lines around the table, including an empty one below it, and the least that the plots leave to it."""
+OTHER_LINES = 8
+"""The lines around the table, including an empty one below it."""
+MIN_TABLE_LINES = 4
+"""The least lines that the plots leave to the table."""
 
 
 class FleetScreen(Page):
@@ -54,7 +64,10 @@ class FleetScreen(Page):
         self.plots = PagePlots(self, self._request_plots, self._draw_plots)
         self._total = GroupHeader("", {})
         self._pending_totals: SlicedWork[GroupHeader] | None = None
-        self._totals_at = self._totals_seconds = 0.0
+        self._totals_at = 0.0
+        """The monotonic time at which the totals were last computed."""
+        self._totals_seconds = 0.0
+        """How long that took."""
 
     @property
     def breadcrumb(self) -> str:
@@ -72,11 +85,13 @@ class FleetScreen(Page):
         return self.nodes.selected_nodes
 
     def controllers(self) -> Sequence[object]:
+        """Return the objects whose `action_…` and `command_…` methods this screen offers beside its own."""
         return [self.nodes, self.filter, self.marks, self.views, NodeActions(self.context, lambda: self.targets)]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         nodes = self.nodes
-        marked = len(self.context.marks)
+        marked_count = len(self.context.marks)
         match action:
             case "fold":
                 return bool(nodes.headers and (nodes.grouping or nodes.foldable))
@@ -87,9 +102,9 @@ class FleetScreen(Page):
             case "clear":
                 return bool(nodes.selection) or self.has_class("-filtering")
             case "clear_marks" | "mark_range":
-                return marked > 0
+                return marked_count > 0
             case "compare":
-                return marked > 0 or 2 <= len(nodes.shown) <= 6
+                return marked_count > 0 or 2 <= len(nodes.shown) <= 6
             case "next_metric":
                 return nodes.layout != "table"
             case "show_table" | "show_map" | "show_board":
@@ -102,8 +117,11 @@ class FleetScreen(Page):
                 return nodes.node is not None or bool(nodes.header and nodes.header.gateway)
             case "open" | "mark" | "mark_all" | "invert_marks" | "column_left" | "column_right" | "reverse" | "group":
                 return bool(nodes.lines)
-        needs_nodes = action == "check_posture" or (action != "add_node" and hasattr(NodeActions, f"action_{action}"))
-        return bool(marked or nodes.lines) or not needs_nodes
+
+        acts_on_nodes = action != "add_node" and hasattr(NodeActions, f"action_{action}")
+        if acts_on_nodes or action == "check_posture":
+            return bool(marked_count or nodes.lines)
+        return True
 
     def compose(self) -> ComposeResult:
         context = self.context
@@ -139,42 +157,56 @@ class FleetScreen(Page):
     # ---- updates ----
 
     def update_view(self, changed: bool) -> None:
+        """Redraw the screen, and recompute the totals and the order if they are due.
+
+        `changed` is true if states or facts have changed, and not only numbers.
+        """
         now = time.monotonic()
         self._arrange_plots(changed)
         self._survey_usage()
         self.is_outdated = self.is_outdated or changed
-        due = self.nodes.ordered_at + max(
-            0.0 if self.is_outdated else REORDER_INTERVAL, BACKOFF_FACTOR * self.nodes.order_seconds
-        )
-        are_totals_due = self._pending_totals is None and now >= self._totals_at + max(
-            REORDER_INTERVAL, BACKOFF_FACTOR * self._totals_seconds
-        )
+
+        min_order_pause = 0.0 if self.is_outdated else REORDER_INTERVAL
+        order_pause = max(min_order_pause, BACKOFF_FACTOR * self.nodes.order_seconds)
+        is_order_due = not self.nodes.reordering and now >= self.nodes.ordered_at + order_pause
+
+        totals_pause = max(REORDER_INTERVAL, BACKOFF_FACTOR * self._totals_seconds)
+        are_totals_due = self._pending_totals is None and now >= self._totals_at + totals_pause
         if are_totals_due:
             self._start_totals()
-        if (
-            now >= due
-            and not self.nodes.reordering
-            and not (are_totals_due and len(self.context.fleet.nodes) > LARGE_FLEET)
-        ):
+            if len(self.context.fleet.nodes) > LARGE_FLEET:
+                is_order_due = False
+
+        if is_order_due:
             self.is_outdated = False
-            self.nodes.reorder()
+            self.nodes.reorder()  # redraws when it is done
             return
         self.nodes.pane.update_lines()
         self.update_summary()
         self.update_detail()
 
     def update_clock(self) -> bool:
-        """Update only the clock, between two samples. Returns False if that is not enough: the board and the map may show each ping."""
-        return self.nodes.layout == "table" and not self.status_chunks()
+        """Update only the clock, between two samples. Return whether that is enough.
+
+        It is not enough for the board and the map, which may show each ping.
+        """
+        if self.nodes.layout != "table":
+            return False
+        # This call updates the clock beside the breadcrumbs. If those are hidden, it returns the chunks instead.
+        return not self.status_chunks()
 
     def reload_nodes(self) -> None:
-        """Follow a changed `fleet.nodes`. Call it before anything is drawn, and after the feed knows the new nodes."""
-        vars(self.context).pop("selection_index", None)
+        """Follow a changed `fleet.nodes`.
+
+        Call this before anything is drawn, and after the feed knows the new nodes.
+        """
+        vars(self.context).pop("selection_index", None)  # resets this cached property
         self.context.posture.reload_nodes()
         self.nodes.reload()
         self.update_totals()
 
     def _update_bars(self) -> None:
+        """Update all that surrounds the nodes: the filter's status, plots, summary and detail line."""
         self.filter.show_status()
         self._arrange_plots()
         if self.nodes.node != self._plotted_node:  # another node has moved under the cursor
@@ -185,86 +217,120 @@ class FleetScreen(Page):
 
     def update_totals(self) -> None:
         """Compute the fleet's means and sums immediately."""
-        total = self._sums()
-        total.run_all()
-        self._apply_totals(total)
+        work = self._prepare_totals()
+        work.run_all()
+        self._apply_totals(work)
 
     def _start_totals(self) -> None:
-        total = self._pending_totals = self._sums()
-        if total.run_slice():
-            self._apply_totals(total)
+        """Compute the totals in short slices of time. What the first slice leaves continues in the background."""
+        work = self._prepare_totals()
+        self._pending_totals = work
+        is_complete = work.run_slice()
+        if is_complete:
+            self._apply_totals(work)
         else:
-            self.run_worker(self._finish_totals(total), group="add", exclusive=True)
+            self.run_worker(self._finish_totals(work), group="add", exclusive=True)
 
-    async def _finish_totals(self, total: SlicedWork[GroupHeader]) -> None:
-        if await total.finish(lambda: total is self._pending_totals):
-            self._apply_totals(total)
+    async def _finish_totals(self, work: SlicedWork[GroupHeader]) -> None:
+        """Run the remaining slices and use the result, unless newer totals were computed in the meantime."""
+        if await work.finish(lambda: work is self._pending_totals):
+            self._apply_totals(work)
 
-    def _sums(self) -> SlicedWork[GroupHeader]:
+    def _prepare_totals(self) -> SlicedWork[GroupHeader]:
         return SlicedWork(total_nodes(list(self.context.fleet.nodes), self.context.feed.status))
 
-    def _apply_totals(self, total: SlicedWork[GroupHeader]) -> None:
+    def _apply_totals(self, work: SlicedWork[GroupHeader]) -> None:
         self._pending_totals = None
-        self._total = total.result
-        self._totals_seconds = total.elapsed
+        self._total = work.result
+        self._totals_seconds = work.elapsed
         self._totals_at = time.monotonic()
         self.nodes.reveal_columns(self._total)
 
     @on(FleetTable.ColumnsChanged)
     def update_summary(self) -> None:
-        context = self.context
-        nodes = len(context.fleet.nodes)
-        self.query_one("#titles", TableHeader).show(
-            self.nodes.table.column_layout, self.nodes.sort, self.nodes.descending
-        )
-        wide = self.size.width >= 100
-        chosen = summary.format_filter(self.nodes.selection, len(self.nodes.shown), nodes)
-        first = [
-            *([((self._name_inventory(), "title"),)] if wide else ()),
-            *summary.format_counts(self.nodes.counts, nodes),
-        ]
-        if not self.has_class("-tall"):
-            first = [*chosen, *first]  # the second line is not shown
-        second = [
-            *summary.controller_warning(context.fleet.live.controller),
+        """Redraw the lines above the nodes: the column titles, the two summary lines and the news."""
+        nodes = self.nodes
+        self.query_one("#titles", TableHeader).show(nodes.table.column_layout, nodes.sort, nodes.descending)
+
+        is_wide = self.size.width >= 100
+        node_count = len(self.context.fleet.nodes)
+        filter_chunks = summary.format_filter(nodes.selection, len(nodes.shown), node_count)
+
+        first_line: list[StyledText] = []
+        if not self.has_class("-tall"):  # the second line, which has the filter, is not shown
+            first_line += filter_chunks
+        if is_wide:
+            first_line.append(((self._name_inventory(), "title"),))
+        first_line += summary.format_counts(nodes.counts, node_count)
+
+        second_line = self._format_second_line(filter_chunks, is_wide)
+        order = summary.format_order(nodes.sort, nodes.descending, nodes.grouping)
+        self.query_one("#summary", TextLine).show((first_line, self.status_chunks()), (second_line, order))
+        self._show_absence(is_wide)
+
+    def _format_second_line(self, filter_chunks: Sequence[StyledText], is_wide: bool) -> list[StyledText]:
+        """Return the left part of the second summary line: warnings, filter, marks and totals."""
+        live = self.context.fleet.live
+        chunks = [
+            *summary.controller_warning(live.controller),
             *self._running_operations(),
-            *summary.recording_warning(context.fleet.live.recording_error),
-            *chosen,
-            *summary.format_marked(len(context.marks)),
-            *summary.format_totals(self._total, wide),
-            # Only the fallback is worth a notice. The node page always names the method.
-            *(summary.format_ping(PingMethod.TCP, wide) if context.fleet.live.ping_method is PingMethod.TCP else ()),
+            *summary.recording_warning(live.recording_error),
+            *filter_chunks,
+            *summary.format_marked(len(self.context.marks)),
+            *summary.format_totals(self._total, is_wide),
         ]
-        order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))
+        # Only the fallback from ICMP to TCP is worth a notice. The node page always names the method.
+        if live.ping_method is PingMethod.TCP:
+            chunks += summary.format_ping(PingMethod.TCP, is_wide)
+        return chunks
+
+    def _show_absence(self, is_wide: bool) -> None:
+        """Show the line that tells what happened while the user was away, if anything did."""
+        context = self.context
         line = self.query_one("#absence", TextLine)
         news = context.absence.chunks
         line.display = bool(news) and context.feed.replay is None
-        line.show((news, [((context.key("events"), "key"), (" events", "dim"))] * wide))
+        key_hint = ((context.key("events"), "key"), (" events", "dim"))
+        line.show((news, [key_hint] if is_wide else []))
 
     def _arrange_plots(self, changed: bool = False) -> None:
+        """Give the plots the lines that the table leaves free, or about a third of all if the user asks for them."""
         context = self.context
-        room = self.size.height - OTHER_LINES - bool(self.context.absence.chunks)
-        lines = room - max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
-        if not context.time_view.is_default:  # the user has asked for them
-            lines = max(lines, min(max(MIN_HEIGHT + 1, room // 3), room - 2))
-        self._graphs.arrange_plots(context.fleet, self.size.width, 0 if self.nodes.board else lines)
+        room = self.size.height - OTHER_LINES
+        if context.absence.chunks:
+            room -= 1
+
+        table_lines = max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
+        plot_lines = room - table_lines
+        if not context.time_view.is_default:  # the user has chosen a time, and so asks for plots
+            wanted_lines = max(MIN_HEIGHT + 1, room // 3)
+            plot_lines = max(plot_lines, min(wanted_lines, room - 2))
+        if self.nodes.board:  # it has its own timelines
+            plot_lines = 0
+
+        self._graphs.arrange_plots(context.fleet, self.size.width, plot_lines)
         self.plots.bar.display = bool(self._request_plots().cells)
         self.plots.update(changed)
 
     def _survey_usage(self) -> None:
+        """Tell the usage survey whether the screen needs to know who works on the nodes."""
         nodes = self.nodes
-        is_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
-        is_asked = nodes.has_words and "users" in nodes.search.columns
-        may_be_user = nodes.has_words and not nodes.lines
+        is_column_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
+        searches_users = nodes.has_words and "users" in nodes.search.columns
+        may_be_user = nodes.has_words and not nodes.lines  # a word without a match may be the name of a user
         is_typing = self.has_class("-filtering")  # half a word is no question yet
-        self.context.usage.update(is_asked or (may_be_user and not is_typing), is_shown or may_be_user)
+
+        is_asked = searches_users or (may_be_user and not is_typing)
+        is_shown = is_column_shown or may_be_user
+        self.context.usage.update(is_asked, is_shown)
 
     def _request_plots(self) -> PlotRequest:
+        """Return which history the board needs, or else the plots below the table."""
         board = self.nodes.board
         return board.request if board else self._graphs.request
 
     def _draw_plots(self) -> None:
+        """Draw the loaded history on the board, or else in the plots below the table."""
         self._plotted_node = self.nodes.node
         board = self.nodes.board
         if board:
@@ -278,19 +344,31 @@ class FleetScreen(Page):
         self.plots.draw()
 
     def _name_inventory(self) -> str:
-        """Return the file's name, with its directory if all inventories are called like that. A banner says more."""
+        """Return the title of the screen: the name of the inventory file, and the number of further ones.
+
+        A name that most inventories have gets its directory in front. The title is `gridtui` for a plain list of
+        hosts, and if there is a banner, which says more.
+        """
         from ...inventory.host_list import is_host_list
 
-        sources = () if self.context.banner else self.context.feed.fleet.inventory.sources
+        if self.context.banner:
+            return "gridtui"
+        sources = self.context.feed.fleet.inventory.sources
         if not sources:
             return "gridtui"
-        first = sources[0].absolute()
-        if is_host_list(first):
+        path = sources[0].absolute()
+        if is_host_list(path):
             return "gridtui"
-        name = f"{first.parent.name}/{first.name}" if first.stem in ("inventory", "hosts") else first.name
-        return fit(plain(name), 32).rstrip() + f" +{len(sources) - 1}" * (len(sources) > 1)
+
+        name = path.name
+        if path.stem in ("inventory", "hosts"):
+            name = f"{path.parent.name}/{name}"
+        title = fit(plain(name), 32).rstrip()
+        other_count = len(sources) - 1
+        return f"{title} +{other_count}" if other_count else title
 
     def _running_operations(self) -> list[StyledText]:
+        """Return a chunk for each operation that is running, with its number of nodes."""
         running = self.context.navigator.running()
         if not running:
             return []
@@ -300,19 +378,26 @@ class FleetScreen(Page):
 
     @on(Lines.Moved)
     def update_detail(self) -> None:
-        """Describe the selected node or group."""
+        """Fill the line below the nodes: the filter's error, or else a description of the selected node or group."""
         line = self.query_one("#detail", TextLine)
         if self.nodes.filter_error is not None:
-            line.show(([((text.strip(), role),) for text, role in format_error(self.nodes.filter_error)], ()))
+            error = [((text.strip(), role),) for text, role in format_error(self.nodes.filter_error)]
+            line.show((error, ()))
             return
+
         now = self.context.clock()
-        status = self.context.feed.status
         name = self.nodes.node
         if name is not None:
-            login = [((self.context.key("retry"), "key"), (" logs in", "text"))] * status(name).reach.needs_login
-            line.show((summary.describe_node(status(name), now), login))
-        elif (header := self.nodes.header) is not None:
-            worst = status(header.worst) if header.worst is not None else None
+            status = self.context.feed.status(name)
+            key_hints: list[StyledText] = []
+            if status.reach.needs_login:
+                key_hints.append(((self.context.key("retry"), "key"), (" logs in", "text")))
+            line.show((summary.describe_node(status, now), key_hints))
+            return
+
+        header = self.nodes.header
+        if header is not None:
+            worst = None if header.worst is None else self.context.feed.status(header.worst)
             line.show((summary.describe_group(header, worst, now), ()))
         else:
             line.show(((), ()))
@@ -351,12 +436,16 @@ class FleetScreen(Page):
 
     @on(Lines.Chosen)
     def action_open(self) -> None:
+        """Open the selected node, or fold or unfold the selected group."""
         if self.nodes.header is not None:
             self.nodes.action_fold()
-        elif (name := self.nodes.node) is not None:
+            return
+        name = self.nodes.node
+        if name is not None:
             self.context.navigator.open_node(name)
 
     def action_retry(self) -> None:
+        """Connect again to the selected node, or to the gateway that the selected nodes are behind."""
         header = self.nodes.header
         name = header.gateway if header else self.nodes.node
         if name and name in self.context.fleet.nodes:
@@ -367,22 +456,25 @@ class FleetScreen(Page):
         if name is not None:
             self.context.navigator.open_posture(name)
 
+    def _list_marked_or_shown(self) -> list[str]:
+        """Return the marked nodes or, without marks, all that pass the filter."""
+        return self.context.marks.targets(self.nodes.shown)
+
     def action_check_posture(self) -> None:
-        self.context.app.run_worker(
-            self.context.posture.check_and_notify(self.context.marks.targets(self.nodes.shown)), group="posture"
-        )
+        check = self.context.posture.check_and_notify(self._list_marked_or_shown())
+        self.context.app.run_worker(check, group="posture")
 
     def action_services(self, unit: str = "") -> None:
-        self.context.navigator.open_services(self.context.marks.targets(self.nodes.shown), unit)
+        self.context.navigator.open_services(self._list_marked_or_shown(), unit)
 
     def action_processes(self, search: str = "") -> None:
-        self.context.navigator.open_processes(self.context.marks.targets(self.nodes.shown), search)
+        self.context.navigator.open_processes(self._list_marked_or_shown(), search)
 
     def action_updates(self) -> None:
-        self.context.navigator.open_updates(self.context.marks.targets(self.nodes.shown))
+        self.context.navigator.open_updates(self._list_marked_or_shown())
 
     def action_users(self) -> None:
-        self.context.navigator.open_users(self.context.marks.targets(self.nodes.shown))
+        self.context.navigator.open_users(self._list_marked_or_shown())
 
     command_services = action_services
     command_processes = action_processes

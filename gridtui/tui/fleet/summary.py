@@ -1,4 +1,8 @@
-"""The text of the summary lines above the nodes and of the detail line below them."""
+"""The text of the summary lines above the nodes and of the detail line below them.
+
+Most functions return a list of chunks, which a line shows with gaps between them. A chunk is a tuple of (text, role)
+pairs, and the theme turns a role into a colour. A verdict is the monitor's judgement of a node's health.
+"""
 
 from __future__ import annotations
 
@@ -27,77 +31,96 @@ METHODS = {
 
 
 def format_status(banner: str, now: float, width: int, alerts: int = 0, read_only: bool = False) -> list[StyledText]:
-    """The top right corner: read-only notice, banner (at most a third of the line), unacknowledged alerts and clock."""
+    """Return the top right corner: read-only notice, banner, number of unacknowledged alerts, and clock.
+
+    The banner gets at most a third of the line's `width`.
+    """
     chunks: list[StyledText] = []
     if read_only:
         chunks.append(((" read-only ", "banner"),))
     if banner:
         space = max(16, width // 3)
-        chunks.append(((f" {banner if text.width(banner) <= space else text.fit(banner, space)} ", "banner"),))
+        if text.width(banner) > space:
+            banner = text.fit(banner, space)
+        chunks.append(((f" {banner} ", "banner"),))
     if alerts:
         chunks.append(((plural(alerts, "alert"), "critical"),))
-    return [*chunks, ((time.strftime("%H:%M:%S", time.localtime(now)), "dim"),)]
-
-
-def format_counts(total: Mapping[StateKind, int], nodes: int) -> list[StyledText]:
-    """`40 nodes  ● 38 up  ✖ 1 down  ▲ 1 warning`."""
-    chunks: list[StyledText] = [((plural(nodes, "node"), "strong"),)]
-    for kind in (StateKind.UP, *(kind for kind in StateKind if kind is not StateKind.UP)):
-        number = total.get(kind, 0)
-        if number:
-            chunks += [((f"{GLYPHS[kind]} {number} {STATE_LABELS[kind]}", ROLES[kind]),)]
+    clock = time.strftime("%H:%M:%S", time.localtime(now))
+    chunks.append(((clock, "dim"),))
     return chunks
 
 
-def format_totals(total: GroupHeader, wide: bool = True) -> list[StyledText]:
-    """The fleet's means and sums."""
+def format_counts(total: Mapping[StateKind, int], nodes: int) -> list[StyledText]:
+    """Return the number of nodes in each state, such as `40 nodes  ● 38 up  ✖ 1 down  ▲ 1 warning`."""
+    chunks: list[StyledText] = [((plural(nodes, "node"), "strong"),)]
+    other_kinds = [kind for kind in StateKind if kind is not StateKind.UP]
+    for kind in (StateKind.UP, *other_kinds):
+        count = total.get(kind, 0)
+        if count:
+            chunks.append(_format_state_count(kind, count))
+    return chunks
 
-    def gauge(label: str, percent: float, more: str = "") -> StyledText:
+
+def _format_state_count(kind: StateKind, count: int) -> StyledText:
+    """Return a chunk such as `✖ 1 down`."""
+    return ((f"{GLYPHS[kind]} {count} {STATE_LABELS[kind]}", ROLES[kind]),)
+
+
+def format_totals(total: GroupHeader, wide: bool = True) -> list[StyledText]:
+    """Return the fleet's CPU, memory and network traffic. Only a `wide` terminal gets bars and the size of memory."""
+
+    def format_gauge(label: str, percent: float, suffix: str = "") -> StyledText:
+        number = text.percent(percent).rjust(3)
         bar = ((" ", "text"), *format_bar(percent, 10)) if wide else ()
-        return ((f"{label} ", "dim"), (text.percent(percent).rjust(3), "text"), (more, "dim"), *bar)
+        return ((f"{label} ", "dim"), (number, "text"), (suffix, "dim"), *bar)
 
     chunks: list[StyledText] = []
     if "cpu" in total.means:
-        chunks.append(gauge("cpu", total.means["cpu"]))
-    if total.sums.get("mem.total"):
-        share = 100 * total.sums.get("mem.used", 0.0) / total.sums["mem.total"]
-        more = f" of {text.amount(total.sums['mem.total'])}" if wide else ""
-        chunks.append(gauge("mem", share, more))
+        chunks.append(format_gauge("cpu", total.means["cpu"]))
+
+    memory = total.sums.get("mem.total")
+    if memory:
+        percent_used = 100 * total.sums.get("mem.used", 0.0) / memory
+        size = " of " + text.amount(memory) if wide else ""
+        chunks.append(format_gauge("mem", percent_used, size))
     elif "mem" in total.means:
-        chunks.append(gauge("mem", total.means["mem"]))
+        chunks.append(format_gauge("mem", total.means["mem"]))
+
     if "net.rx" in total.sums:
-        received, sent = (rounding.traffic(total.sums.get(name)) for name in ("net.rx", "net.tx"))
+        received = rounding.traffic(total.sums["net.rx"])
+        sent = rounding.traffic(total.sums.get("net.tx"))
         chunks.append((("net ", "dim"), (f"↓{received} ↑{sent}", "text"), ("/s", "dim")))
     return chunks
 
 
 def format_ping(method: PingMethod, wide: bool = True) -> list[StyledText]:
     """The ping method, with its reason in wide terminals."""
-    name, because = METHODS[method]
-    return [(("ping ", "dim"), (name, "text"), (f" ({because})" if wide else "", "faint"))]
+    name, reason = METHODS[method]
+    explanation = f" ({reason})" if wide else ""
+    return [(("ping ", "dim"), (name, "text"), (explanation, "faint"))]
 
 
 def format_order(sort: str, descending: bool, group: str) -> list[StyledText]:
     """The order and grouping, unless they are the default."""
     chunks: list[StyledText] = []
     if sort != "problems" or descending:
-        chunks.append((("sort ", "dim"), (f"{sort} {'▼' if descending else '▲'}", "text")))
+        arrow = "▼" if descending else "▲"
+        chunks.append((("sort ", "dim"), (f"{sort} {arrow}", "text")))
     if group:
         chunks.append((("by ", "dim"), (text.plain(group.removeprefix("label:")), "text")))
     return chunks
 
 
 def format_filter(content: str, shown: int, nodes: int) -> Sequence[StyledText]:
-    """The active filter and its number of matches."""
-    return (
-        [(("filter ", "dim"), (text.plain(content), "accent"), (f"  {format_matches(shown, nodes)}", "text"))]
-        if content
-        else []
-    )
+    """Return the active filter and its number of matches, or nothing without a filter."""
+    if not content:
+        return []
+    matches = format_matches(shown, nodes)
+    return [(("filter ", "dim"), (text.plain(content), "accent"), (f"  {matches}", "text"))]
 
 
 def format_matches(shown: int, nodes: int) -> str:
-    """`3 of 40 nodes`."""
+    """Return a count such as `3 of 40 nodes`."""
     return f"{shown} of {plural(nodes, 'node')}"
 
 
@@ -106,7 +129,7 @@ def format_marked(number: int) -> list[StyledText]:
 
 
 def controller_warning(verdict: Verdict | None) -> list[StyledText]:
-    """A problem on this machine that makes nodes appear unhealthy."""
+    """Return a warning about a problem on this machine that makes nodes appear unhealthy, if there is one."""
     if verdict is None:
         return []
     content = "; ".join(text.plain(reason.text) for reason in verdict.reasons)
@@ -119,56 +142,62 @@ def recording_warning(error: str) -> list[StyledText]:
 
 
 def describe_node(status: Status, now: float) -> list[StyledText]:
-    """A node's state with duration and reasons, or its hardware if it is healthy."""
+    """Describe a node: its state with duration and reasons, or its hardware if it is healthy."""
     state = display_state(status)
     verdict = status.verdict
-    chunks: list[StyledText] = [
-        (
-            (f"{state.glyph} ", state.role),
-            (text.plain(status.node.name), "strong"),
-            (f" {text.plain(state.label)}", state.role),
-        )
-    ]
-    if state.kind is StateKind.EXPLAINED:
+    name = text.plain(status.node.name)
+    label = text.plain(state.label)
+    chunks: list[StyledText] = [((f"{state.glyph} ", state.role), (name, "strong"), (f" {label}", state.role))]
+
+    if state.kind is StateKind.EXPLAINED:  # the label names the failed gateway, so add the node's own error
         chunks.append(((format_cause(status.reach.error), "text"),))
-    elif causes := list_causes(status, state):
-        chunks.append(((drop_key_details("; ".join(causes)), "text"),))
+    else:
+        causes = list_causes(status, state)
+        if causes:
+            chunks.append(((drop_key_details("; ".join(causes)), "text"),))
+
     if verdict.mute is not None:
         from ...monitor.health import describe_mute  # not needed for the first paint
 
         chunks.append(((text.plain(describe_mute(verdict.mute, now)), "accent"),))
+
     if verdict.known and verdict.state is not State.OK and verdict.since:
-        chunks.append(((f"for {text.age(now - verdict.problem_since)}", "dim"),))
-    if status.facts is not None and not verdict.reasons:
-        facts = status.facts
-        about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "", facts.cpu_model)
+        duration = text.age(now - verdict.problem_since)
+        chunks.append(((f"for {duration}", "dim"),))
+
+    facts = status.facts
+    if facts is not None and not verdict.reasons:
+        cpus = f"{facts.cpus} CPUs" if facts.cpus else ""
+        about = (facts.os_name, facts.kernel, cpus, facts.cpu_model)
         chunks += [((text.plain(fact), "dim"),) for fact in about if fact]
     return chunks
 
 
 def describe_group(header: GroupHeader, worst: Status | None, now: float) -> list[StyledText]:
-    """A group's node counts by state, and its worst node."""
+    """Describe a group: its number of nodes in each state, and its worst node. Nodes behind a gateway are listed."""
     if header.gateway:
         title = text.plain(f"{header.title} behind {header.gateway}")
-        return [((title, "strong"),), ((text.plain(", ".join(header.members)), "dim"),)]
-    number = sum(header.counts.values())
-    chunks: list[StyledText] = [
-        ((text.plain(header.title), "title"), (f"  {plural(number, 'node')}", "text")),
-        *(
-            ((f"{GLYPHS[kind]} {header.counts[kind]} {STATE_LABELS[kind]}", ROLES[kind]),)
-            for kind in sorted(header.counts)
-        ),
-    ]
+        members = text.plain(", ".join(header.members))
+        return [((title, "strong"),), ((members, "dim"),)]
+
+    size = plural(sum(header.counts.values()), "node")
+    chunks: list[StyledText] = [((text.plain(header.title), "title"), (f"  {size}", "text"))]
+    chunks += [_format_state_count(kind, header.counts[kind]) for kind in sorted(header.counts)]
     if worst is not None:
-        first, *rest = describe_node(worst, now)
-        chunks += [(("worst: ", "dim"), *first), *rest]
+        name_and_state, *details = describe_node(worst, now)
+        chunks.append((("worst: ", "dim"), *name_and_state))
+        chunks += details
     return chunks
 
 
 def describe_empty(query: str, key: str, awaited: Sequence[str] = ()) -> StyledText:
-    """The placeholder of a pane without nodes. `key` clears the filter `query`, which `awaited` nodes may yet match."""
+    """Return the text of a pane that has no nodes to show.
+
+    `query` is the filter, and `key` the key that clears it. The `awaited` nodes have not yet said who works on them, so
+    they may still match.
+    """
     if awaited:
-        nodes = plural(len(awaited), "node") if awaited[1:] else text.plain(awaited[0])
+        nodes = plural(len(awaited), "node") if len(awaited) > 1 else text.plain(awaited[0])
         return ((f"asking {nodes} who works there…", "dim"),)
     if not query:
         return (("the inventory has no nodes", "strong"),)

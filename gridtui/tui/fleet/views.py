@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Literal, get_args
 
@@ -15,14 +15,19 @@ from . import metrics
 from .columns import BY_NAME, SORTS
 
 DOCUMENT = "views"
+"""The name under which the dashboard's storage keeps the saved views."""
 LayoutName = Literal["table", "map", "board"]
 LAYOUTS: tuple[LayoutName, ...] = get_args(LayoutName)
 _NAME = re.compile(r"[^\s\x00-\x1f\x7f]{1,40}")
+"""A valid name of a view: up to 40 characters, without blanks and control characters."""
 
 
 @dataclass(frozen=True, slots=True)
 class SavedView:
-    """Filter, order, grouping, columns and layout. The field names are the keys in settings and stored files."""
+    """A filter, order, grouping, choice of columns and layout for the fleet screen.
+
+    The field names are the keys in settings and stored files.
+    """
 
     filter: str = ""
     """Words or a selection."""
@@ -42,53 +47,67 @@ class SavedView:
 
 
 def parse_view(document: object, where: str) -> SavedView:
-    """Raises SettingsError, with `where` as the location."""
+    """Build a view from a table of settings. Raises SettingsError, whose message names the location `where`."""
     if not isinstance(document, dict):
         raise SettingsError(f"{where} must be a table")
-    known = {field.name: field.default for field in fields(SavedView)}
+
+    defaults = {field.name: field.default for field in fields(SavedView)}
     values: dict[str, Any] = {}
     for name, value in document.items():
-        if name not in known:
-            raise SettingsError(f"{where}.{name}: unknown setting", hint=suggest(str(name), known))
-        default = known[name]
-        if isinstance(default, tuple):
-            if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
-                raise SettingsError(f"{where}.{name} must be a list of strings")
-            value = tuple(value)
-        elif type(value) is not type(default):
-            raise SettingsError(
-                f"{where}.{name} must be {'true or false' if isinstance(default, bool) else 'a string'}"
-            )
-        values[name] = value
+        if name not in defaults:
+            raise SettingsError(f"{where}.{name}: unknown setting", hint=suggest(str(name), defaults))
+        values[name] = _parse_value(value, defaults[name], f"{where}.{name}")
     view = SavedView(**values)
-    for what, given, valid in (
-        ("sort", (view.sort,), SORTS),
-        ("columns", view.columns, tuple(BY_NAME)),
-        ("look", (view.look,), LAYOUTS),
-        ("metric", (view.metric,) if view.metric else (), tuple(metrics.BY_NAME)),
-    ):
-        for item in given:
-            if item not in valid:
-                raise SettingsError(f"{where}.{what}: unknown value `{text.plain(item)}`", hint=suggest(item, valid))
+
+    _check_choice(view.sort, SORTS, f"{where}.sort")
+    for column in view.columns:
+        _check_choice(column, tuple(BY_NAME), f"{where}.columns")
+    _check_choice(view.look, LAYOUTS, f"{where}.look")
+    if view.metric:
+        _check_choice(view.metric, tuple(metrics.BY_NAME), f"{where}.metric")
     return view
 
 
+def _parse_value(value: object, default: object, where: str) -> object:
+    """Return a setting's value, with a list as a tuple. Raises SettingsError unless it has the type of `default`."""
+    if isinstance(default, tuple):
+        if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
+            raise SettingsError(f"{where} must be a list of strings")
+        return tuple(value)
+    if type(value) is not type(default):
+        expected = "true or false" if isinstance(default, bool) else "a string"
+        raise SettingsError(f"{where} must be {expected}")
+    return value
+
+
+def _check_choice(value: str, choices: Sequence[str], where: str) -> None:
+    if value not in choices:
+        raise SettingsError(f"{where}: unknown value `{text.plain(value)}`", hint=suggest(value, choices))
+
+
 def dump_view(view: SavedView) -> dict[str, Any]:
-    """The fields that differ from their defaults."""
-    return {name: value for name, value in asdict(view).items() if value != getattr(SavedView(), name)}
+    """Return the fields of a view that differ from their defaults, for storing."""
+    defaults = asdict(SavedView())
+    return {name: value for name, value in asdict(view).items() if value != defaults[name]}
 
 
 def describe_view(view: SavedView) -> str:
-    parts = [
-        view.filter and f"/{view.filter}",
-        f"{view.sort}{' ▼' if view.descending else ''}",
-        view.group and f"by {view.group.removeprefix('label:')}",
-        view.folded and f"{len(view.folded)} folded",
-        view.columns and f"{len(view.columns)} columns",
-        view.look if view.look != "table" else "",
-        view.metric,
-    ]
-    return text.plain("  ".join(part for part in parts if part))
+    """Summarise a view in one line, such as `/@web  cpu ▼  by site  map`."""
+    parts = []
+    if view.filter:
+        parts.append(f"/{view.filter}")
+    parts.append(f"{view.sort} ▼" if view.descending else view.sort)
+    if view.group:
+        parts.append("by " + view.group.removeprefix("label:"))
+    if view.folded:
+        parts.append(f"{len(view.folded)} folded")
+    if view.columns:
+        parts.append(f"{len(view.columns)} columns")
+    if view.look != "table":
+        parts.append(view.look)
+    if view.metric:
+        parts.append(view.metric)
+    return text.plain("  ".join(parts))
 
 
 class ViewStore:
@@ -116,14 +135,15 @@ class ViewStore:
                     stored[name] = parse_view(document, name)
             except SettingsError:
                 continue
-        return dict(sorted({**self._configured, **stored}.items()))
+        views = self._configured | stored
+        return dict(sorted(views.items()))
 
     def is_configured(self, name: str) -> bool:
         """Whether a view comes from the settings file, and so cannot be deleted here."""
         return name in self._configured and name not in self._storage.get(DOCUMENT)
 
     def find(self, name: str) -> SavedView:
-        """Raises UsageError."""
+        """Return the view with this name. Raises UsageError if there is none."""
         views = self.all()
         if name not in views:
             hint = suggest(name, views) if views else "create one with `:save NAME`"
@@ -131,16 +151,16 @@ class ViewStore:
         return views[name]
 
     def save(self, name: str, view: SavedView) -> None:
-        """Save or replace a view. Raises UsageError."""
+        """Save or replace a view. Raises UsageError if the name is invalid."""
         if not _NAME.fullmatch(name):
             raise UsageError(f"invalid view name `{text.plain(name)}`", hint="use one word of at most 40 characters")
         self._storage.put(DOCUMENT, {**self._storage.get(DOCUMENT), name: dump_view(view)})
 
     def delete(self, name: str) -> None:
-        """Raises UsageError."""
+        """Delete a saved view. Raises UsageError if it is unknown or comes from the settings file."""
         stored = self._storage.get(DOCUMENT)
         if name not in stored:
-            self.find(name)
+            self.find(name)  # raises if the view is not in the settings either
             raise UsageError(f"cannot delete view `{text.plain(name)}` here", hint="remove it from the settings file")
         del stored[name]
         self._storage.put(DOCUMENT, stored)
