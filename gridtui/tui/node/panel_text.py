@@ -1,4 +1,9 @@
-"""The data types and formatting functions that all node panels share."""
+"""The data types and formatting functions that all node panels share.
+
+A panel appears in the node screen's overview, and can be expanded to fill the screen. A line of styled text is a tuple
+of (text, role) pairs, and the theme turns a role into a colour. A probe measures one part of a node's sample, such as
+`cpu` or `gpus`.
+"""
 
 from __future__ import annotations
 
@@ -37,17 +42,20 @@ class PanelRow:
 
 
 class LazyRows(Sequence[PanelRow]):
-    """Rows that are formatted on access: a screen shows about 40 of possibly thousands of processes."""
+    """Rows that are formatted only on access: a screen shows about 40 of possibly thousands of processes.
+
+    The three functions take an item, and return its line, the text that a filter searches, and its key.
+    """
 
     def __init__(
         self,
         items: Sequence[Any],
-        make: Callable[[Any], StyledText],
+        format_item: Callable[[Any], StyledText],
         search_text: Callable[[Any], str],
         key: Callable[[Any], str],
     ) -> None:
         self._items = items
-        self._parts = make
+        self._format_item = format_item
         self._search_text = search_text
         self._key = key
 
@@ -55,22 +63,24 @@ class LazyRows(Sequence[PanelRow]):
         return len(self._items)
 
     def __getitem__(self, index: Any) -> Any:
-        found = self._items[index]
-        return [self._make(item) for item in found] if isinstance(index, slice) else self._make(found)
+        if isinstance(index, slice):
+            return [self._build_row(item) for item in self._items[index]]
+        return self._build_row(self._items[index])
 
-    def _make(self, item: Any) -> PanelRow:
-        return PanelRow(self._parts(item), self._key(item), item)
+    def _build_row(self, item: Any) -> PanelRow:
+        return PanelRow(self._format_item(item), self._key(item), item)
 
     def find(self, key: str) -> int | None:
-        return next((at for at, item in enumerate(self._items) if self._key(item) == key), None)
+        """Return the index of the row with this key, without formatting any row."""
+        for index, item in enumerate(self._items):
+            if self._key(item) == key:
+                return index
+        return None
 
     def filter(self, words: Sequence[str]) -> LazyRows:
-        return LazyRows(
-            [item for item in self._items if has_words(self._search_text(item), words)],
-            self._parts,
-            self._search_text,
-            self._key,
-        )
+        """Return the rows that contain all of `words`."""
+        matches = [item for item in self._items if has_words(self._search_text(item), words)]
+        return LazyRows(matches, self._format_item, self._search_text, self._key)
 
 
 def filter_rows(rows: Sequence[PanelRow], words: Sequence[str]) -> Sequence[PanelRow]:
@@ -79,16 +89,23 @@ def filter_rows(rows: Sequence[PanelRow], words: Sequence[str]) -> Sequence[Pane
         return rows
     if isinstance(rows, LazyRows):
         return rows.filter(words)
-    return [row for row in rows if has_words("".join(content for content, _ in row.parts), words)]
+
+    matches = []
+    for row in rows:
+        row_text = "".join(content for content, _role in row.parts)
+        if has_words(row_text, words):
+            matches.append(row)
+    return matches
 
 
 def find_row(rows: Sequence[PanelRow], key: str) -> int | None:
-    """The index of the row with this key."""
-    return (
-        rows.find(key)
-        if isinstance(rows, LazyRows)
-        else next((at for at, row in enumerate(rows) if row.key == key), None)
-    )
+    """Return the index of the row with this key, if there is one."""
+    if isinstance(rows, LazyRows):
+        return rows.find(key)
+    for index, row in enumerate(rows):
+        if row.key == key:
+            return index
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +115,12 @@ class PanelData:
     status: Status
     now: float
     explanations: Sequence[ReasonDetail] = ()
+    """The rule and the threshold behind each of the node's problems."""
     events: Sequence[Event] = ()
     """The node's events, oldest first."""
     jobs: Sequence[Job] = ()
     availability: NodeRestriction | None = None
+    """What keeps the node from taking jobs, if anything does."""
     processes: QueryResult | None = None
     """None until requested."""
     containers: QueryResult | None = None
@@ -113,18 +132,21 @@ class PanelData:
     order: tuple[str, bool] = ("cpu", False)
     """The sort column of the process list, and whether the order is reversed."""
     tree: bool = False
+    """Whether the expanded process list is a tree."""
     shift: int = 0
     """Cells by which command lines are scrolled."""
     uses: QueryResult | None = None
+    """Who or what uses the node."""
     is_stale: bool = False
     """The node sends no samples, so the last one is not the present."""
 
     @property
     def has_old_processes(self) -> bool:
+        """Whether there is a process list that may no longer be true."""
         result = self.processes
-        return bool(
-            result and result.value and (self.is_stale or result.is_outdated or self.now - result.time > MAX_LIST_AGE)
-        )
+        if result is None or not result.value:
+            return False
+        return self.is_stale or result.is_outdated or self.now - result.time > MAX_LIST_AGE
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,16 +169,21 @@ class PanelSpec:
     """The least lines in the overview, so that a late result does not move the other panels."""
 
     def overview_lines(self, data: PanelData, width: int) -> list[StyledText]:
-        """The first `max_lines` rows, and a count of the rest."""
+        """Return the panel's lines in the overview: its column titles, its first rows, and a count of the rest."""
         rows = self.rows(data, width)
         if not rows:
             return []
+
         lines = [row.parts for row in rows[: self.max_lines]]
-        if self.header is not None and (head := self.header(data, width)):
-            lines.insert(0, head)
-        if len(rows) > self.max_lines:
-            lines.append(((f"and {len(rows) - self.max_lines} more", "faint"),))
-        return lines + [()] * (self.height - len(lines))
+        titles = self.header(data, width) if self.header else ()
+        if titles:
+            lines.insert(0, titles)
+        omitted = len(rows) - self.max_lines
+        if omitted > 0:
+            lines.append(((f"and {omitted} more", "faint"),))
+        while len(lines) < self.height:
+            lines.append(())
+        return lines
 
 
 def sample_key(data: PanelData) -> tuple[Sample | None, bool]:
@@ -165,6 +192,7 @@ def sample_key(data: PanelData) -> tuple[Sample | None, bool]:
 
 
 def dim(parts: StyledText) -> StyledText:
+    """Make a line faint. The empty part of a bar, its track, keeps its colour."""
     return tuple((content, "track" if role == "track" else "faint") for content, role in parts)
 
 
@@ -179,39 +207,51 @@ def probe_value(status: Status, name: str) -> Any:
 
 
 def format_missing(status: Status, value: Any, what: str) -> list[StyledText]:
-    """The text for an unsupported or unmeasured value; empty if the value exists."""
+    """Return a line that says why a probe has no `value`, or no line if it has one. `what` names what it measures."""
     if isinstance(value, Unsupported):
-        return [((f"not on this node: {text.plain(value.why)}" if value.why else f"no {what} on this node", "dim"),)]
+        message = "not on this node: " + text.plain(value.why) if value.why else f"no {what} on this node"
+        return [((message, "dim"),)]
     if status.sample is None or value is None:
         return [(("not measured yet", "faint"),)]
     return []
 
 
 def format_pair(name: str, value: str, role: str = "text", label: int = 10) -> StyledText:
+    """Return a line with a name, padded to `label` cells, and a value."""
     return ((text.fit(name, label), "dim"), (value, role))
 
 
 def format_gauge(
     name: str, value: float | None, width: int, more: str = "", label: int = 10, reserve: int = 12, role: str = ""
 ) -> StyledText:
-    """A name, a bar and a percentage, followed by `more`, which gets `reserve` cells so that all bars have one length."""
-    space = max(4, min(24, width - label - 6 - reserve))
-    filled, rest = text.bar(value, space)
-    number = text.fit(text.percent(value), 5, right=True)
+    """Return a line with a name, a bar, the percentage `value`, and the text `more`.
+
+    The name gets `label` cells. `more` gets `reserve` cells whatever its length, so that all bars have one length.
+    Without a `role`, the percentage decides the colour of the bar.
+    """
+    number_width = 5
+    space = width - label - number_width - 1 - reserve
+    filled, rest = text.bar(value, max(4, min(24, space)))
+    number = text.fit(text.percent(value), number_width, right=True)
+    number_role = "faint" if value is None else "text"
+    suffix = f" {more}" if more else ""
     return (
         (text.fit(name, label - 1) + " ", "dim"),
         (filled, role or usage_role(value)),
         (rest, "track"),
-        (number, "text" if value is not None else "faint"),
-        (f" {more}" if more else "", "dim"),
+        (number, number_role),
+        (suffix, "dim"),
     )
 
 
 def wrap_pair(name: str, words: Iterable[str], width: int, label: int = 10) -> list[StyledText]:
-    """Wrap words into lines, with the name before the first line."""
+    """Wrap words into lines that are indented by `label` cells. The name stands in the indent of the first line."""
     lines: list[str] = [""]
     for word in map(text.plain, words):
-        if lines[-1] and text.width(lines[-1]) + text.width(word) + 1 > width - label:
+        width_with_word = text.width(lines[-1]) + 1 + text.width(word)
+        if lines[-1] and width_with_word > width - label:
             lines.append("")
         lines[-1] = f"{lines[-1]} {word}".strip()
-    return [format_pair(name if not index else "", line, label=label) for index, line in enumerate(lines)]
+
+    first, *rest = lines
+    return [format_pair(name, first, label=label), *(format_pair("", line, label=label) for line in rest)]

@@ -1,6 +1,7 @@
 """The list of panels on the node screen.
 
-An unsupported probe has no panel and is listed with its reason under "Not on this node". Unknown values are never drawn as zero.
+A probe measures one part of a node's sample, such as `cpu` or `gpus`. An unsupported probe has no panel, and is listed
+with its reason under "Not on this node". Unknown values are never drawn as zero.
 """
 
 from __future__ import annotations
@@ -25,44 +26,54 @@ from .system_panels import format_facts, format_inventory, format_unsupported, i
 
 
 def _if_measured(
-    name: str, rows: Callable[[PanelData, int], list[PanelRow]]
+    probe: str, build_rows: Callable[[PanelData, int], list[PanelRow]]
 ) -> Callable[[PanelData, int], list[PanelRow]]:
-    """The rows of a panel that is hidden unless the probe `name` has a value."""
-    return lambda data, width: _dim_if_stale(data, rows(data, width)) if is_measured(data.status, name) else []
+    """Wrap a panel's `build_rows`, so that the panel is hidden unless `probe` has a value, and dim if that is old."""
+
+    def build_if_measured(data: PanelData, width: int) -> list[PanelRow]:
+        if not is_measured(data.status, probe):
+            return []
+        return _dim_if_stale(data, build_rows(data, width))
+
+    return build_if_measured
 
 
 def _dim_if_stale(data: PanelData, rows: list[PanelRow]) -> list[PanelRow]:
-    return [replace(row, parts=dim(row.parts)) for row in rows] if data.is_stale else rows
+    if not data.is_stale:
+        return rows
+    return [replace(row, parts=dim(row.parts)) for row in rows]
 
 
 def _cores_rows(data: PanelData, width: int) -> list[PanelRow]:
-    # Only this panel shows "not measured yet".
-    return (
-        _dim_if_stale(data, resource_panels.cpu_rows(data, width))
-        if data.status.sample is None or is_measured(data.status, "cpu")
-        else []
-    )
+    """Return the rows of the CPU panel. Before the first sample, it is the one panel that says "not measured yet"."""
+    if data.status.sample is not None and not is_measured(data.status, "cpu"):
+        return []
+    return _dim_if_stale(data, resource_panels.cpu_rows(data, width))
 
 
 def _connection_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """The overview has one line, because the page is about the node."""
+    """Return the rows about the connection. The overview gets only one line, because the page is about the node."""
     trips = data.status.trips
     if data.expanded or trips.avg is None:
         return [PanelRow(line) for line in format_connection(data.status, width)]
-    loss = (f", {text.percent(trips.loss)} lost" if trips.loss else "", "warning")
-    return [PanelRow(((f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}", "text"), loss))]
+
+    round_trip = f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}"
+    loss = f", {text.percent(trips.loss)} lost" if trips.loss else ""
+    return [PanelRow(((round_trip, "text"), (loss, "warning")))]
 
 
 def _jobs_rows(data: PanelData, width: int) -> list[PanelRow]:
     return [PanelRow(line) for line in format_node_jobs(data.jobs, data.availability, data.now, width)]
 
 
+# Each panel has a name, a title, a function for its rows, and one for its cache key. A key contains the second or the
+# day if the panel's text depends on it.
 PANELS: tuple[PanelSpec, ...] = (
     PanelSpec(
         "why",
         "Problems",
         system_panels.problem_rows,
-        lambda view: (view.explanations, view.status.verdict, int(view.now) if view.status.verdict.reasons else 0),
+        lambda data: (data.explanations, data.status.verdict, int(data.now) if data.status.verdict.reasons else 0),
         max_lines=16,
     ),
     PanelSpec("blind", "Blind spots", status_rows(system_panels.format_blind_spots), sample_key, max_lines=6),
@@ -84,14 +95,14 @@ PANELS: tuple[PanelSpec, ...] = (
         "jobs",
         "Jobs",
         _jobs_rows,
-        lambda view: (view.jobs, view.availability, int(view.now) if view.jobs else 0),
+        lambda data: (data.jobs, data.availability, int(data.now) if data.jobs else 0),
         max_lines=5,
     ),
     PanelSpec(
         "processes",
         "Processes",
         processes.process_rows,
-        lambda view: (view.processes, view.order, view.tree, view.shift, view.has_old_processes),
+        lambda data: (data.processes, data.order, data.tree, data.shift, data.has_old_processes),
         max_lines=6,
         show_count=True,
         header=processes.process_titles,
@@ -101,7 +112,7 @@ PANELS: tuple[PanelSpec, ...] = (
         "containers",
         "Containers",
         system_panels.containers_rows,
-        lambda view: view.containers,
+        lambda data: data.containers,
         max_lines=10,
         show_count=True,
     ),
@@ -116,29 +127,32 @@ PANELS: tuple[PanelSpec, ...] = (
         "users",
         "Users",
         _if_measured("users", system_panels.users_rows),
-        lambda view: (sample_key(view), view.uses),
+        lambda data: (sample_key(data), data.uses),
         max_lines=8,
     ),
-    PanelSpec("reach", "Connection", _connection_rows, lambda view: (view.status.sample, view.status.trips)),
-    PanelSpec("facts", "Facts", status_rows(format_facts), lambda view: view.status.facts, max_lines=16),
-    PanelSpec("inventory", "Inventory", status_rows(format_inventory), lambda view: view.status.node),
+    PanelSpec("reach", "Connection", _connection_rows, lambda data: (data.status.sample, data.status.trips)),
+    PanelSpec("facts", "Facts", status_rows(format_facts), lambda data: data.status.facts, max_lines=16),
+    PanelSpec("inventory", "Inventory", status_rows(format_inventory), lambda data: data.status.node),
     PanelSpec("absent", "Not on this node", status_rows(format_unsupported), sample_key),
     PanelSpec(
         "events",
         "Events",
         system_panels.events_rows,
-        lambda view: (view.events, int(view.now) // 86400),
+        lambda data: (data.events, int(data.now) // 86400),
         show_count=True,
     ),
 )
 
 
 def _journal_rows(data: PanelData, width: int) -> list[PanelRow]:
+    """Return the rows of the open journal, or the message of its query, such as an error."""
     result = data.journal
     if result is None:
         return []
-    return [PanelRow(((result.message, result.role),))] if result.message else journal_rows(result.value, width)
+    if result.message:
+        return [PanelRow(((result.message, result.role),))]
+    return journal_rows(result.value, width)
 
 
-JOURNAL = PanelSpec("journal", "Journal", _journal_rows, lambda view: (view.unit, view.journal))
-"""Opened with Enter on a failed unit. Always expanded."""
+JOURNAL = PanelSpec("journal", "Journal", _journal_rows, lambda data: (data.unit, data.journal))
+"""The panel that Enter opens on a failed unit. It is always expanded."""

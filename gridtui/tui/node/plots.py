@@ -1,4 +1,8 @@
-"""The plots of the node screen, and their curves."""
+"""The plots of the node screen, and their curves.
+
+A node's timeline has one track for each series, with a mean and a peak for each point in time. A series is a metric,
+such as `disk`, or a metric of one object, such as `disk:/var` or `gpu:0`. A role, such as `flow3`, names a colour.
+"""
 
 from __future__ import annotations
 
@@ -21,47 +25,91 @@ CHARTS = {
     "load": Chart("load", text.number),
 }
 _PAIRS = {"net": ("rx", "tx"), "disk": ("read", "write")}
+"""The plots that have two series, such as `net.rx` and `net.tx`."""
+_MAIN_METRICS = {"net": "net.rx", "disk": "disk.read", "filesystems": "disk"}
+"""The metric that a plot needs, where it differs from the plot's name."""
 SERIES = frozenset(
     {"cpu", "mem", "net.rx", "net.tx", "disk.read", "disk.write", "gpu", "gpu:", "rtt", "loss", "disk", "disk:", "load"}
 )
+"""All series that the plots need. A name that ends with a colon stands for all objects."""
 MAX_MOUNTS = 3
 """The fullest file systems share a plot. The expanded panel plots any other."""
 
 
 def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
-    def read(series: str) -> Track:
-        return timeline.tracks.get(series, Track())
-
+    """Return the curves of the plot `name`, which is a key of `CHARTS`."""
     if name in _PAIRS:
+        first, second = _PAIRS[name]
         return [
-            Curve(part, read(f"{name}.{part}"), role)
-            for part, role in zip(_PAIRS[name], ("flow3", "second"), strict=True)
+            Curve(first, _read_track(timeline, f"{name}.{first}"), "flow3"),
+            Curve(second, _read_track(timeline, f"{name}.{second}"), "second"),
         ]
-    if name == "gpu" and len(cards := _list_objects(timeline, "gpu")) > 1:
-        labels = sorted(cards, key=lambda label: (len(label), label))
-        return [Curve("", cards[label], f"curve{at % 6}", label[-1]) for at, label in enumerate(labels)]
     if name == "filesystems":
-        mounts = _list_objects(timeline, "disk")
-        fullest = sorted(mounts, key=lambda mount: (-mounts[mount].summarise()[1], mount))[:MAX_MOUNTS]
-        curves = [Curve(_shorten(mount), mounts[mount], f"curve{2 * at}") for at, mount in enumerate(sorted(fullest))]
-        if not curves or _count_values(read("disk")) > 1.1 * max(_count_values(curve.track) for curve in curves) + 2:
-            curves.insert(0, Curve("fullest", read("disk"), "flow0"))  # a recording of version 1 has only this
-        return curves
-    return [Curve("", read(name), "flow3", loss=read("loss").means if name == "rtt" else ())]
+        return _build_fullest_curves(timeline)
+    if name == "gpu":
+        gpus = _list_objects(timeline, "gpu")
+        if len(gpus) > 1:
+            return _build_gpu_curves(gpus)
+
+    loss = _read_track(timeline, "loss").means if name == "rtt" else ()
+    return [Curve("", _read_track(timeline, name), "flow3", loss=loss)]
+
+
+def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
+    """Return one curve per GPU, marked with the last digit of its number."""
+    numbers = sorted(gpus, key=lambda number: (len(number), number))  # `10` comes after `9`
+    curves = []
+    for index, number in enumerate(numbers):
+        role = f"curve{index % 6}"  # the theme has six such colours
+        curves.append(Curve("", gpus[number], role, letter=number[-1]))
+    return curves
+
+
+def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
+    """Return the curves of the file systems with the highest peaks."""
+    tracks = _list_objects(timeline, "disk")
+
+    def rank(mount: str) -> tuple[float, str]:
+        _mean, peak = tracks[mount].summarise()
+        return -peak, mount
+
+    fullest = sorted(tracks, key=rank)[:MAX_MOUNTS]
+    curves = []
+    for index, mount in enumerate(sorted(fullest)):
+        curves.append(Curve(_shorten(mount), tracks[mount], f"curve{2 * index}"))
+
+    # A recording of version 1 has only the series `disk`, for whichever file system was the fullest. Add it if it
+    # covers clearly more time than the single file systems.
+    overall = _read_track(timeline, "disk")
+    most_values = max((_count_values(curve.track) for curve in curves), default=0)
+    if not curves or _count_values(overall) > 1.1 * most_values + 2:
+        curves.insert(0, Curve("fullest", overall, "flow0"))
+    return curves
+
+
+def _read_track(timeline: NodeTimeline, series: str) -> Track:
+    return timeline.tracks.get(series, Track())
 
 
 def build_mount_curves(timeline: NodeTimeline, mount: str) -> list[Curve]:
-    return [Curve(text.plain(mount), timeline.tracks.get(f"disk:{mount}", Track()), "flow3")]
+    """Return the curve of one file system, for the expanded panel."""
+    return [Curve(text.plain(mount), _read_track(timeline, f"disk:{mount}"), "flow3")]
 
 
 def is_shown(name: str, curves: Sequence[Curve], status: Status) -> bool:
-    """Hide what the node has neither now nor in the range. The first plot stays, to show outages."""
-    metric = {"net": "net.rx", "disk": "disk.read", "filesystems": "disk"}.get(name, name)
-    is_measured = status.trips.sent if name == "rtt" else status.sample and metric in status.sample.metrics
-    return name == "cpu" or bool(is_measured) or any(curve.track.means or curve.loss for curve in curves)
+    """Return whether a plot is worth showing: the node has its metric now, or had it in the plotted range."""
+    if name == "cpu":  # the first plot always stays, to show outages
+        return True
+    if name == "rtt":
+        is_measured = bool(status.trips.sent)
+    else:
+        metric = _MAIN_METRICS.get(name, name)
+        is_measured = status.sample is not None and metric in status.sample.metrics
+    return is_measured or any(curve.track.means or curve.loss for curve in curves)
 
 
 def _list_objects(timeline: NodeTimeline, metric: str) -> dict[str, Track]:
+    """Return the tracks of a metric by object: for `disk`, the series `disk:/var` has the key `/var`."""
     prefix = f"{metric}:"
     return {
         name.removeprefix(prefix): track
@@ -71,8 +119,10 @@ def _list_objects(timeline: NodeTimeline, metric: str) -> dict[str, Track]:
 
 
 def _count_values(track: Track) -> int:
-    return sum(value == value for value in track.means)
+    """Return the number of points in time for which a track has a value."""
+    return sum(value == value for value in track.means)  # only NaN differs from itself
 
 
 def _shorten(mount: str) -> str:
+    """Shorten a mount point to twelve characters, keeping its end."""
     return text.plain(mount if len(mount) <= 12 else "…" + mount[-11:])

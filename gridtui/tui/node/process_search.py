@@ -1,4 +1,8 @@
-"""The processes of many nodes in one list. The search runs on this machine, so its words never reach a node."""
+"""The processes of many nodes in one list.
+
+The search runs on this machine, so its words never reach a node. An order is the name of the sort column, and whether
+its usual direction is reversed.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +22,22 @@ from . import processes
 from .survey import SurveyPage
 
 MAX_ROWS = 20_000
-"""Shared equally between the nodes. A node with more contributes its first matches in the current order."""
+"""The most rows in the list, shared equally between the nodes.
+
+A node with more processes contributes its first matches in the current order.
+"""
 
 
 class NodeProcess(NamedTuple):
+    """A row of the list: a process and the node on which it runs."""
+
     node: str
     process: Process
 
 
 class ProcessReply(NamedTuple):
+    """The rows that one node contributes."""
+
     rows: Sequence[NodeProcess]
     complete: bool
     """Whether these are all processes of the node, so that another search needs no query."""
@@ -35,20 +46,26 @@ class ProcessReply(NamedTuple):
 
 
 def _columns(order: tuple[str, bool]) -> list[TableColumn[NodeProcess]]:
-    def column(title: str) -> TableColumn[NodeProcess]:
+    """Return the table's columns. The sort column has an arrow, and is never dropped for lack of space."""
+
+    def build_column(title: str) -> TableColumn[NodeProcess]:
+        arrow = processes.sort_arrow(title, order)
+        format_cell = processes.CELLS[title]
         return TableColumn(
-            processes.sort_arrow(title, order) + title,
-            lambda row: processes.CELLS[title](row.process),
+            arrow + title,
+            lambda row: format_cell(row.process),
             right=title not in ("USER", "S", "COMMAND"),
             min_width=32 if title == "COMMAND" else 10,
-            optional=title in ("USER", "S", "TIME") and not processes.sort_arrow(title, order),
+            optional=title in ("USER", "S", "TIME") and not arrow,
         )
 
     titles = ("PID", "USER", "S", "CPU", "MEM", "TIME", "COMMAND")
-    return [TableColumn("NODE", lambda row: (row.node, "strong")), *map(column, titles)]
+    return [TableColumn("NODE", lambda row: (row.node, "strong")), *map(build_column, titles)]
 
 
 class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
+    """The page that lists and searches the processes of many nodes."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("processes")]
     EMPTY = "no processes to show"
 
@@ -57,6 +74,7 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         super().__init__(nodes, _columns(self._order), lambda row: (row.node, row.process.pid, row.process.started))
         self.filter = search
         self._asked_for = search, self._order
+        """The search and the order for which the incomplete replies were cut."""
 
     @property
     def breadcrumb(self) -> str:
@@ -68,40 +86,55 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         return [row.node] if row else ()
 
     def applies(self, action: str) -> bool:
-        return bool(self.table.rows) or action not in ("open", "signal", "shell", "column_right")
+        if action in ("open", "signal", "shell", "column_right"):
+            return bool(self.table.rows)
+        return True
 
     def search_text(self, row: NodeProcess) -> str:
         return f"{row.node} {processes.search_text(row.process)}"
 
     async def fetch(self, node: str) -> ProcessReply:
-        return await asyncio.to_thread(self._limit, node, await self.context.fleet.queries.top(node, MAX_PROCESSES))
+        node_processes = await self.context.fleet.queries.top(node, MAX_PROCESSES)
+        return await asyncio.to_thread(self._limit, node, node_processes)
 
-    def _limit(self, node: str, matches: Sequence[Process]) -> ProcessReply:
+    def _limit(self, node: str, node_processes: Sequence[Process]) -> ProcessReply:
+        """Return all processes of a node if they fit its share of the rows, otherwise the first matches."""
         quota = max(1, MAX_ROWS // len(self.nodes))
         words = search_words(self.filter)
-        rows = [NodeProcess(node, process) for process in processes.sort_processes(matches, *self._order)]
+        rows = [NodeProcess(node, process) for process in processes.sort_processes(node_processes, *self._order)]
         if len(rows) <= quota:
-            return ProcessReply(rows, True)
-        rows = [row for row in rows if has_words(self.search_text(row), words)]
-        return ProcessReply(rows[:quota], False, max(0, len(rows) - quota))
+            return ProcessReply(rows, complete=True)
+
+        matches = [row for row in rows if has_words(self.search_text(row), words)]
+        return ProcessReply(matches[:quota], complete=False, omitted=max(0, len(matches) - quota))
 
     def build_rows(self, replies: Mapping[str, ProcessReply], problems: Mapping[str, str]) -> Sequence[NodeProcess]:
-        key, descending = processes.SORT_ORDERS[self._order[0]]
-        rows = [row for node in self.nodes if node in replies for row in replies[node].rows]
-        return sorted(rows, key=lambda row: key(row.process), reverse=descending != self._order[1])
+        """Merge the processes of all nodes that have replied, in the current order."""
+        column, is_reversed = self._order
+        key, descending = processes.SORT_ORDERS[column]
+        rows: list[NodeProcess] = []
+        for node in self.nodes:
+            if node in replies:
+                rows += replies[node].rows
+        return sorted(rows, key=lambda row: key(row.process), reverse=descending != is_reversed)
 
     def show(self) -> None:
+        """Redraw the page. After a new search or order, the nodes whose replies were cut are asked again."""
         if self._asked_for != (self.filter, self._order):
-            self._asked_for = self.filter, self._order
-            self.discard(node for node in self.nodes if node in self.replies and not self.replies[node].complete)
+            self._asked_for = (self.filter, self._order)
+            incomplete = [node for node in self.nodes if node in self.replies and not self.replies[node].complete]
+            self.discard(incomplete)
         super().show()
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the numbers of processes, of nodes and of omitted matches."""
         count = len(self.table.rows)
-        chunks = [((f"{count:,} process{'' if count == 1 else 'es'}", "strong"),), self.coverage()]
+        noun = "process" if count == 1 else "processes"
+        chunks = [((f"{count:,} {noun}", "strong"),), self.coverage()]
         omitted = sum(reply.omitted for reply in self.replies.values())
         if omitted:
-            chunks.append(((f"{omitted:,} more: search with {self.context.key('filter_lines')}", "accent"),))
+            search_key = self.context.key("filter_lines")
+            chunks.append(((f"{omitted:,} more: search with {search_key}", "accent"),))
         return chunks
 
     def default_detail(self) -> list[StyledText]:
@@ -129,9 +162,11 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         self._sort(processes.next_order(self._order, 1))
 
     def action_reverse(self) -> None:
-        self._sort((self._order[0], not self._order[1]))
+        column, is_reversed = self._order
+        self._sort((column, not is_reversed))
 
     def _sort(self, order: tuple[str, bool]) -> None:
+        """Show the rows in a new order at once, with the cursor at the top."""
         self._order = order
         self.table.set_columns(_columns(order))
         self.set_rows(self.build_rows(self.replies, self.problems), self.EMPTY, cursor=0)

@@ -1,4 +1,8 @@
-"""The process panel: its columns, sort orders, tree and signal dialogs."""
+"""The process panel: its columns, sort orders, tree and signal dialogs.
+
+An order is a key of `SORT_ORDERS`, and whether its usual direction is reversed. A span is a text with its role, which
+the theme turns into a colour, and a line is a tuple of spans.
+"""
 
 from __future__ import annotations
 
@@ -34,26 +38,49 @@ SORT_ORDERS: Mapping[str, tuple[Callable[[Process], Any], bool]] = {
     "name": (lambda process: ((process.command or process.name).lower(), process.pid), False),
 }
 """The sort key of each column, and whether it sorts in descending order."""
+
+
+def _format_state(process: Process) -> Span:
+    """Return the letter of a process's state, in a colour that says whether it runs or may be stuck."""
+    if process.state == "R":  # running
+        return process.state, "ok"
+    if process.state in "DTZ":  # waiting for I/O, stopped, or a zombie
+        return process.state, "warning"
+    return process.state, "dim"
+
+
+def _format_cpu(process: Process) -> Span:
+    """Return a process's use of the CPU, the brighter the higher it is."""
+    if process.cpu < 0.5:
+        role = "faint"
+    elif process.cpu < 90:
+        role = "text"
+    else:
+        role = "strong"
+    return text.percent(process.cpu), role
+
+
 CELLS: Mapping[str, Callable[[Process], Span]] = {
     "PID": lambda process: (str(process.pid), "dim"),
     "USER": lambda process: (process.user, "dim"),
-    "S": lambda process: (
-        process.state,
-        "ok" if process.state == "R" else "warning" if process.state in "DTZ" else "dim",
-    ),
-    "CPU": lambda process: (
-        text.percent(process.cpu),
-        "faint" if process.cpu < 0.5 else "text" if process.cpu < 90 else "strong",
-    ),
+    "S": _format_state,
+    "CPU": _format_cpu,
     "MEM": lambda process: (text.amount(process.memory), "text" if process.memory else "faint"),
     "TIME": lambda process: (text.age(process.seconds), "dim"),
     "THR": lambda process: (str(process.threads), "dim"),
     "NI": lambda process: (str(process.nice or ""), "dim"),
     "COMMAND": lambda process: (process.command, "text") if process.command else (process.name, "dim"),
 }
+"""The function that formats each column, by its title."""
 _COLUMNS = (
-    *(("PID", 7, 46), ("USER", 9, 0), ("S", 1, 60), ("CPU", 5, 0), ("MEM", 6, 0)),
-    *(("TIME", 7, 62), ("THR", 4, 100), ("NI", 3, 100)),
+    ("PID", 7, 46),
+    ("USER", 9, 0),
+    ("S", 1, 60),
+    ("CPU", 5, 0),
+    ("MEM", 6, 0),
+    ("TIME", 7, 62),
+    ("THR", 4, 100),
+    ("NI", 3, 100),
 )
 """The columns before the command: title, width, and the panel width from which they are shown."""
 MAX_INDENT = 48
@@ -61,21 +88,26 @@ MAX_INDENT = 48
 
 
 def sort_processes(processes: Sequence[Process], order: str, reverse: bool) -> list[Process]:
-    key, largest = SORT_ORDERS[order]
-    return sorted(processes, key=key, reverse=largest != reverse)
+    key, descending = SORT_ORDERS[order]
+    return sorted(processes, key=key, reverse=descending != reverse)
 
 
 def next_order(order: tuple[str, bool], step: int) -> tuple[str, bool]:
-    names = list(SORT_ORDERS)
-    return names[(names.index(order[0]) + step) % len(names)], False
+    """Return the order by the next (`step` 1) or previous (`step` -1) column, in its usual direction."""
+    column, _is_reversed = order
+    columns = list(SORT_ORDERS)
+    next_column = columns[(columns.index(column) + step) % len(columns)]
+    return next_column, False
 
 
 def sort_arrow(title: str, order: tuple[str, bool]) -> str:
-    """The direction of the order if this is the sort column, otherwise ''."""
-    name, reverse = order
-    if title != ("COMMAND" if name == "name" else name.upper()):
+    """Return an arrow for the direction of the order if `title` is that of the sort column, otherwise ""."""
+    column, is_reversed = order
+    sort_title = "COMMAND" if column == "name" else column.upper()
+    if title != sort_title:
         return ""
-    return "▼" if SORT_ORDERS[name][1] != reverse else "▲"
+    _key, descending = SORT_ORDERS[column]
+    return "▼" if descending != is_reversed else "▲"
 
 
 def search_text(process: Process) -> str:
@@ -83,83 +115,105 @@ def search_text(process: Process) -> str:
 
 
 def process_key(process: Process) -> str:
-    """The PID and the start time, because PIDs are reused."""
+    """Identify a process by its PID and its start time, because PIDs are reused."""
     return f"{process.pid}.{process.started}"
 
 
 def build_tree(processes: Sequence[Process]) -> list[tuple[Process, str]]:
-    """Put each process below its parent, with the lines that lead to it. Siblings keep their order."""
+    """Put each process below its parent. Siblings keep their order.
+
+    Return each process with its branch: the lines that are drawn before its name, such as `│  └─ `.
+    """
     children: dict[int, list[Process]] = {}
     for process in processes:
         children.setdefault(process.parent, []).append(process)
     pids = {process.pid for process in processes}
+    roots = [process for process in processes if process.parent not in pids]
+
+    # An entry is a process, its branch, and the indent of its children. The stack is filled in reverse, so that the
+    # first one comes out first. Every process is tried as a root in the end, because the reuse of a PID during a
+    # reading can produce a cycle, which no root leads to.
+    stack = [(root, "", "") for root in reversed([*roots, *processes])]
     rows: dict[int, tuple[Process, str]] = {}
-    # Every process is tried as a root in the end: PID reuse during a reading can produce a cycle.
-    stack = [
-        (root, "", "")
-        for root in reversed([*(process for process in processes if process.parent not in pids), *processes])
-    ]
     while stack:
         process, branch, indent = stack.pop()
-        if process.pid not in rows:
-            rows[process.pid] = process, branch
-            for at, child in enumerate(reversed(children.get(process.pid, ()))):
-                stack.append(
-                    (child, indent + ("├─ " if at else "└─ "), (indent + ("│  " if at else "   "))[:MAX_INDENT])
-                )
+        if process.pid in rows:
+            continue
+        rows[process.pid] = (process, branch)
+        for index, child in enumerate(reversed(children.get(process.pid, ()))):
+            is_last_child = index == 0
+            child_branch = indent + ("└─ " if is_last_child else "├─ ")
+            child_indent = indent + ("   " if is_last_child else "│  ")
+            stack.append((child, child_branch, child_indent[:MAX_INDENT]))
     return list(rows.values())
 
 
 def process_titles(data: PanelData, width: int) -> StyledText:
-    """The column titles, with an arrow on the sort column; empty if there is no list."""
-    if data.processes is None or data.processes.message:
+    """Return the column titles, with an arrow on the sort column, or nothing if there is no list.
+
+    The time of an old list takes the place of the title COMMAND.
+    """
+    result = data.processes
+    if result is None or result.message:
         return ()
 
-    def heading(title: str) -> Span:
+    def format_title(title: str) -> Span:
         arrow = sort_arrow(title, data.order)
-        return arrow + title, "header-sort" if arrow else "header"
+        role = "header-sort" if arrow else "header"
+        return arrow + title, role
 
     if data.has_old_processes:
-        form = "%H:%M:%S" if data.now - data.processes.time < 43200 else "%b %-d %H:%M"
-        return (
-            *_fit_columns(heading, width),
-            (time.strftime(f"as of {form}", time.localtime(data.processes.time)), "warning"),
-        )
-    return (*_fit_columns(heading, width), heading("COMMAND"))
+        is_recent = data.now - result.time < 12 * 3600
+        time_format = "%H:%M:%S" if is_recent else "%b %-d %H:%M"
+        last_title = ("as of " + time.strftime(time_format, time.localtime(result.time)), "warning")
+    else:
+        last_title = format_title("COMMAND")
+    return (*_fit_columns(format_title, width), last_title)
 
 
 def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
+    """Return the rows of the process panel, or the message of its query. A row's item is a process and its branch."""
     result = data.processes
     if result is None:
         return []
     if result.message:
         return [PanelRow(((result.message, result.role),))]
+
     processes = sort_processes(result.value or (), *data.order)
-    shade = dim if data.has_old_processes else tuple
-    return LazyRows(
-        build_tree(processes) if data.tree and data.expanded else [(process, "") for process in processes],
-        lambda row: shade(
-            _line(row[0] if data.expanded else replace(row[0], command=row[0].name), row[1], width, data.shift)
-        ),
-        lambda row: search_text(row[0]),
-        lambda row: process_key(row[0]),
-    )
+    is_tree = data.tree and data.expanded
+    items = build_tree(processes) if is_tree else [(process, "") for process in processes]
+
+    def format_item(item: tuple[Process, str]) -> StyledText:
+        process, branch = item
+        if not data.expanded:  # the overview shows the name instead of the command line
+            process = replace(process, command=process.name)
+        line = _format_line(process, branch, width, data.shift)
+        return dim(line) if data.has_old_processes else line
+
+    return LazyRows(items, format_item, lambda item: search_text(item[0]), lambda item: process_key(item[0]))
 
 
-def _fit_columns(cell: Callable[[str], Span], cells: int) -> Iterator[Span]:
-    for title, width, needed in _COLUMNS:
-        if cells >= needed:
-            content, role = cell(title)
+def _fit_columns(format_cell: Callable[[str], Span], panel_width: int) -> Iterator[Span]:
+    """Yield the padded cells of the columns before the command, as far as the panel is wide enough for them."""
+    for title, width, min_panel_width in _COLUMNS:
+        if panel_width >= min_panel_width:
+            content, role = format_cell(title)
             yield text.fit(content, width, right=title != "USER") + " ", role
 
 
-def _line(process: Process, branch: str, width: int, shift: int) -> StyledText:
-    command, role = CELLS["COMMAND"](process)
-    command = ("…" if shift else "") + text.window(text.plain(command), shift, width)
-    return (*_fit_columns(lambda title: CELLS[title](process), width), (branch, "faint"), (command, role))
+def _format_line(process: Process, branch: str, width: int, shift: int) -> StyledText:
+    """Return the line of a process. `branch` is its part of the tree, and its command is scrolled by `shift` cells."""
+    command, command_role = CELLS["COMMAND"](process)
+    visible_part = text.window(text.plain(command), shift, width)
+    if shift:
+        visible_part = "…" + visible_part
+    cells = _fit_columns(lambda title: CELLS[title](process), width)
+    return (*cells, (branch, "faint"), (visible_part, command_role))
 
 
 class SignalLines(Lines):
+    """The list of signals, each with its effect."""
+
     def on_mount(self) -> None:
         self.reload_lines(len(SIGNALS))
 
@@ -169,7 +223,7 @@ class SignalLines(Lines):
 
 
 class SignalScreen(Dialog[str | None]):
-    """Returns the selected signal, or None if cancelled."""
+    """The dialog that asks which signal to send. Its result is the signal's name, or None if it is cancelled."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("signals")]
 
@@ -190,7 +244,8 @@ class SignalScreen(Dialog[str | None]):
     @on(Lines.Chosen)
     def action_send(self) -> None:
         if self.is_active:
-            self.dismiss(list(SIGNALS)[self.query_one(SignalLines).cursor])
+            index = self.query_one(SignalLines).cursor
+            self.dismiss(list(SIGNALS)[index])
 
     def action_no(self) -> None:
         if self.is_active:
@@ -198,40 +253,58 @@ class SignalScreen(Dialog[str | None]):
 
 
 def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: Callable[[], object]) -> None:
-    """Let the user select and confirm a signal, send it and show the result."""
-    target = text.plain(f"{process.pid} {process.name} of {process.user or 'an unknown user'}")
-    warning = "" if process.ours else "Another user owns this process: the signal is sent with sudo."
+    """Let the user select and confirm a signal, send it and show the result. Call `on_sent` if it was sent."""
 
-    def chosen(signal: str | None) -> None:
+    def confirm_signal(signal: str | None) -> None:
         if signal is None:
             return
-        lines = [(target, "strong"), (f"on {text.plain(node)}", "text"), (f"{signal}: {SIGNALS[signal]}.", "text")]
-        if process.command:  # shown here, but never part of the stored `target`
-            lines.insert(1, (process.command, "dim"))
-        if warning:
-            lines.append((warning, "warning"))
         confirm(
             context.app,
             f"Send {signal}?",
-            lines,
-            lambda: context.app.run_worker(send(signal), group="signal"),
+            _preview_signal(node, process, signal),
+            lambda: context.app.run_worker(_send_signal(context, node, process, signal, on_sent), group="signal"),
             lambda: context.app.notify("nothing was sent", timeout=3),
         )
 
-    async def send(signal: str) -> None:
-        try:
-            if node not in context.fleet.nodes:
-                raise UsageError("not sent: the node is no longer in the inventory")
-            done = await context.fleet.changes.signal(
-                node, process, signal, sudo=not process.ours, ask=None if process.ours else context.ask_sudo
-            )
-        except GridtuiError as error:
-            context.activity.record_change(f"{signal} to {target}", [node], str(error))
-            context.app.notify(str(error), severity="error")
-            return
-        context.activity.record_change(f"{signal} to {target}", [node], "" if done.ok else done.text, audited=True)
-        context.app.notify(f"{signal} to {target}: {done.text}", severity="information" if done.ok else "error")
-        if done.ok:
-            on_sent()
+    context.app.push_screen(SignalScreen("Send a signal", "to " + _describe_process(process)), confirm_signal)
 
-    context.app.push_screen(SignalScreen("Send a signal", f"to {target}"), chosen)
+
+def _describe_process(process: Process) -> str:
+    """Return a text such as `812 nginx of root`. It is stored, so it omits the command line, which may hold secrets."""
+    user = process.user or "an unknown user"
+    return text.plain(f"{process.pid} {process.name} of {user}")
+
+
+def _preview_signal(node: str, process: Process, signal: str) -> list[Span]:
+    """Return the lines of the confirmation."""
+    lines = [(_describe_process(process), "strong")]
+    if process.command:
+        lines.append((process.command, "dim"))
+    lines.append(("on " + text.plain(node), "text"))
+    lines.append((f"{signal}: {SIGNALS[signal]}.", "text"))
+    if not process.ours:
+        lines.append(("Another user owns this process: the signal is sent with sudo.", "warning"))
+    return lines
+
+
+async def _send_signal(
+    context: DashboardContext, node: str, process: Process, signal: str, on_sent: Callable[[], object]
+) -> None:
+    """Send a signal, record it in the activity log and tell the user the result."""
+    action = f"{signal} to " + _describe_process(process)
+    needs_sudo = not process.ours
+    ask_password = context.ask_sudo if needs_sudo else None
+    try:
+        if node not in context.fleet.nodes:
+            raise UsageError("not sent: the node is no longer in the inventory")
+        result = await context.fleet.changes.signal(node, process, signal, sudo=needs_sudo, ask=ask_password)
+    except GridtuiError as error:
+        context.activity.record_change(action, [node], str(error))
+        context.app.notify(str(error), severity="error")
+        return
+
+    failure = "" if result.ok else result.text
+    context.activity.record_change(action, [node], failure, audited=True)
+    context.app.notify(f"{action}: {result.text}", severity="information" if result.ok else "error")
+    if result.ok:
+        on_sent()

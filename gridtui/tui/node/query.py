@@ -24,13 +24,27 @@ class QueryResult:
     value: Any = None
     message: str = ""
     role: str = "warning"
+    """The colour of the message."""
     time: float = 0.0
     """When the value was read."""
     is_outdated: bool = False
-    """A later query has failed."""
+    """Whether a later query has failed, so that this value is only the last known one."""
 
 
 LOADING = QueryResult(message="loading …", role="faint")
+
+
+async def _fetch_result(query: Callable[[], Awaitable[Any]], if_empty: str) -> QueryResult:
+    """Await a query, and return its value, or a message for an error, a timeout or an empty value."""
+    try:
+        value = await asyncio.wait_for(query(), QUERY_TIMEOUT)
+    except GridtuiError as error:
+        return QueryResult(message=text.plain(str(error)))
+    except TimeoutError:
+        return QueryResult(message=f"the node did not answer in {QUERY_TIMEOUT:.0f} s")
+    if if_empty and not value:
+        return QueryResult(message=if_empty)
+    return QueryResult(value)
 
 
 class NodeQuery:
@@ -44,6 +58,7 @@ class NodeQuery:
         self.rested_at = 0.0
         """The earliest monotonic time for an automatic repeat."""
         self._generation = 0
+        """Counts the resets, so that a running query can tell that its result is no longer wanted."""
         self._in_progress = False
 
     @property
@@ -58,7 +73,10 @@ class NodeQuery:
         self._in_progress = False
 
     async def run(self, query: Callable[[], Awaitable[Any]], if_empty: str = "") -> None:
-        """Run the query unless it is in progress. An error becomes the result's message, as does `if_empty` for an empty value."""
+        """Run the query and store its result, unless it is already in progress.
+
+        An error becomes the result's message. So does `if_empty`, if it is given and the value is empty.
+        """
         if self._in_progress:
             return
         generation = self._generation
@@ -67,21 +85,20 @@ class NodeQuery:
         if self.result is None:
             self.result = LOADING
             self._on_change()
+
         try:
-            value = await asyncio.wait_for(query(), QUERY_TIMEOUT)
-            result = QueryResult(value) if value or not if_empty else QueryResult(message=if_empty)
-        except GridtuiError as error:
-            result = QueryResult(message=text.plain(str(error)))
-        except TimeoutError:
-            result = QueryResult(message=f"the node did not answer in {QUERY_TIMEOUT:.0f} s")
+            result = await _fetch_result(query, if_empty)
         finally:
             if generation == self._generation:
                 self._in_progress = False
-        if generation == self._generation:
-            if self._clock and result.value:
-                result = replace(result, time=self._clock())
-            elif self._clock and self.result.value:
-                result = replace(self.result, is_outdated=True)
-            now = time.monotonic()
-            self.result, self.rested_at = result, now + REST_FACTOR * (now - started)
-            self._on_change()
+        if generation != self._generation:  # there was a reset in the meantime
+            return
+
+        if self._clock and result.value:
+            result = replace(result, time=self._clock())
+        elif self._clock and self.result.value:  # keep the last value
+            result = replace(self.result, is_outdated=True)
+        now = time.monotonic()
+        self.result = result
+        self.rested_at = now + REST_FACTOR * (now - started)
+        self._on_change()

@@ -1,11 +1,17 @@
-"""Node panels for CPU, memory, pressure, network, sensors, GPUs and storage."""
+"""Node panels for CPU, memory, pressure, network, sensors, GPUs and storage.
+
+Each function returns the lines of a panel that is `width` cells wide. A line is a tuple of (text, role) pairs, and the
+theme turns a role into a colour. `probe_value` returns one part of the node's last sample. If that part has no value,
+`format_missing` returns a line that says why.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any
 
-from ...model import PingMethod, Status
+from ...model import PingMethod, Sample, Status
 from ...model import size as in_bytes
 from ..fleet.summary import METHODS
 from ..kit import text
@@ -16,60 +22,80 @@ from .panel_text import MAX_LINES, PanelData, PanelRow, format_gauge, format_mis
 MAX_BAR_LINES = 8
 """If bars would need more lines than this in the overview, each core gets one glyph instead."""
 _CORE_WIDTH = 17
+"""The least width of a core's number, bar and percentage."""
+_CORE_TEXT_WIDTH = 11
+"""The part of that which is not the bar."""
+_CORES_PER_BLOCK = 8
+"""The number of glyphs between two blanks."""
+_MIN_PERCENT = 0.5
+"""Smaller shares would be shown as 0%, and are left out where they are optional."""
 _TICKS = "▁▂▃▄▅▆▇"
 
 
 def format_cpu(status: Status, width: int, expanded: bool = False) -> list[StyledText]:
-    """CPU time by kind, the load, then each core. If `expanded`, every core gets a bar."""
-    value = probe_value(status, "cpu")
-    lines = format_missing(status, value, "CPU figures")
-    if lines:
-        return lines
-    kinds = (("user", value.user), ("sys", value.system), ("wait", value.iowait), ("steal", value.steal))
-    summary: list[Span] = []
-    for name, percent in kinds:
-        if name in ("user", "sys") or (percent or 0) >= 0.5:
-            summary += [(f"{name} ", "dim"), (f"{text.percent(percent)} ", "text")]
-    lines = [tuple(summary)]
+    """Return the CPU time by kind, the load, and then each core. If `expanded`, every core gets a bar."""
+    cpu = probe_value(status, "cpu")
+    missing = format_missing(status, cpu, "CPU figures")
+    if missing:
+        return missing
+
+    shares = [("user", cpu.user), ("sys", cpu.system)]
+    for name, percent in (("wait", cpu.iowait), ("steal", cpu.steal)):
+        if percent is not None and percent >= _MIN_PERCENT:
+            shares.append((name, percent))
+    shares_line: list[Span] = []
+    for name, percent in shares:
+        shares_line += [(f"{name} ", "dim"), (text.percent(percent) + " ", "text")]
+
     metrics = status.sample.metrics if status.sample else {}
     loads = "  ".join(text.number(metrics.get(name)) for name in ("load", "load5", "load15"))
-    lines.append(format_pair("load", f"{loads}   on {value.count} CPUs", label=5))
-    return lines + format_cores(value.cores, width, expanded)
+    load_line = format_pair("load", f"{loads}   on {cpu.count} CPUs", label=5)
+    return [tuple(shares_line), load_line, *format_cores(cpu.cores, width, expanded)]
 
 
 def format_cores(cores: Sequence[Any], width: int, expanded: bool = False) -> list[StyledText]:
-    """Bars in as many columns as fit, or one glyph per core if there are too many."""
+    """Return a bar for each core, in as many columns as fit, or one glyph per core if there are too many."""
     if not cores:
         return []
-    columns = max(1, min(8 if expanded else 4, width // _CORE_WIDTH))
-    rows = -(-len(cores) // columns)
-    if rows > MAX_BAR_LINES and not expanded:
+    max_columns = 8 if expanded else 4
+    column_count = max(1, min(max_columns, width // _CORE_WIDTH))
+    row_count = math.ceil(len(cores) / column_count)
+    if row_count > MAX_BAR_LINES and not expanded:
         return _core_blocks(cores, width)
-    cell = width // columns
+
+    bar_width = max(3, width // column_count - _CORE_TEXT_WIDTH)
     lines: list[StyledText] = []
-    for row in range(rows):
-        parts: list[Span] = []
-        for core in cores[row::rows]:
-            filled, rest = text.bar(core.share, max(3, cell - 11))
-            parts += [(f"{core.number:>3} ", "dim"), (filled, usage_role(core.share)), (rest, "track")]
-            parts.append((text.fit(text.percent(core.share), 5, right=True) + "  ", "text"))
-        lines.append(tuple(parts))
+    for row in range(row_count):
+        spans: list[Span] = []
+        for core in cores[row::row_count]:  # the cores are numbered down the columns
+            filled, rest = text.bar(core.share, bar_width)
+            percent = text.fit(text.percent(core.share), 5, right=True)
+            spans += [(f"{core.number:>3} ", "dim"), (filled, usage_role(core.share)), (rest, "track")]
+            spans.append((percent + "  ", "text"))
+        lines.append(tuple(spans))
     return lines
 
 
 def _core_blocks(cores: Sequence[Any], width: int) -> list[StyledText]:
-    """`  0 ▁▁▃▇▁▁▁▂ ▁▁▁▁▁▅▁▁`: each line starts with the number of its first core."""
-    per_line = max(1, (width - 5) // 9) * 8
+    """Return one glyph per core, in lines such as `  0 ▁▁▃▇▁▁▁▂ ▁▁▁▁▁▅▁▁` that start with their first core's number."""
+    blocks_per_line = max(1, (width - 5) // (_CORES_PER_BLOCK + 1))
+    cores_per_line = blocks_per_line * _CORES_PER_BLOCK
     lines: list[StyledText] = []
-    for start in range(0, len(cores), per_line):
-        line = cores[start : start + per_line]
-        glyphs = [(("" if at % 8 else " ") + _core_glyph(core), usage_role(core.share)) for at, core in enumerate(line)]
-        lines.append(((f"{line[0].number:>4}", "dim"), *glyphs))
+    for start in range(0, len(cores), cores_per_line):
+        spans = [(f"{cores[start].number:>4}", "dim")]
+        for index, core in enumerate(cores[start : start + cores_per_line]):
+            gap = " " if index % _CORES_PER_BLOCK == 0 else ""
+            spans.append((gap + _core_glyph(core), usage_role(core.share)))
+        lines.append(tuple(spans))
     return lines
 
 
 def _core_glyph(core: Any) -> str:
-    return text.UNKNOWN if core.share is None else _TICKS[min(6, int(core.share / 100 * 6.999))]
+    """Return the one of the seven `_TICKS` whose height shows how busy a core is."""
+    if core.share is None:
+        return text.UNKNOWN
+    step = int(core.share / 100 * 6.999)  # just under 7, so that 100 % is still the last step
+    return _TICKS[min(6, step)]
 
 
 def cpu_rows(data: PanelData, width: int) -> list[PanelRow]:
@@ -77,176 +103,210 @@ def cpu_rows(data: PanelData, width: int) -> list[PanelRow]:
 
 
 def format_memory(status: Status, width: int) -> list[StyledText]:
+    """Return the use of memory and swap."""
+    memory = probe_value(status, "memory")
+    missing = format_missing(status, memory, "memory figures")
+    if missing:
+        return missing
+
     metrics = status.sample.metrics if status.sample else {}
-    value = probe_value(status, "memory")
-    lines = format_missing(status, value, "memory figures")
-    if lines:
-        return lines
-    lines = [format_gauge("memory", metrics.get("mem"), width, "of " + in_bytes(value.total))]
-    lines.append(
-        format_pair("", f"{in_bytes(value.available)} free, {in_bytes(value.cached + value.buffers)} caches", "dim")
-    )
-    if value.swap_total:
-        lines.append(format_gauge("swap", metrics.get("swap"), width, "of " + in_bytes(value.swap_total)))
+    free = in_bytes(memory.available)
+    caches = in_bytes(memory.cached + memory.buffers)
+    lines = [
+        format_gauge("memory", metrics.get("mem"), width, "of " + in_bytes(memory.total)),
+        format_pair("", f"{free} free, {caches} caches", "dim"),
+    ]
+    if memory.swap_total:
+        lines.append(format_gauge("swap", metrics.get("swap"), width, "of " + in_bytes(memory.swap_total)))
     else:
         lines.append(format_pair("swap", "none", "dim"))
     return lines
 
 
 def format_pressure(status: Status, width: int) -> list[StyledText]:
-    """The share of the last 10 s in which some tasks waited, and in which all did."""
-    value = probe_value(status, "pressure")
-    lines = format_missing(status, value, "pressure information")
-    if lines:
-        return lines
-    kinds = (("cpu", value.cpu, None), ("memory", value.memory, value.memory_full), ("io", value.io, value.io_full))
-    return [
-        format_gauge(name, some, width, f"all {text.percent(full)}" if (full or 0) >= 0.5 else "")
-        for name, some, full in kinds
-        if some is not None
-    ]
+    """Return, for each resource, the share of the last 10 s in which some tasks waited for it, and in which all did."""
+    pressure = probe_value(status, "pressure")
+    missing = format_missing(status, pressure, "pressure information")
+    if missing:
+        return missing
 
-
-def format_network(status: Status, cells: int) -> list[StyledText]:
-    """Each interface's throughput and errors."""
-    value = probe_value(status, "network")
-    lines = format_missing(status, value, "interfaces")
-    if lines:
-        return lines
-    longest = min(15, max((text.width(interface.name) for interface in value), default=1))
+    resources = (
+        ("cpu", pressure.cpu, None),
+        ("memory", pressure.memory, pressure.memory_full),
+        ("io", pressure.io, pressure.io_full),
+    )
     lines = []
-    for interface in value:
-        parts: list[Span] = [
-            (text.fit(interface.name, longest), "dim"),
-            (f" {text.amount(interface.received):>5} ↓ {text.amount(interface.sent):>5} ↑", "text"),
-        ]
+    for name, some_waited, all_waited in resources:
+        if some_waited is None:
+            continue
+        note = ""
+        if all_waited is not None and all_waited >= _MIN_PERCENT:
+            note = "all " + text.percent(all_waited)
+        lines.append(format_gauge(name, some_waited, width, note))
+    return lines
+
+
+def format_network(status: Status, width: int) -> list[StyledText]:
+    """Return each interface's throughput and errors."""
+    interfaces = probe_value(status, "network")
+    missing = format_missing(status, interfaces, "interfaces")
+    if missing:
+        return missing
+
+    longest_name = max((text.width(interface.name) for interface in interfaces), default=1)
+    name_width = min(15, longest_name)
+    lines: list[StyledText] = []
+    for interface in interfaces:
+        received = text.amount(interface.received)
+        sent = text.amount(interface.sent)
+        spans = [(text.fit(interface.name, name_width), "dim"), (f" {received:>5} ↓ {sent:>5} ↑", "text")]
         if interface.errors:
-            parts.append((f"  {interface.errors:.1f} errors/s", "warning"))
-        lines.append(tuple(parts))
+            spans.append((f"  {interface.errors:.1f} errors/s", "warning"))
+        lines.append(tuple(spans))
     return lines
 
 
 def format_connection(status: Status, width: int) -> list[StyledText]:
-    """Round-trip times, the cost of a sample and the clock offset."""
+    """Return the round-trip times of pings, the cost of a sample, and the offset of the node's clock."""
     trips = status.trips
     lines: list[StyledText] = []
     if trips.method is PingMethod.LOCAL:
         lines.append((("this machine, nothing to measure", "dim"),))
     elif trips.sent:
-        lines.append(format_pair("measured", f"by {METHODS[trips.method][0]}, {trips.sent} sent"))
+        method, _reason = METHODS[trips.method]
+        lines.append(format_pair("measured", f"by {method}, {trips.sent} sent"))
         lines.append(format_pair("average", text.seconds(trips.avg)))
         lines.append(format_pair("range", f"{text.seconds(trips.min)} to {text.seconds(trips.max)}"))
         lines.append(format_pair("jitter", text.seconds(trips.jitter)))
         if trips.loss:
             lines.append(format_pair("loss", text.percent(trips.loss), "warning"))
+
     sample = status.sample
-    if sample is not None:
-        cost = sample.cost
-        cpu_time = "CPU unknown" if cost.node_cpu is None else f"{cost.node_cpu * 1000:.1f} ms node CPU"
-        summary = f"{cpu_time}, {in_bytes(cost.bytes)}, in {text.seconds(cost.seconds)}"
-        if trips.method is PingMethod.NONE:
-            summary = f"from Prometheus {text.plain(sample.parts.get('target', ''))}"
-        lines += [
-            format_pair("sample" if not at else "", part)
-            for at, part in enumerate(text.wrap(summary, max(12, width - 10)))
-        ]
-        clock = sample.metrics.get("clock")
-        if clock is not None:
-            lines.append(format_pair("clock", _format_clock_offset(clock)))
+    if sample is None:
+        return lines
+    first, *rest = text.wrap(_describe_sample(sample, trips.method), max(12, width - 10))
+    lines.append(format_pair("sample", first))
+    lines += [format_pair("", line) for line in rest]
+
+    clock_offset = sample.metrics.get("clock")
+    if clock_offset is not None:
+        lines.append(format_pair("clock", _format_clock_offset(clock_offset)))
     return lines
 
 
-def _format_clock_offset(clock: float) -> str:
-    """The offset of a node's clock from the controller's."""
-    if abs(clock) < 0.001:
+def _describe_sample(sample: Sample, method: PingMethod) -> str:
+    """Return what it cost to take a sample, or its source if it came from Prometheus."""
+    if method is PingMethod.NONE:
+        return "from Prometheus " + text.plain(sample.parts.get("target", ""))
+    cost = sample.cost
+    cpu_time = "CPU unknown" if cost.node_cpu is None else f"{cost.node_cpu * 1000:.1f} ms node CPU"
+    return f"{cpu_time}, {in_bytes(cost.bytes)}, in {text.seconds(cost.seconds)}"
+
+
+def _format_clock_offset(seconds: float) -> str:
+    """Describe how far a node's clock is ahead of this machine's, or behind it."""
+    if abs(seconds) < 0.001:
         return "in sync"
-    return f"{text.seconds(abs(clock))} {'ahead' if clock > 0 else 'behind'}"
+    distance = text.seconds(abs(seconds))
+    direction = "ahead" if seconds > 0 else "behind"
+    return f"{distance} {direction}"
 
 
 def format_temperatures(status: Status, width: int) -> list[StyledText]:
-    """Sensors, hottest first."""
-    value = probe_value(status, "temperatures")
-    lines = format_missing(status, value, "sensors")
-    if lines:
-        return lines
-    lines = []
-    for sensor in sorted(value, key=lambda sensor: -sensor.celsius):
-        limit = f" critical at {text.degrees(sensor.critical)}" if sensor.critical else ""
-        role = "critical" if sensor.critical and sensor.celsius >= sensor.critical else "text"
-        name = text.fit(sensor.sensor, max(8, min(26, width - 24)))
-        lines.append(
-            ((name, "dim"), (f" {text.fit(text.degrees(sensor.celsius), 5, right=True)}", role), (limit, "faint"))
-        )
+    """Return each sensor's temperature and critical limit, the hottest first."""
+    sensors = probe_value(status, "temperatures")
+    missing = format_missing(status, sensors, "sensors")
+    if missing:
+        return missing
+
+    name_width = max(8, min(26, width - 24))
+    lines: list[StyledText] = []
+    for sensor in sorted(sensors, key=lambda sensor: -sensor.celsius):
+        name = text.fit(sensor.sensor, name_width)
+        degrees = text.fit(text.degrees(sensor.celsius), 5, right=True)
+        is_too_hot = sensor.critical and sensor.celsius >= sensor.critical
+        role = "critical" if is_too_hot else "text"
+        limit = " critical at " + text.degrees(sensor.critical) if sensor.critical else ""
+        lines.append(((name, "dim"), (f" {degrees}", role), (limit, "faint")))
     return lines
 
 
 def format_gpus(status: Status, width: int) -> list[StyledText]:
-    """Each GPU's use, memory, temperature and power."""
-    value = probe_value(status, "gpus")
-    lines = format_missing(status, value, "GPU")
-    if lines:
-        return lines
-    lines = []
-    for number, gpu in enumerate(value):
+    """Return each GPU's use, memory, temperature and power."""
+    gpus = probe_value(status, "gpus")
+    missing = format_missing(status, gpus, "GPU")
+    if missing:
+        return missing
+
+    lines: list[StyledText] = []
+    for number, gpu in enumerate(gpus):
         lines.append(((f"{number} ", "dim"), (text.plain(gpu.name), "text")))
-        lines.append(format_gauge("  use", gpu.share, width, f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"))
+        heat_and_power = f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"
+        lines.append(format_gauge("  use", gpu.share, width, heat_and_power))
         if gpu.memory:
-            used = None if gpu.memory_used is None else 100 * gpu.memory_used / gpu.memory
-            lines.append(format_gauge("  memory", used, width, f"of {in_bytes(gpu.memory)}"))
+            percent_used = None if gpu.memory_used is None else 100 * gpu.memory_used / gpu.memory
+            lines.append(format_gauge("  memory", percent_used, width, "of " + in_bytes(gpu.memory)))
     return lines
 
 
 def format_disks(status: Status, width: int) -> list[StyledText]:
-    """Each disk's throughput and utilisation."""
-    value = probe_value(status, "disks")
-    lines = format_missing(status, value, "disks")
-    if lines:
-        return lines
-    name = max(8, min(16, width - 30))
-    return [
-        (
-            (text.fit(disk.name, name), "dim"),
-            (f" {text.amount(disk.read):>5} r {text.amount(disk.written):>5} w", "text"),
-            (f"  {text.percent(disk.busy):>4} busy", "dim"),
-        )
-        for disk in value
-    ]
+    """Return each disk's throughput and utilisation."""
+    disks = probe_value(status, "disks")
+    missing = format_missing(status, disks, "disks")
+    if missing:
+        return missing
+
+    name_width = max(8, min(16, width - 30))
+    lines: list[StyledText] = []
+    for disk in disks:
+        name = text.fit(disk.name, name_width)
+        read = text.amount(disk.read)
+        written = text.amount(disk.written)
+        busy = text.percent(disk.busy)
+        lines.append(((name, "dim"), (f" {read:>5} r {written:>5} w", "text"), (f"  {busy:>4} busy", "dim")))
+    return lines
 
 
 def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """Local file systems, fullest first."""
-    value = probe_value(data.status, "filesystems")
-    lines = format_missing(data.status, value, "local file systems")
-    if lines:
-        return [PanelRow(parts) for parts in lines]
-    fullest = sorted(value, key=lambda filesystem: -filesystem.percent)
-    longest = max((text.width(filesystem.mount) for filesystem in fullest[:MAX_LINES]), default=8)
-    label = max(8, min(20 if width < 80 else 40, longest + 1, width // 3))
+    """Return a row for each local file system, the fullest first. Its key is the mount point."""
+    filesystems = probe_value(data.status, "filesystems")
+    missing = format_missing(data.status, filesystems, "local file systems")
+    if missing:
+        return [PanelRow(line) for line in missing]
+
+    filesystems = sorted(filesystems, key=lambda filesystem: -filesystem.percent)
+    is_wide = width >= 80
+    longest_mount = max((text.width(filesystem.mount) for filesystem in filesystems[:MAX_LINES]), default=8)
+    mount_limit = 40 if is_wide else 20
+    mount_width = max(8, min(mount_limit, longest_mount + 1, width // 3))
+    details_width = max(12, width // 3)
+
+    # The bar of a file system with a confirmed problem has the colour of that problem.
+    problem_roles = {}
+    for reason in data.status.verdict.reasons:
+        if reason.rule == "disk" and not reason.soft:
+            problem_roles[reason.object] = STATE_ROLES[reason.state]
+
     rows = []
-    reasons = data.status.verdict.reasons
-    roles = {
-        reason.object: STATE_ROLES[reason.state] for reason in reasons if reason.rule == "disk" and not reason.soft
-    }
-    for filesystem in fullest:
-        more = f"{in_bytes(filesystem.free)} free"
-        if width >= 80:
-            more += f" of {in_bytes(filesystem.size)}, {filesystem.type}"
-        if filesystem.read_only:
-            more = f"read-only, {more}"
-        if filesystem.inodes_percent is not None and filesystem.inodes_percent > max(50.0, filesystem.percent):
-            more = f"inodes {text.percent(filesystem.inodes_percent)}, {more}"
-        rows.append(
-            PanelRow(
-                format_gauge(
-                    filesystem.mount,
-                    filesystem.percent,
-                    width,
-                    more,
-                    label,
-                    max(12, width // 3),
-                    roles.get(filesystem.mount, ""),
-                ),
-                filesystem.mount,
-            )
-        )
+    for filesystem in filesystems:
+        details = _describe_filesystem(filesystem, is_wide)
+        role = problem_roles.get(filesystem.mount, "")
+        gauge = format_gauge(filesystem.mount, filesystem.percent, width, details, mount_width, details_width, role)
+        rows.append(PanelRow(gauge, filesystem.mount))
     return rows
+
+
+def _describe_filesystem(filesystem: Any, is_wide: bool) -> str:
+    """Return the text after a file system's bar. Inodes are named only if they will run out before the space."""
+    details = []
+    inodes = filesystem.inodes_percent
+    if inodes is not None and inodes > max(50.0, filesystem.percent):
+        details.append("inodes " + text.percent(inodes))
+    if filesystem.read_only:
+        details.append("read-only")
+
+    free = in_bytes(filesystem.free) + " free"
+    if is_wide:
+        free += f" of {in_bytes(filesystem.size)}, {filesystem.type}"
+    details.append(free)
+    return ", ".join(details)

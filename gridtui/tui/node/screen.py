@@ -1,6 +1,11 @@
 """The node screen: state, plots, panels and events of one node.
 
 The focused panel can be expanded to fill the screen. It then becomes a list with a cursor and a filter.
+
+Most panels show the monitor's last sample. Processes, containers, journals and the node's uses need a query of their
+own, which this screen runs. A line of text is a list of chunks, a chunk is a tuple of (text, role) pairs, and the theme
+turns a role into a colour. The methods `action_…` are called for keys, and `command_…` for the dashboard's command
+line.
 """
 
 from __future__ import annotations
@@ -45,15 +50,20 @@ OVERVIEW_PAUSE = 6.0
 USES_PAUSE = 15.0
 """Seconds between two queries of who uses the node."""
 KEPT_PROCESS_LISTS = 20
+"""The number of nodes whose last process list is kept, to show it while they are unreachable."""
 SHIFT_STEP = 24
+"""The cells by which one key scrolls the command lines sideways."""
 _BY_NAME = {spec.name: spec for spec in (*panels.PANELS, panels.JOURNAL)}
 
 _PROCESS_ACTIONS = ("signal", "process_tree", "column_left", "column_right", "reverse", "shift_left", "shift_right")
 
 
 class NodeScreen(Page):
+    """The page of one node. It shows either the overview of all panels or one expanded panel."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("node")]
-    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (MIN_AIRY_HEIGHT, "-airy"), (50, "-high")]  # noqa: RUF012 - Textual's declaration
+    # Textual declares this without `ClassVar`.
+    VERTICAL_BREAKPOINTS = [*Page.VERTICAL_BREAKPOINTS, (MIN_AIRY_HEIGHT, "-airy"), (50, "-high")]  # noqa: RUF012
     plots: PagePlots
 
     def __init__(self, name: str) -> None:
@@ -64,9 +74,13 @@ class NodeScreen(Page):
         self._uses = NodeQuery(self._query_changed)
         self._journal = NodeQuery(self._query_changed)
         self._unit = ""
+        """The systemd unit whose journal was opened last."""
         self._order = ("cpu", False)
+        """The sort column of the process list, and whether its order is reversed."""
         self._tree = False
+        """Whether the expanded process list is a tree."""
         self._shift = 0
+        """The cells by which the command lines are scrolled sideways."""
         self._expanded: list[str] = []
         """The stack of expanded panels; the last one is visible."""
         self._events: tuple[Event, ...] = ()
@@ -84,31 +98,39 @@ class NodeScreen(Page):
         return self.node
 
     @property
+    def _visible_panel(self) -> str:
+        """The name of the panel that fills the screen, or "" in the overview."""
+        return self._expanded[-1] if self._expanded else ""
+
+    @property
     def subview(self) -> str:
+        """The breadcrumb of the expanded panel, or "" in the overview."""
         if not self._expanded:
             return ""
-        return (
-            f"journal of {self._unit}"
-            if self._expanded[-1] == "journal"
-            else _BY_NAME[self._expanded[-1]].title.lower()
-        )
+        if self._visible_panel == "journal":
+            return f"journal of {self._unit}"
+        return _BY_NAME[self._visible_panel].title.lower()
 
     def close_subview(self) -> None:
-        self._leave()
+        self._leave_panel()
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         if action in _PROCESS_ACTIONS:
-            return self._process() is not None
+            return self._selected_process() is not None
         if action == "expand" and self._expanded:
-            return self._expanded[-1] == "units" and bool(self._selected_unit())
+            return self._visible_panel == "units" and bool(self._selected_unit())
         if action == "filter_lines":
             return bool(self._expanded) or isinstance(self.focused, NodePanel)
         if action in ("next_node", "previous_node"):
             return len(self.context.fleet.nodes) > 1
-        return action not in ("processes", "containers") or action not in self._expanded
+        if action in ("processes", "containers"):
+            return action not in self._expanded
+        return True
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        process = self._process()
+        """Return what the user can copy to the clipboard, as (label, text)."""
+        process = self._selected_process()
         if process:
             return [("command line", process.command), ("pid", str(process.pid))]
         return [("unit", self._selected_unit())]
@@ -132,27 +154,38 @@ class NodeScreen(Page):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
+        """Show the current data. `changed` is true if states or facts have changed, and not only numbers."""
         context = self.context
         node = self.node
         status = context.feed.fresh_status(node)
         if changed:
-            log = context.fleet.live.log()
-            self._events = tuple(
-                event for event in log if getattr(event, "node", "") == node and event_text.is_listed(event)
-            )
+            own_events = (event for event in context.fleet.live.log() if getattr(event, "node", "") == node)
+            self._events = tuple(event for event in own_events if event_text.is_listed(event))
         context.queue.read_node(node)
-        self._summarise(status)
+
+        self._show_summary(status)
         data = self._panel_data(status)
-        (self.query_one(ExpandedPanel) if self._expanded else self.query_one(NodeOverview)).set_data(data)
+        if self._expanded:
+            self.query_one(ExpandedPanel).set_data(data)
+        else:
+            self.query_one(NodeOverview).set_data(data)
         self.plots.update(changed)
 
     def _request_plots(self) -> PlotRequest:
-        cells = self.query_one("#expanded-plot" if self._expanded else "#plot-cpu", Plot).cells
-        self.plots.bar.display = self._expanded in ([], ["filesystems"])
-        return PlotRequest((self.node,), plots.SERIES, cells * self.plots.bar.display)
+        """Return which history to load, and show the time bar only if there are plots.
+
+        Of the expanded panels, only that of the file systems has a plot.
+        """
+        plot_id = "#expanded-plot" if self._expanded else "#plot-cpu"
+        cells = self.query_one(plot_id, Plot).cells
+        self.plots.bar.display = not self._expanded or self._expanded == ["filesystems"]
+        if not self.plots.bar.display:
+            cells = 0
+        return PlotRequest((self.node,), plots.SERIES, cells)
 
     @on(Lines.Moved)
     def _draw_plots(self) -> None:
+        """Draw the loaded history: all plots of the overview, or the plot of the selected file system."""
         timeline = self.plots.timeline.nodes.get(self.node)
         if timeline is None or not self.plots.bar.display:
             return
@@ -170,79 +203,112 @@ class NodeScreen(Page):
             plot.show(curves, axis, note)
 
     def _panel_data(self, status: Status) -> PanelData:
-        queue = self.context.queue
+        """Collect all that the panels show."""
+        context = self.context
         return PanelData(
-            status,
-            self.context.clock(),
-            tuple(self.context.fleet.live.explain_verdict(self.node)),
-            self._events,
-            tuple(queue.on_node),
-            queue.availability.get(self.node),
-            None if self.context.feed.replay else self._processes.result,
-            self._containers.result,
-            self._unit,
-            self._journal.result,
-            bool(self._expanded),
-            self._order,
-            self._tree,
-            self._shift,
-            self._uses.result,
-            is_stale(status, self.context.clock(), self.context.fleet.settings.intervals.fast) or not status.reach.up,
+            status=status,
+            now=context.clock(),
+            explanations=tuple(context.fleet.live.explain_verdict(self.node)),
+            events=self._events,
+            jobs=tuple(context.queue.on_node),
+            availability=context.queue.availability.get(self.node),
+            processes=None if context.feed.replay else self._processes.result,
+            containers=self._containers.result,
+            unit=self._unit,
+            journal=self._journal.result,
+            expanded=bool(self._expanded),
+            order=self._order,
+            tree=self._tree,
+            shift=self._shift,
+            uses=self._uses.result,
+            is_stale=self._is_sample_old(status, context.clock()),
         )
 
+    def _is_sample_old(self, status: Status, now: float) -> bool:
+        """Return whether the node's last sample no longer describes the present."""
+        return not status.reach.up or is_stale(status, now, self.context.fleet.settings.intervals.fast)
+
     def _query_changed(self) -> None:
+        """Keep the latest process list for later visits, and redraw the page."""
         result = self._processes.result
         if result and result.value:
-            kept = self.context.processes
-            kept.pop(self.node, None)
-            kept[self.node] = result
-            for name in list(kept)[:-KEPT_PROCESS_LISTS]:
-                del kept[name]
+            # Inserting the node again makes it the newest entry. The oldest ones are dropped.
+            kept_lists = self.context.processes
+            kept_lists.pop(self.node, None)
+            kept_lists[self.node] = result
+            for name in list(kept_lists)[:-KEPT_PROCESS_LISTS]:
+                del kept_lists[name]
+
         if self.is_mounted and self.is_current:
             with self.app.batch_update():
                 self.update_view(False)
 
-    def _summarise(self, status: Status) -> None:
-        context = self.context
-        now = context.clock()
-        style = display_state(status)
-        verdict = status.verdict
-        sample = status.sample
-        facts = status.facts
-        first: list[StyledText] = [
-            ((f"{style.glyph} ", style.role), (text.plain(self.node), "strong")),
+    def _show_summary(self, status: Status) -> None:
+        """Fill the two lines at the top of the page."""
+        now = self.context.clock()
+        first_line = self._describe_machine(status, now)
+        second_line = self._describe_health(status, now)
+        self.query_one("#summary", TextLine).show((first_line, self.status_chunks()), (second_line, ()))
+
+    def _describe_machine(self, status: Status, now: float) -> list[StyledText]:
+        """Return the node's name, address, uptime and system. The age of an old sample replaces the uptime."""
+        state = display_state(status)
+        chunks: list[StyledText] = [
+            ((f"{state.glyph} ", state.role), (text.plain(self.node), "strong")),
             ((text.plain(status.node.public("address")), "dim"),),
         ]
-        is_old = not status.reach.up or is_stale(status, now, context.fleet.settings.intervals.fast)
-        if sample is not None and is_old and context.feed.replay is None:
-            first.append(((f"last sample {text.age(now - sample.time)} ago", "warning"),))
-        elif sample is not None and (up := sample.metrics.get("uptime")) is not None:
-            first.append((("up ", "dim"), (text.age(up), "text")))
+
+        sample = status.sample
+        if sample is not None:
+            uptime = sample.metrics.get("uptime")
+            if self._is_sample_old(status, now) and self.context.feed.replay is None:
+                age = text.age(now - sample.time)
+                chunks.append(((f"last sample {age} ago", "warning"),))
+            elif uptime is not None:
+                chunks.append((("up ", "dim"), (text.age(uptime), "text")))
+
+        facts = status.facts
         if facts is not None:
-            about = (facts.os_name, facts.kernel, f"{facts.cpus} CPUs" if facts.cpus else "")
-            first += [((text.plain(fact), "dim"),) for fact in about if fact]
-        since = f"for {text.age(now - verdict.problem_since)}" if verdict.since else ""
-        second: list[StyledText] = [((f"{style.label} {since}".rstrip(), style.role),)]
+            cpus = f"{facts.cpus} CPUs" if facts.cpus else ""
+            about = (facts.os_name, facts.kernel, cpus)
+            chunks += [((text.plain(fact), "dim"),) for fact in about if fact]
+        return chunks
+
+    def _describe_health(self, status: Status, now: float) -> list[StyledText]:
+        """Return the node's state, how long it has lasted, and the reasons unless a panel shows them."""
+        state = display_state(status)
+        verdict = status.verdict
+        reach = status.reach
+        chunks: list[StyledText] = []
+
         if self.node not in self.context.fleet.nodes:
-            second = [(("removed from the inventory", "warning"),)]
-        elif status.reach.failed is not None and status.reach.error and not verdict.reasons:
-            second.append(((text.plain(status.reach.error), "text"),))
-        for reason in verdict.reasons if self._expanded else ():  # otherwise the panel `why` shows them
-            second.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (" (pending)" * reason.soft, "dim")))
-        if status.reach.needs_login:
-            second.append(((context.key("retry"), "key"), (" logs in", "text")))
-        if not verdict.reasons and status.reach.up:
-            second.append((("no problems", "dim"),))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
+            chunks.append((("removed from the inventory", "warning"),))
+        else:
+            label = state.label
+            if verdict.since:
+                label += " for " + text.age(now - verdict.problem_since)
+            chunks.append(((label.rstrip(), state.role),))
+            if reach.failed is not None and reach.error and not verdict.reasons:
+                chunks.append(((text.plain(reach.error), "text"),))
+
+        if self._expanded:  # in the overview, the panel "Problems" shows the reasons
+            for reason in verdict.reasons:
+                note = " (pending)" if reason.soft else ""
+                chunks.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (note, "dim")))
+        if reach.needs_login:
+            chunks.append(((self.context.key("retry"), "key"), (" logs in", "text")))
+        if not verdict.reasons and reach.up:
+            chunks.append((("no problems", "dim"),))
+        return chunks
 
     # ---- expanded panels ----
 
     def action_expand(self) -> None:
         """Expand the focused panel, or open the selected row of an expanded one."""
         if self._expanded:
-            self._enter()
-        elif isinstance(panel := self.focused, NodePanel):
-            self._expand(panel.spec.name)
+            self._open_selected_row()
+        elif isinstance(self.focused, NodePanel):
+            self._expand(self.focused.spec.name)
         else:
             self.focus_next(NodePanel)
 
@@ -251,7 +317,8 @@ class NodeScreen(Page):
         self._expand(event.panel_name)
 
     @on(Lines.Chosen)
-    def _enter(self) -> None:
+    def _open_selected_row(self) -> None:
+        """Open a unit's journal, a file system's use of space, or the signals for a process."""
         key = self.query_one(ExpandedPanel).lines.key
         match self._expanded[-1]:
             case "units" if key:
@@ -263,6 +330,7 @@ class NodeScreen(Page):
                 self.action_signal()
 
     def _expand(self, name: str) -> None:
+        """Let a panel fill the screen, above any that is already expanded."""
         if name in self._expanded:
             return
         self.context.navigator.forward.clear()
@@ -270,6 +338,7 @@ class NodeScreen(Page):
         self._show_expanded()
 
     def _show_expanded(self) -> None:
+        """Redraw the page after the stack of expanded panels has changed."""
         self.set_class(bool(self._expanded), "-expanded")
         self.show_breadcrumbs()
         self._shift = 0
@@ -279,7 +348,7 @@ class NodeScreen(Page):
         self.update_view(True)
         self.plots.draw()
 
-    def _leave(self) -> None:
+    def _leave_panel(self) -> None:
         """Collapse the top panel and add it to the forward history."""
         expanded = tuple(self._expanded)
         unit = self._unit
@@ -299,6 +368,7 @@ class NodeScreen(Page):
         self._show_expanded()
 
     def _collapse(self) -> None:
+        """Close the top panel. Back in the overview, that panel gets the focus."""
         name = self._expanded.pop()
         if name == "journal":
             self._journal.reset()
@@ -308,17 +378,19 @@ class NodeScreen(Page):
             self.set_focus(panel if panel.display else self.query_one("#body"))
 
     def action_back(self) -> None:
+        """Go back one step: clear the filter, or else leave the expanded panel, or else close the page."""
         panel = self.query_one(ExpandedPanel)
         if self._expanded and (panel.filtered or isinstance(self.focused, Input)):
             panel.clear_filter()
         elif self._expanded:
-            self._leave()
+            self._leave_panel()
         elif self.is_active:  # the key may repeat before the screen closes
             self.dismiss(None)
 
     def action_filter_lines(self) -> None:
-        if not self._expanded and isinstance(panel := self.focused, NodePanel):
-            self._expand(panel.spec.name)
+        """Open the filter of the expanded panel. A focused panel is expanded first."""
+        if not self._expanded and isinstance(self.focused, NodePanel):
+            self._expand(self.focused.spec.name)
         if self._expanded:
             self.query_one(ExpandedPanel).open_filter()
         else:
@@ -330,37 +402,44 @@ class NodeScreen(Page):
     # ---- queries ----
 
     def _start_query(self, query: NodeQuery, fetch: Callable[[], Awaitable[object]], if_empty: str = "") -> None:
+        """Run a query in the background. `if_empty` is the message for an empty result."""
         self.run_worker(query.run(fetch, if_empty), group="query")
 
     def action_processes(self) -> None:
-        if self._expanded and self._expanded[-1] == "processes":
-            self._leave()
+        """Expand the process list, or leave it if it is expanded."""
+        if self._visible_panel == "processes":
+            self._leave_panel()
         else:
             self._expanded.clear()
             self._query_processes()
             self._expand("processes")
 
     def _refresh_processes(self) -> None:
+        """Query the node's processes and its uses again if that is due. A timer calls this."""
         if not self.is_current:
             return
-        feed = self.context.feed
-        pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
+
         if self._processes.active:
-            is_due = time.monotonic() >= self._processes.rested_at + pause
-        else:  # with Prometheus, nobody has asked for a login
-            status = feed.status(self.node)
-            is_due = (
-                feed.replay is None
-                and status.reach.up
-                and status.sample is not None
-                and feed.fleet.live.ping_method is not PingMethod.NONE
-            )
-        if not (is_due or self._processes.active or feed.replay):
-            self._processes.result = self.context.processes.get(self.node)
-        if is_due:
-            self._query_processes()
-            if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
-                self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
+            pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
+            if time.monotonic() < self._processes.rested_at + pause:
+                return
+        elif not self._can_query_unasked():
+            if not self.context.feed.replay:
+                self._processes.result = self.context.processes.get(self.node)  # the list of an earlier visit
+            return
+
+        self._query_processes()
+        if not self._uses.active or time.monotonic() >= self._uses.rested_at + USES_PAUSE:
+            self._start_query(self._uses, lambda: self.context.fleet.queries.list_uses(self.node))
+
+    def _can_query_unasked(self) -> bool:
+        """Return whether the page may query the node without being asked to: the monitor is logged in to it."""
+        feed = self.context.feed
+        status = feed.status(self.node)
+        if feed.replay is not None or not status.reach.up or status.sample is None:
+            return False
+        # Without pings, the metrics come from Prometheus, and nobody has asked for a login.
+        return feed.fleet.live.ping_method is not PingMethod.NONE
 
     def _query_processes(self) -> None:
         node = self.node
@@ -370,8 +449,9 @@ class NodeScreen(Page):
         )
 
     def action_containers(self) -> None:
-        if self._expanded and self._expanded[-1] == "containers":
-            self._leave()
+        """Expand the list of containers, or leave it if it is expanded."""
+        if self._visible_panel == "containers":
+            self._leave_panel()
             self._containers.reset()
         else:
             self._expanded.clear()
@@ -392,32 +472,36 @@ class NodeScreen(Page):
     # ---- processes ----
 
     def action_column_left(self) -> None:
-        self._sort(-1)
+        self._sort_by_neighbour(-1)
 
     def action_column_right(self) -> None:
-        self._sort(1)
+        self._sort_by_neighbour(1)
 
-    def _sort(self, step: int) -> None:
+    def _sort_by_neighbour(self, step: int) -> None:
+        """Sort the processes by the next (`step` 1) or previous (`step` -1) column."""
         if not self._processes.active:
-            self._toast(f"nothing to sort: press {self.context.key('processes')} to list processes")
+            key = self.context.key("processes")
+            self._toast(f"nothing to sort: press {key} to list processes")
             return
         self._set_order(processes.next_order(self._order, step))
 
     def action_reverse(self) -> None:
-        self._set_order((self._order[0], not self._order[1]))
+        column, is_reversed = self._order
+        self._set_order((column, not is_reversed))
 
     def _set_order(self, order: tuple[str, bool]) -> None:
         self._order = order
         self.update_view(False)
-        if self._process():
+        if self._selected_process():
             self.query_one(ExpandedPanel).lines.move_cursor(0)
 
     def action_process_tree(self) -> None:
-        listed = self._expanded[-1:] == ["processes"]
-        self._tree = not (listed and self._tree)
-        if listed:
+        """Switch the expanded processes between list and tree, or else expand them as a tree."""
+        if self._visible_panel == "processes":
+            self._tree = not self._tree
             self.update_view(False)
         else:
+            self._tree = True
             self.action_processes()
 
     def action_shift_left(self) -> None:
@@ -425,26 +509,32 @@ class NodeScreen(Page):
         self.update_view(False)
 
     def action_shift_right(self) -> None:
-        process = self._process()
+        """Scroll the command lines to the right, but keep the end of the selected one visible."""
+        process = self._selected_process()
         if process:
-            self._shift = max(0, min(self._shift + SHIFT_STEP, text.width(process.command) - SHIFT_STEP))
+            max_shift = text.width(process.command) - SHIFT_STEP
+            self._shift = max(0, min(self._shift + SHIFT_STEP, max_shift))
             self.update_view(False)
 
-    def _process(self) -> Process | None:
+    def _selected_process(self) -> Process | None:
         return self.query_one(ExpandedPanel).process if self._expanded else None
 
     def action_signal(self) -> None:
-        process = self._process()
+        process = self._selected_process()
         if process is None:
-            self._toast(f"no process selected: press {self.context.key('processes')} to list processes")
+            key = self.context.key("processes")
+            self._toast(f"no process selected: press {key} to list processes")
         else:
             ask_signal(self.context, self.node, process, self._query_processes)
 
     # ---- keys ----
 
     def _selected_unit(self) -> str:
-        """The unit under the cursor or of the open journal, or the only one in the focused panel."""
-        if self._expanded[-1:] == ["units"]:
+        """Return the systemd unit that keys act on, or "" if there is none.
+
+        That is the unit under the cursor, the only one in the focused panel, or the one whose journal is open.
+        """
+        if self._visible_panel == "units":
             return self.query_one(ExpandedPanel).lines.key
         if self.focused is not None and self.focused.id == "panel-units":
             units = probe_value(self.context.feed.status(self.node), "units")
@@ -452,10 +542,10 @@ class NodeScreen(Page):
         return self._unit if "journal" in self._expanded else ""
 
     def action_logs(self) -> None:
+        """Open the logs of the selected unit or container, or else those of the whole node."""
         container = self.query_one(ExpandedPanel).lines.item if "containers" in self._expanded else None
-        self.context.navigator.open_logs(
-            [self.node], unit=self._selected_unit(), container=container.name if container else ""
-        )
+        container_name = container.name if container else ""
+        self.context.navigator.open_logs([self.node], unit=self._selected_unit(), container=container_name)
 
     def action_services(self) -> None:
         try:
@@ -497,21 +587,24 @@ class NodeScreen(Page):
         self.context.navigator.open_events()
 
     def action_next_node(self) -> None:
-        self._step(1)
+        self._show_neighbour(1)
 
     def action_previous_node(self) -> None:
-        self._step(-1)
+        self._show_neighbour(-1)
 
-    def _step(self, step: int) -> None:
-        other = self.context.navigator.neighbour(self.node, step)
-        if other is not None and other != self.node:
-            self.context.navigator.forward.clear()
-            self.node = other
-            for query in (self._processes, self._containers, self._uses, self._journal):
-                query.reset()
-            # These panels showed query results of the previous node.
-            if {"processes", "containers", "journal"} & {*self._expanded}:
-                self._expanded.clear()
-                self._show_expanded()
-                self.set_focus(self.query_one("#body"))
-            self.on_screen_resume()
+    def _show_neighbour(self, step: int) -> None:
+        """Switch the page to the next (`step` 1) or previous (`step` -1) node of the fleet screen."""
+        neighbour = self.context.navigator.neighbour(self.node, step)
+        if neighbour is None or neighbour == self.node:
+            return
+
+        self.context.navigator.forward.clear()
+        self.node = neighbour
+        for query in (self._processes, self._containers, self._uses, self._journal):
+            query.reset()
+        # These panels showed query results of the previous node.
+        if any(name in self._expanded for name in ("processes", "containers", "journal")):
+            self._expanded.clear()
+            self._show_expanded()
+            self.set_focus(self.query_one("#body"))
+        self.on_screen_resume()

@@ -1,4 +1,8 @@
-"""The base of pages that repeat one query on many nodes and merge the replies into a table."""
+"""The base of pages that repeat one query on many nodes and merge the replies into a table.
+
+A line of text is a list of chunks, a chunk is a tuple of (text, role) pairs, and the theme turns a role into a colour.
+`fold` shortens a list of node names, for example to `pi[01-03]`.
+"""
 
 from __future__ import annotations
 
@@ -21,36 +25,50 @@ from .query import REST_FACTOR
 
 ReplyT = TypeVar("ReplyT")
 WAITING = "no reply yet"
-"""Marks a node in `SurveyPage.problems` that has no problem so far."""
+"""The entry in `SurveyPage.problems` for a node that has neither replied nor failed so far."""
 START_RATE = 100
 """Queries started per second. There is no limit on concurrency, because frozen nodes would use it up."""
 REPEAT_RATE = 10
 """Queries per second on average: large fleets are refreshed less often."""
 MAX_NOTES = 3
+"""The most lines above the table that say what is missing from it."""
 
 
 def group_nodes(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str], limit: int) -> list[str]:
-    """At most `limit` lines such as `no systemd: pi[01-03]`, the most common reason first."""
+    """Group nodes by their reason, and return lines such as `no systemd: pi[01-03]`, the most common reason first.
+
+    `reasons` has a text for each node. If there are more than `limit` groups, the last line is `other` with all the
+    rest.
+    """
     return list(_describe_groups(reasons, fold, limit).values())
 
 
 def _describe_groups(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str], limit: int) -> dict[str, str]:
     """Return the lines of `group_nodes` by their reason."""
-    groups: dict[str, list[str]] = {}
+    nodes_by_reason: dict[str, list[str]] = {}
     for node, reason in reasons.items():
-        groups.setdefault(reason, []).append(node)
-    ranked = sorted(groups.items(), key=lambda group: (-len(group[1]), group[0]))
-    if len(ranked) > limit:
-        ranked[limit - 1 :] = [("other", [node for _, nodes in ranked[limit - 1 :] for node in nodes])]
-    return {reason: text.plain(f"{reason}: {fold(nodes)}") for reason, nodes in ranked}
+        nodes_by_reason.setdefault(reason, []).append(node)
+    ranked = sorted(nodes_by_reason, key=lambda reason: (-len(nodes_by_reason[reason]), reason))
+
+    groups = [(reason, nodes_by_reason[reason]) for reason in ranked]
+    if len(groups) > limit:
+        other_nodes = []
+        for _reason, nodes in groups[limit - 1 :]:
+            other_nodes += nodes
+        groups = [*groups[: limit - 1], ("other", other_nodes)]
+    return {reason: text.plain(f"{reason}: {fold(nodes)}") for reason, nodes in groups}
 
 
 class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
-    """Nodes are queried independently of each other, and only while the page is visible."""
+    """A table that is built from the replies of many nodes. Subclasses implement `fetch` and `build_rows`.
+
+    The nodes are queried again and again, independently of each other, and only while the page is visible.
+    """
 
     INTERVAL: ClassVar[float] = 5.0
     """The minimum number of seconds between queries of one node."""
     EMPTY: ClassVar[str]
+    """The text of a table without rows."""
 
     def __init__(
         self, nodes: Sequence[str], columns: Sequence[TableColumn[RowT]], key: Callable[[RowT], Hashable]
@@ -61,15 +79,21 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         self.problems = dict.fromkeys(nodes, WAITING)
         """The reason for each node that is not in `replies`."""
         self._due: dict[str, float] = {}
+        """For each node, the monotonic time of its next query. A node without an entry is due now.
+
+        While a query runs, the entry also means that its reply is still wanted.
+        """
         self._asking: set[str] = set()
+        """The nodes whose query is running or about to start."""
         self._outdated = asyncio.Event()
+        """Set when the rows have to be built again."""
 
     async def fetch(self, node: str) -> ReplyT:
         """Query one node. May raise GridtuiError."""
         raise NotImplementedError
 
     def build_rows(self, replies: Mapping[str, ReplyT], problems: Mapping[str, str]) -> Sequence[RowT]:
-        """Runs in a thread."""
+        """Merge the replies into the rows of the table. This runs in a thread."""
         raise NotImplementedError
 
     def list_notes(self) -> Mapping[str, str]:
@@ -84,10 +108,14 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         return [node for node in self.selected_nodes if node in self.context.fleet.nodes]
 
     def coverage(self) -> StyledText:
-        """`on web01`, `on 12 nodes` or `on 9 of 12 nodes`."""
+        """Say which nodes the table covers: `on web01`, `on 12 nodes` or `on 9 of 12 nodes`."""
         if len(self.nodes) == 1:
-            return ((f"on {text.plain(self.nodes[0])}", "dim"),)
-        return ((f"on {f'{len(self.replies)} of ' if self.problems else ''}{len(self.nodes)} nodes", "dim"),)
+            covered = text.plain(self.nodes[0])
+        elif self.problems:
+            covered = f"{len(self.replies)} of {len(self.nodes)} nodes"
+        else:
+            covered = f"{len(self.nodes)} nodes"
+        return ((f"on {covered}", "dim"),)
 
     def compose(self) -> ComposeResult:
         summary, *rest = super().compose()
@@ -105,6 +133,7 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         self.show()
 
     def rebuild(self) -> None:
+        """Have the rows built again soon, in the background."""
         self._outdated.set()
 
     def reload(self, nodes: Iterable[str]) -> None:
@@ -122,7 +151,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         self.context.navigator.open_services(self.nodes, unit)
 
     def action_refresh_list(self) -> None:
-        self.reload({*self.nodes} - self._asking)
+        """Query all nodes now, except those that are being queried."""
+        self.reload(set(self.nodes) - self._asking)
         self._poll()
 
     def action_show_node(self) -> None:
@@ -135,12 +165,14 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         self.rebuild()
 
     def _set_problem(self, node: str, problem: str) -> None:
+        """Record why a node has no reply, and drop its previous one."""
         if self.problems.get(node) != problem:
             self.replies.pop(node, None)
             self.problems[node] = problem
             self.rebuild()
 
     def _find_obstacle(self, node: str) -> str:
+        """Return why a node cannot be queried now, or "" if it can."""
         if self.context.feed.replay is not None:
             return "not available in a replay"
         if node not in self.context.fleet.nodes:
@@ -148,9 +180,12 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         reach = self.context.feed.status(node).reach
         if reach.method is PingMethod.NONE:  # Prometheus does not know whether SSH works
             return ""
-        return "" if reach.up else "still connecting" if reach.pending else "unreachable"
+        if reach.up:
+            return ""
+        return "still connecting" if reach.pending else "unreachable"
 
     def _poll(self) -> None:
+        """Start the queries that are due, and record why the unavailable nodes cannot be queried."""
         now = time.monotonic()
         due = []
         for node in self.nodes:
@@ -165,35 +200,65 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             self.run_worker(partial(self._ask_all, due), group="survey")  # type: ignore[arg-type]
 
     async def _ask_all(self, nodes: Sequence[str]) -> None:
+        """Query these nodes at the same time, but start only `START_RATE` queries per second."""
         async with asyncio.TaskGroup() as group:
             for node in nodes:
                 group.create_task(self._ask(node))
-                await asyncio.sleep(1 / START_RATE if self.is_current else 0)
+                pause = 1 / START_RATE if self.is_current else 0  # a hidden page skips its queries
+                await asyncio.sleep(pause)
 
     async def _ask(self, node: str) -> None:
+        """Query one node, store its reply or its error, and schedule its next query."""
         if self.is_current and not self._find_obstacle(node):
-            started = self._due[node] = time.monotonic()
+            started = time.monotonic()
+            self._due[node] = started  # `reload` removes this if the reply is no longer wanted
             try:
-                store = partial(self.set_reply, node, await self.fetch(node))
+                reply = await self.fetch(node)
             except GridtuiError as error:
-                store = partial(self._set_problem, node, text.strip_address(error.message))
-            if node in self._due:
-                store()
-                now = time.monotonic()
-                self._due[node] = now + max(self.INTERVAL, len(self.nodes) / REPEAT_RATE, REST_FACTOR * (now - started))
+                if node in self._due:
+                    self._set_problem(node, text.strip_address(error.message))
+                    self._schedule_query(node, started)
+            else:
+                if node in self._due:
+                    self.set_reply(node, reply)
+                    self._schedule_query(node, started)
         self._asking.discard(node)
 
+    def _schedule_query(self, node: str, last_started: float) -> None:
+        """Set the time of a node's next query. Many nodes or a slow last query make the pause longer."""
+        now = time.monotonic()
+        pause = max(self.INTERVAL, len(self.nodes) / REPEAT_RATE, REST_FACTOR * (now - last_started))
+        self._due[node] = now + pause
+
     async def _merge(self) -> None:
-        while await self._outdated.wait():
+        """Build and show the rows whenever `rebuild` asks for it, for as long as the page exists."""
+        while True:
+            await self._outdated.wait()
             self._outdated.clear()
             started = time.monotonic()
             rows = await asyncio.to_thread(self.build_rows, dict(self.replies), dict(self.problems))
-            if len(self.query("#summary, #notes, #detail")) < 3:
-                return  # the page is being removed
-            notes = _describe_groups({**self.list_notes(), **self.problems}, self.context.fleet.fold, MAX_NOTES)
-            line = self.query_one("#notes", TextLine)
-            line.styles.height = len(notes)
-            styled = [(note, "dim" if reason is WAITING else "warning") for reason, note in notes.items()]
-            line.show(*(([(chunk,)], ()) for chunk in styled))
-            self.set_rows(rows, "loading …" if WAITING in self.problems.values() else self.EMPTY)
-            await asyncio.sleep(min(1.0, 0.05 + REST_FACTOR * (time.monotonic() - started)))
+            is_being_removed = len(self.query("#summary, #notes, #detail")) < 3
+            if is_being_removed:
+                return
+
+            self._show_survey_notes()
+            is_loading = WAITING in self.problems.values()
+            self.set_rows(rows, "loading …" if is_loading else self.EMPTY)
+
+            # Rest in proportion to the work, so that a flood of replies does not block the keys.
+            elapsed = time.monotonic() - started
+            await asyncio.sleep(min(1.0, 0.05 + REST_FACTOR * elapsed))
+
+    def _show_survey_notes(self) -> None:
+        """Show above the table which nodes are missing from it or incomplete, and why."""
+        reasons = {**self.list_notes(), **self.problems}
+        notes = _describe_groups(reasons, self.context.fleet.fold, MAX_NOTES)
+        lines = []
+        for reason, note in notes.items():
+            role = "dim" if reason is WAITING else "warning"
+            chunk = ((note, role),)
+            lines.append(([chunk], ()))  # the left and the right part of a line
+
+        widget = self.query_one("#notes", TextLine)
+        widget.styles.height = len(lines)
+        widget.show(*lines)

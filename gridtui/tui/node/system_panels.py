@@ -1,4 +1,11 @@
-"""Node panels for facts, inventory, containers, events, units, users and problems."""
+"""Node panels for facts, inventory, containers, events, units, users and problems.
+
+Each function returns the lines of a panel that is `width` cells wide. A line is a tuple of (text, role) pairs, and the
+theme turns a role into a colour. `probe_value` returns one part of the node's last sample. If that part has no value,
+`format_missing` returns a line that says why.
+
+A reason is a problem that a health rule has found. It is soft, or pending, until enough samples have confirmed it.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +25,9 @@ from .panel_text import LazyRows, PanelData, PanelRow, format_missing, format_pa
 
 if TYPE_CHECKING:
     from ...events import Event
+    from ...monitor.health import ReasonDetail
     from ...monitor.probes import Journal
+    from ...monitor.probes.containers import Containers
 
 _PROBE_TITLES = {
     "cpu": "CPU",
@@ -35,41 +44,55 @@ _PROBE_TITLES = {
 """The probes that have a panel, with their titles."""
 
 _STATE_GLYPHS = {State.CRITICAL: "◆", State.WARNING: "▲", State.UNKNOWN: "?", State.OK: "●"}
+_USE_ROLES = {"unseen": "faint", "unknown": "warning"}
+"""The colours of the kinds of use that stand for something that our login cannot see."""
 _LEVELS = {State.CRITICAL: "critical", State.WARNING: "warning", State.UNKNOWN: "unknown", State.OK: "ok"}
 
 
 def format_facts(status: Status, width: int) -> list[StyledText]:
-    known = status.facts
-    if known is None:
+    """Return what a node reports about its system and hardware."""
+    facts = status.facts
+    if facts is None:
         return [(("not known yet", "faint"),)]
-    machine = " ".join(word for word in (known.vendor, known.product) if word)
-    rows = (
-        ("hostname", known.hostname),
-        ("system", known.os_name or " ".join(word for word in (known.os, known.os_version) if word)),
-        ("kernel", " ".join(word for word in (known.kernel, known.arch) if word)),
-        (
-            "machine",
-            " on ".join(word for word in (machine, known.virt if known.virt != "none" else "bare metal") if word),
-        ),
-        ("CPU", f"{known.cpus} × {known.cpu_model}" if known.cpu_model else str(known.cpus or "")),
-        ("memory", in_bytes(known.memory) if known.memory else ""),
-        ("shell", known.shell),
-    )
-    lines = [line for name, value in rows if value for line in wrap_pair(name, value.split(), width)]
-    lines += [format_pair("GPU", text.plain(name)) for name in known.gpus[:4]]
-    if known.capabilities:
-        lines += wrap_pair("supports", sorted(known.capabilities), width)
+
+    model = _join_known(" ", facts.vendor, facts.product)
+    platform = "bare metal" if facts.virt == "none" else facts.virt
+    cpu = f"{facts.cpus} × {facts.cpu_model}" if facts.cpu_model else str(facts.cpus or "")
+    values = {
+        "hostname": facts.hostname,
+        "system": facts.os_name or _join_known(" ", facts.os, facts.os_version),
+        "kernel": _join_known(" ", facts.kernel, facts.arch),
+        "machine": _join_known(" on ", model, platform),
+        "CPU": cpu,
+        "memory": in_bytes(facts.memory) if facts.memory else "",
+        "shell": facts.shell,
+    }
+
+    lines: list[StyledText] = []
+    for name, value in values.items():
+        if value:
+            lines += wrap_pair(name, value.split(), width)
+    lines += [format_pair("GPU", text.plain(name)) for name in facts.gpus[:4]]
+    if facts.capabilities:
+        lines += wrap_pair("supports", sorted(facts.capabilities), width)
     return lines
 
 
+def _join_known(separator: str, *parts: str) -> str:
+    """Join the parts that are not empty."""
+    return separator.join(part for part in parts if part)
+
+
 def format_inventory(status: Status, width: int) -> list[StyledText]:
+    """Return what the inventory says about a node, without the values that are encrypted there."""
     node = status.node
-    rows = (
-        ("address", node.public("address") + (f":{node.public('port')}" if node.port else "")),
-        ("user", node.public("user") or ""),
-        ("parent", node.parent or ""),
-    )
-    lines = [format_pair(name, text.plain(value)) for name, value in rows if value]
+    address = node.public("address")
+    if node.port:
+        port = node.public("port")
+        address += f":{port}"
+    values = {"address": address, "user": node.public("user"), "parent": node.parent}
+
+    lines = [format_pair(name, text.plain(value)) for name, value in values.items() if value]
     if node.groups:
         lines += wrap_pair("groups", node.groups, width)
     if node.labels and "labels" not in node.encrypted:
@@ -88,57 +111,76 @@ def format_unsupported(status: Status, width: int) -> list[StyledText]:
 
 
 def format_blind_spots(status: Status, width: int) -> list[StyledText]:
-    """What the rules cannot see, grouped by its fix."""
-    groups: dict[str, list[tuple[str, str]]] = {}
+    """Return what the health rules cannot see on a node. Blind spots with the same fix are listed above that fix."""
+    spots_by_fix: dict[str, list[str]] = {}
     for spot in probe_value(status, "blind_spots") or ():
-        groups.setdefault(spot.fix, []).append((spot.text, "text"))
-    return [
-        ((line, role),)
-        for fix, rows in groups.items()
-        for words, role in (*rows, (f"fix: {fix}", "dim"))
-        for line in text.wrap(text.plain(words), max(20, width))
-    ]
+        spots_by_fix.setdefault(spot.fix, []).append(spot.text)
+
+    lines: list[StyledText] = []
+    for fix, spots in spots_by_fix.items():
+        for spot in spots:
+            lines += _wrap_paragraph(spot, "text", width)
+        lines += _wrap_paragraph(f"fix: {fix}", "dim", width)
+    return lines
+
+
+def _wrap_paragraph(paragraph: str, role: str, width: int) -> list[StyledText]:
+    """Sanitise a text and wrap it into lines of one role."""
+    return [((line, role),) for line in text.wrap(text.plain(paragraph), max(20, width))]
 
 
 def is_measured(status: Status, name: str) -> bool:
+    """Return whether the probe `name` has a value in the node's last sample."""
     return not isinstance(probe_value(status, name), Unsupported | None)
 
 
 def containers_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """One row per container, running ones first, or the reason why there are none."""
+    """Return one row per container, running ones first, or the reason why there are none."""
     result = data.containers
     if result is None:
         return []
     if result.message:
         return [PanelRow(((result.message, result.role),))]
-    value = result.value
-    rows: list[PanelRow] = []
-    name = min(width // 3, max((text.width(container.name) + 1 for container in value.found), default=0))
-    image = min(width // 3, max((text.width(container.image) + 1 for container in value.found), default=0))
-    for container in value.found:
-        glyph, role = ("●", "ok") if container.running else ("○", "dim")
-        parts = [(f"{glyph} ", role), (text.fit(container.name, name) + " ", "strong" if container.running else "dim")]
-        if width >= 60:
-            parts.append((text.fit(container.image, image) + " ", "text"))
-        parts.append((text.plain(container.status), "text" if container.running else "dim"))
-        if width >= 60:
-            parts.append((f"  {text.plain(container.ports)}" if container.ports else "", "faint"))
-            parts.append((f"  {container.engine}" if len(value.engines) > 1 else "", "faint"))
-        rows.append(PanelRow(tuple(parts), container.id, container))
-    rows += [PanelRow(((text.plain(error), "warning"),)) for error in value.errors]
-    if value.is_partial and not value.errors:
+
+    listing = result.value
+    rows = _build_container_table(listing, width)
+    rows += [PanelRow(((text.plain(error), "warning"),)) for error in listing.errors]
+    if listing.is_partial and not listing.errors:
         rows.append(PanelRow((("only root can list root's containers", "warning"),)))
-    if not rows:
-        words = (
-            f"{' and '.join(value.engines)}: no containers"
-            if value.engines
-            else "neither docker nor podman is installed"
-        )
-        rows.append(PanelRow(((words, "dim"),)))
+    if rows:
+        return rows
+
+    if listing.engines:
+        message = " and ".join(listing.engines) + ": no containers"
+    else:
+        message = "neither docker nor podman is installed"
+    return [PanelRow(((message, "dim"),))]
+
+
+def _build_container_table(listing: Containers, width: int) -> list[PanelRow]:
+    """Return a row with the name and status of each container. A wide panel also has its image, ports and engine."""
+    is_wide = width >= 60
+    name_width = max((text.width(container.name) + 1 for container in listing.found), default=0)
+    name_width = min(name_width, width // 3)
+    image_width = max((text.width(container.image) + 1 for container in listing.found), default=0)
+    image_width = min(image_width, width // 3)
+
+    rows = []
+    for container in listing.found:
+        glyph = ("● ", "ok") if container.running else ("○ ", "dim")
+        name = (text.fit(container.name, name_width) + " ", "strong" if container.running else "dim")
+        status = (text.plain(container.status), "text" if container.running else "dim")
+        line: StyledText = (glyph, name, status)
+        if is_wide:
+            image = text.fit(container.image, image_width) + " "
+            ports = "  " + text.plain(container.ports) if container.ports else ""
+            engine = f"  {container.engine}" if len(listing.engines) > 1 else ""
+            line = (glyph, name, (image, "text"), status, (ports, "faint"), (engine, "faint"))
+        rows.append(PanelRow(line, container.id, container))
     return rows
 
 
-def events_rows(data: PanelData, cells: int) -> Sequence[PanelRow]:
+def events_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
     """Events, newest first and without the node's name."""
     return LazyRows(
         data.events[::-1],
@@ -152,25 +194,21 @@ def _event_search_text(event: Event, now: float) -> str:
     return "".join(words for words, _ in event_text.format_event(event, 0, now))
 
 
-def units_rows(data: PanelData, cells: int) -> list[PanelRow]:
-    """Failed units, and whether a reboot is required."""
+def units_rows(data: PanelData, width: int) -> list[PanelRow]:
+    """Return a row for each failed systemd unit, and one if a reboot is required."""
     status = data.status
-    value = probe_value(status, "units")
-    rows = [PanelRow(parts) for parts in format_missing(status, value, "systemd")]
+    failed_units = probe_value(status, "units")
+    rows = [PanelRow(line) for line in format_missing(status, failed_units, "systemd")]
     if not rows:
-        rows = [
-            PanelRow(
-                (("✖ ", "warning"), (text.plain(unit.name), "warning"), (f"  {text.plain(unit.text)}", "dim")),
-                unit.name,
-            )
-            for unit in value
-        ]
-    due = probe_value(status, "reboot")
-    if getattr(due, "required", False):
-        reasons = ", ".join(due.reasons[:4])
-        rows.append(
-            PanelRow((("a reboot is required", "warning"), (f": {text.plain(reasons)}" if reasons else "", "dim")))
-        )
+        for unit in failed_units:
+            line = (("✖ ", "warning"), (text.plain(unit.name), "warning"), ("  " + text.plain(unit.text), "dim"))
+            rows.append(PanelRow(line, unit.name))
+
+    reboot = probe_value(status, "reboot")
+    if getattr(reboot, "required", False):  # the probe may have no value
+        reasons = ", ".join(reboot.reasons[:4])
+        explanation = ": " + text.plain(reasons) if reasons else ""
+        rows.append(PanelRow((("a reboot is required", "warning"), (explanation, "dim"))))
     return rows
 
 
@@ -181,103 +219,149 @@ def journal_rows(result: Journal, width: int) -> list[PanelRow]:
         rows.append(PanelRow(((text.plain(result.error), "warning"),)))
     for line in result.lines:
         first, *rest = text.wrap(line, max(20, width))
-        stamp, blank, words = first.partition(" ")
-        rows.append(PanelRow(((stamp + blank, "faint"), (words, "text")) if words else ((first, "text"),)))
-        rows += [PanelRow(((f"  {more}", "text"),)) for more in rest]
+        timestamp, _, message = first.partition(" ")
+        if message:
+            rows.append(PanelRow(((f"{timestamp} ", "faint"), (message, "text"))))
+        else:
+            rows.append(PanelRow(((first, "text"),)))
+        rows += [PanelRow(((f"  {continuation}", "text"),)) for continuation in rest]
     return rows
 
 
 def _format_unit_state(result: Journal) -> Sequence[StyledText]:
-    state = result.state
-    if not state:
+    """Summarise a unit's systemd properties in one line, followed by an empty one. Without any, return no lines."""
+    properties = result.state
+    if not properties:
         return []
-    words = [state.get("ActiveState", ""), state.get("Result", "")]
-    if state.get("ExecMainStatus", "0") not in ("", "0"):
-        words.append(f"status {state['ExecMainStatus']}")
-    if state.get("NRestarts", "0") not in ("", "0"):
-        words.append(f"{state['NRestarts']} restarts")
-    if state.get("StateChangeTimestamp"):
-        words.append(f"since {state['StateChangeTimestamp']}")
-    summary = ", ".join(text.plain(word) for word in words if word)
-    return [((summary, "strong"),), ()] if summary else []
+
+    parts = [properties.get("ActiveState", ""), properties.get("Result", "")]
+    exit_status = properties.get("ExecMainStatus", "0")
+    if exit_status not in ("", "0"):
+        parts.append(f"status {exit_status}")
+    restarts = properties.get("NRestarts", "0")
+    if restarts not in ("", "0"):
+        parts.append(f"{restarts} restarts")
+    changed_at = properties.get("StateChangeTimestamp")
+    if changed_at:
+        parts.append(f"since {changed_at}")
+
+    summary = ", ".join(text.plain(part) for part in parts if part)
+    if not summary:
+        return []
+    return [((summary, "strong"),), ()]
 
 
-def format_users(status: Status, cells: int) -> list[StyledText]:
-    value = probe_value(status, "users")
-    lines = format_missing(status, value, "login records")
-    if lines:
-        return lines
-    if not value:
+def format_users(status: Status, width: int) -> list[StyledText]:
+    """Return a line for each login: its user, terminal, origin and idle time."""
+    logins = probe_value(status, "users")
+    missing = format_missing(status, logins, "login records")
+    if missing:
+        return missing
+    if not logins:
         return [(("no users logged in", "dim"),)]
-    longest = min(12, max(text.width(login.user) for login in value))
-    lines = []
-    for login in value:
-        where = " ".join(word for word in (login.terminal, f"from {login.host}" if login.host else "") if word)
-        idle = "" if login.idle is None else f" idle {text.age(login.idle)}"
-        lines.append(((text.fit(login.user, longest), "text"), (f" {text.plain(where)}{idle}", "dim")))
+
+    user_width = min(12, max(text.width(login.user) for login in logins))
+    lines: list[StyledText] = []
+    for login in logins:
+        origin = f"from {login.host}" if login.host else ""
+        details = text.plain(_join_known(" ", login.terminal, origin))
+        if login.idle is not None:
+            details += " idle " + text.age(login.idle)
+        lines.append(((text.fit(login.user, user_width), "text"), (f" {details}", "dim")))
     return lines
 
 
 def users_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """Who or what uses the node. Samples add where terminal logins come from, and how long they have been idle."""
+    """Return who or what uses the node: the logins from its last sample, and the uses that it reported on request.
+
+    A terminal that both know is shown as a login, which also tells where it comes from and how long it has been idle.
+    """
     logins = probe_value(data.status, "users")
+    logged_in = {login.user for login in logins}
     result = data.uses
-    listed = {login.user for login in logins}
-    uses = [use for use in (result and result.value) or () if use.kind != "terminal" or use.user not in listed]
-    lines = format_users(data.status, width) if logins or all(use.kind == "unseen" for use in uses) else []
+    all_uses = result.value if result and result.value else ()
+    uses = [use for use in all_uses if use.kind != "terminal" or use.user not in logged_in]
+
+    # "no users logged in" would mislead above a real use. An `unseen` use is only a note about unreadable job files.
+    is_in_use = any(use.kind != "unseen" for use in uses)
+    lines = format_users(data.status, width) if logins or not is_in_use else []
     for use in uses:
-        role = {"unseen": "faint", "unknown": "warning"}.get(use.kind, "text")
-        lines += [((line, role),) for line in text.wrap(text.plain(str(use)), max(20, width))]
+        lines += _wrap_paragraph(str(use), _USE_ROLES.get(use.kind, "text"), width)
     if result and result.message:
         lines.append(((result.message, result.role),))
     return [PanelRow(line) for line in lines]
 
 
 def _format_reason(reason: Reason, width: int) -> list[StyledText]:
+    """Wrap the text of a reason into indented lines, with the glyph of its state before the first."""
     role = STATE_ROLES[reason.state]
-    lines = wrap_pair("", reason.text.split(), width, label=2)
-    glyph = f"{_STATE_GLYPHS[reason.state]} "
-    return [((glyph if not index else "  ", role), (parts[-1][0], role)) for index, parts in enumerate(lines)]
+    prefix = f"{_STATE_GLYPHS[reason.state]} "
+    lines: list[StyledText] = []
+    for _indent, (content, _role) in wrap_pair("", reason.text.split(), width, label=2):
+        lines.append(((prefix, role), (content, role)))
+        prefix = "  "
+    return lines
 
 
 def problem_rows(data: PanelData, width: int) -> list[PanelRow]:
-    """Each problem with its rule and threshold. Unlike the summary, this never truncates: a host key fingerprint is useful only in full."""
-    details = {id(detail.reason): detail for detail in data.explanations}
-    by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
-    mute = data.status.verdict.mute
+    """Return each of the node's problems with its rule and threshold.
+
+    Unlike the summary, this never truncates: the fingerprint of a host key is useful only in full.
+    """
     rows: list[PanelRow] = []
+    mute = data.status.verdict.mute
     if mute is not None:
-        label = f"{MUTE_GLYPHS[mute.hush]} {text.plain(describe_mute(mute, data.now))}"
+        description = text.plain(describe_mute(mute, data.now))
+        label = f"{MUTE_GLYPHS[mute.hush]} {description}"
         rows += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, width))]
+
+    # A detail belongs to the very same reason, or else to one with the same rule and state.
+    details_by_identity = {id(detail.reason): detail for detail in data.explanations}
+    details_by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
     for reason in data.status.verdict.reasons:
-        rows += [PanelRow(parts, reason.rule) for parts in _format_reason(reason, width)]
-        detail = details.get(id(reason)) or by_rule.get((reason.key, reason.state))
-        words = [f"rule {text.plain(reason.key)}, {_LEVELS[reason.state]}"]
-        if detail is not None and detail.range is not None:
-            words.append(_format_threshold(reason.rule, detail.range))
-        if reason.value is not None and reason.rule in METRICS:
-            words.append(f"now {format_metric(reason.rule, reason.value)}")
-        if reason.since:
-            words.append(f"for {text.age(data.now - reason.since)}")
-        if detail is not None and detail.needed:
-            words.append(_format_sample_count(reason, detail.count, detail.needed))
-        elif reason.soft:
-            words.append("pending")
-        folded = text.wrap(", ".join(words), max(20, width - 2))
-        rows += [PanelRow(((f"  {line}", "dim"),), reason.rule) for line in folded]
+        rows += [PanelRow(line, reason.rule) for line in _format_reason(reason, width)]
+        detail = details_by_identity.get(id(reason)) or details_by_rule.get((reason.key, reason.state))
+        explanation = _explain_reason(reason, detail, data.now)
+        for line in text.wrap(explanation, max(20, width - 2)):
+            rows.append(PanelRow(((f"  {line}", "dim"),), reason.rule))
     return rows
 
 
+def _explain_reason(reason: Reason, detail: ReasonDetail | None, now: float) -> str:
+    """Return a text such as `rule disk, warning, healthy up to 90%, now 93%, for 2h 5m`."""
+    parts = ["rule " + text.plain(reason.key), _LEVELS[reason.state]]
+    if detail is not None and detail.range is not None:
+        parts.append(_format_threshold(reason.rule, detail.range))
+    if reason.value is not None and reason.rule in METRICS:
+        parts.append("now " + format_metric(reason.rule, reason.value))
+    if reason.since:
+        parts.append("for " + text.age(now - reason.since))
+    if detail is not None and detail.needed:
+        parts.append(_format_sample_count(reason, detail.count, detail.needed))
+    elif reason.soft:
+        parts.append("pending")
+    return ", ".join(parts)
+
+
 def _format_threshold(rule: str, limit: Range) -> str:
-    low = format_metric(rule, limit.start) if limit.start > 0 or (math.isfinite(limit.start) and limit.inside) else ""
-    if math.isfinite(limit.start) and limit.start < 0:
-        low = format_metric(rule, limit.start)
-    high = format_metric(rule, limit.end) if math.isfinite(limit.end) else ""
-    span = f"from {low} to {high}" if low and high else f"up to {high}" if high else f"from {low or 0} on"
-    return f"{'unhealthy' if limit.inside else 'healthy'} {span}"
+    """Describe the range of a rule, such as `healthy up to 90%`. Its ends may be infinite."""
+    # A healthy range starts at 0 by default, which goes without saying.
+    is_default_start = limit.start == 0 and not limit.inside
+    has_start = math.isfinite(limit.start) and not is_default_start
+    start = format_metric(rule, limit.start) if has_start else ""
+    end = format_metric(rule, limit.end) if math.isfinite(limit.end) else ""
+
+    health = "unhealthy" if limit.inside else "healthy"
+    if start and end:
+        return f"{health} from {start} to {end}"
+    if end:
+        return f"{health} up to {end}"
+    start = start or "0"
+    return f"{health} from {start} on"
 
 
 def _format_sample_count(reason: Reason, count: int, needed: int) -> str:
+    """Say how many of the `needed` samples in a row have been seen to confirm a problem, or to resolve it."""
     if reason.soft:
         return f"pending: {count} of {needed} samples in a row"
     if count:

@@ -1,8 +1,13 @@
-"""The widgets of the node screen: the overview with plots and panels, and the expanded panel."""
+"""The widgets of the node screen: the overview with plots and panels, and the expanded panel.
+
+A `PanelSpec` defines a panel, and builds its rows from `PanelData`. Text is made of chunks, a chunk is a tuple of
+(text, role) pairs, and the theme turns a role into a colour. `TextLine.show` takes each line as (left chunks, right
+chunks).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, cast
 
 from textual import events, on
@@ -30,9 +35,31 @@ from .panels import PANELS
 from .plots import CHARTS
 
 BOXES = (
-    *("why", "jobs", "plot:cpu", "processes", "plot:mem", "filesystems", "plot:net", "plot:disk", "units", "blind"),
-    *("plot:gpu gpus", "plot:rtt reach", "plot:filesystems", "plot:load pressure", "cpu", "memory", "network", "disks"),
-    *("temperatures", "containers", "users", "facts", "inventory", "absent", "events"),
+    "why",
+    "jobs",
+    "plot:cpu",
+    "processes",
+    "plot:mem",
+    "filesystems",
+    "plot:net",
+    "plot:disk",
+    "units",
+    "blind",
+    "plot:gpu gpus",
+    "plot:rtt reach",
+    "plot:filesystems",
+    "plot:load pressure",
+    "cpu",
+    "memory",
+    "network",
+    "disks",
+    "temperatures",
+    "containers",
+    "users",
+    "facts",
+    "inventory",
+    "absent",
+    "events",
 )
 """The boxes of the overview, each with a plot or a panel or both. Those up to the disks fit 80×24."""
 FULL_WIDTH_PANELS = frozenset({"why", "blind", "jobs", "events"})
@@ -54,6 +81,7 @@ class NodePanel(Panel, can_focus=True):
         self._cache_key: object = None
 
     def set_data(self, data: PanelData) -> None:
+        """Show new data if it changes this panel. A panel that becomes empty passes the focus on."""
         cache_key = self.spec.cache_key(data), data.status.node.name
         if cache_key == self._cache_key:
             return
@@ -67,24 +95,25 @@ class NodePanel(Panel, can_focus=True):
         return max(0, height - 1)  # the layout adds the gap below
 
     def render_line(self, y: int) -> Strip:
-        if y:
+        """Draw line `y`. The first one has the title and a rule, which is heavier while the panel has the focus."""
+        if y != 0:
             return super().render_line(y)
-        colours = palette(self.app)
-        cells = self.size.width
-        focused = self.has_focus
-        hint = " Enter: expand " if focused and cells > width(self._title) + 30 else ""
-        rule = "━" if focused else "─"
-        space = max(0, cells - width(self._title) - 3 - width(hint))
-        return strip(
-            (
-                ("▌" if focused else " ", "primary"),
-                (fit(self._title, min(width(self._title), max(0, cells - 2))) + " ", "title"),
-                (rule * space, "primary" if focused else "track"),
-                (hint, "dim"),
-            ),
-            colours,
-            cells,
-        )
+
+        panel_width = self.size.width
+        title_width = width(self._title)
+        title = fit(self._title, min(title_width, max(0, panel_width - 2)))
+        has_room_for_hint = panel_width > title_width + 30
+        hint = " Enter: expand " if self.has_focus and has_room_for_hint else ""
+        rule_width = max(0, panel_width - title_width - 3 - width(hint))
+
+        if self.has_focus:
+            cursor = "▌"
+            rule = ("━" * rule_width, "primary")
+        else:
+            cursor = " "
+            rule = ("─" * rule_width, "track")
+        spans = ((cursor, "primary"), (title + " ", "title"), rule, (hint, "dim"))
+        return strip(spans, palette(self.app), panel_width)
 
     def on_focus(self) -> None:
         self.refresh()
@@ -97,25 +126,38 @@ class NodePanel(Panel, can_focus=True):
             self.post_message(self.Chosen(self.spec.name))
 
 
+def _create_box_widgets(box: str, specs: Mapping[str, PanelSpec]) -> Iterator[Plot | NodePanel]:
+    """Yield the widgets for an entry of `BOXES`, such as `plot:gpu gpus`."""
+    for part in box.split():
+        if part.startswith("plot:"):
+            name = part.removeprefix("plot:")
+            yield Plot(CHARTS[name], id=f"plot-{name}")
+        else:
+            yield NodePanel(specs[part])
+
+
 class NodeOverview(VerticalScroll, inherit_bindings=False):
     """All plots and panels. Scrolls with the list keys, even if no panel has the focus."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("list")]
 
     def compose(self) -> ComposeResult:
-        known = {spec.name: spec for spec in PANELS}
+        specs = {spec.name: spec for spec in PANELS}
         with Masonry(id="panels"):
             for box in BOXES:
-                with Vertical(classes="box" + " -span" * (box in FULL_WIDTH_PANELS)):
-                    for kind, _, name in (part.rpartition(":") for part in box.split()):
-                        yield Plot(CHARTS[name], id=f"plot-{name}") if kind else NodePanel(known[name])
+                classes = "box -span" if box in FULL_WIDTH_PANELS else "box"
+                with Vertical(classes=classes):
+                    yield from _create_box_widgets(box, specs)
 
     def set_data(self, data: PanelData) -> None:
         for panel in self.query(NodePanel):
             panel.set_data(data)
 
     def watch_has_focus(self, _has_focus: bool) -> None:
-        """No style depends on this focus. Textual would restyle every panel, three times while the page opens."""
+        """Do nothing when the focus changes, because no style depends on it.
+
+        Textual's own method would restyle every panel, three times while the page opens.
+        """
 
     # ---- scrolling ----
 
@@ -139,6 +181,8 @@ class NodeOverview(VerticalScroll, inherit_bindings=False):
 
 
 class ExpandedLines(Lines):
+    """The rows of the expanded panel, as a list with a cursor."""
+
     class Resized(Message):
         """The width available to rows may have changed."""
 
@@ -185,9 +229,11 @@ class ExpandedPanel(Vertical):
         self._history = history
         self.spec: PanelSpec | None = None
         self._words: tuple[str, ...] = ()
+        """The words of the filter."""
         self._cache_key: object = None
         self._data: PanelData | None = None
-        self._fresh = False
+        self._awaits_journal = False
+        """Whether no journal has arrived since the panel was opened."""
 
     def compose(self) -> ComposeResult:
         yield TextLine("base", id="expanded-title")
@@ -213,10 +259,11 @@ class ExpandedPanel(Vertical):
         return bool(self._words)
 
     def open(self, spec: PanelSpec, data: PanelData) -> None:
+        """Switch to the panel `spec`, without a filter, and give the focus to its list."""
         self.spec = spec
         self._words = ()
         self._cache_key = None
-        self._fresh = True
+        self._awaits_journal = True
         self.query_one(Input).display = False
         self.set_class(spec.name == "filesystems", "-plotted")
         self.lines.rows = ()
@@ -225,53 +272,82 @@ class ExpandedPanel(Vertical):
         self.screen.set_focus(self.lines)
 
     def set_data(self, data: PanelData) -> None:
+        """Show new data, unless it, the width and the filter leave the rows as they are."""
         self._data = data
         spec = self.spec
-        width = self.lines.size.width - 3
-        if spec is None or width <= 0:
+        row_width = self.lines.size.width - 3  # without the cursor, the marker and the scrollbar
+        if spec is None or row_width <= 0:
             return
-        cache_key = spec.cache_key(data), data.status.node.name, width, self._words
+        cache_key = (spec.cache_key(data), data.status.node.name, row_width, self._words)
         if cache_key == self._cache_key:
             return
         self._cache_key = cache_key
-        all_rows = spec.rows(data, width)
-        shown = filter_rows(all_rows, self._words)
-        title = f"Journal of {text.plain(data.unit)}" if spec.name == "journal" else spec.title
-        count = f"{len(shown):,} of {len(all_rows):,} match {' '.join(self._words)}" if self._words else ""
-        self.query_one("#expanded-title", TextLine).show(
-            (
-                [((title, "title"),), ((text.plain(count), "accent"),)],
-                [((f"{len(all_rows):,}" if spec.show_count and all_rows and all_rows[0].key else "", "dim"),)],
-            )
-        )
-        head = spec.header(data, width) if spec.header else ()
-        line = self.query_one("#expanded-head", TextLine)
-        line.display = bool(head)
-        line.show(([((" ", "text"), *head)], ()))
-        # A journal starts at its end and follows new lines.
-        follow = spec.name == "journal" and (self._fresh or self.lines.cursor >= self.lines.count - 1)
-        self._fresh = self._fresh and not (data.journal and data.journal.value)
-        empty = f"nothing matches `{' '.join(self._words)}`" if all_rows else "none"
-        self.lines.placeholder = ((text.plain(empty), "dim"),)
-        self.lines.set_rows(shown, follow)
+
+        all_rows = spec.rows(data, row_width)
+        shown_rows = filter_rows(all_rows, self._words)
+        self._show_title(spec, data, all_rows, len(shown_rows))
+        self._show_column_titles(spec.header(data, row_width) if spec.header else ())
+
+        # A journal starts at its end, and follows new lines while the cursor is there.
+        is_at_end = self.lines.cursor >= self.lines.count - 1
+        follow = spec.name == "journal" and (self._awaits_journal or is_at_end)
+        if data.journal and data.journal.value:
+            self._awaits_journal = False
+
+        words = " ".join(self._words)
+        placeholder = f"nothing matches `{words}`" if all_rows else "none"
+        self.lines.placeholder = ((text.plain(placeholder), "dim"),)
+        self.lines.set_rows(shown_rows, follow)
         self._show_command()
+
+    def _show_title(self, spec: PanelSpec, data: PanelData, all_rows: Sequence[PanelRow], match_count: int) -> None:
+        """Show the panel's title and the filter's matches on the left, and the number of rows on the right."""
+        title = "Journal of " + text.plain(data.unit) if spec.name == "journal" else spec.title
+        matches = ""
+        if self._words:
+            words = " ".join(self._words)
+            matches = text.plain(f"{match_count:,} of {len(all_rows):,} match {words}")
+        total = ""
+        if spec.show_count and all_rows and all_rows[0].key:  # a row without a key is only a message
+            total = f"{len(all_rows):,}"
+
+        left = [((title, "title"),), ((matches, "accent"),)]
+        right = [((total, "dim"),)]
+        self.query_one("#expanded-title", TextLine).show((left, right))
+
+    def _show_column_titles(self, titles: StyledText) -> None:
+        line = self.query_one("#expanded-head", TextLine)
+        line.display = bool(titles)
+        indented = ((" ", "text"), *titles)
+        line.show(([indented], ()))
 
     @property
     def process(self) -> Process | None:
-        """The process under the cursor."""
-        item = self.lines.item if self.spec and self.spec.name == "processes" else None
-        return item[0] if item else None
+        """The process under the cursor, if this is the process list."""
+        if self.spec is None or self.spec.name != "processes":
+            return None
+        item = self.lines.item
+        if not item:
+            return None
+        process, _branch = item
+        return cast("Process", process)
 
     @on(Lines.Moved)
     def _show_command(self) -> None:
-        line = self.query_one("#expanded-detail", TextLine)
-        width = max(8, self.size.width - 2)
-        line.set_class(self.process is not None, "-shown")
+        """Show the command line of the selected process in two lines below the list."""
+        detail = self.query_one("#expanded-detail", TextLine)
         process = self.process
-        if process:
-            command = text.plain(process.command) or "no command line"
-            first = text.window(command, 0, width)
-            line.show(*(([((part, "text"),)], ()) for part in (first, fit(command[len(first) :], width))))
+        detail.set_class(process is not None, "-shown")
+        if process is None:
+            return
+
+        line_width = max(8, self.size.width - 2)
+        command = text.plain(process.command) or "no command line"
+        start = text.window(command, 0, line_width)
+        rest = fit(command[len(start) :], line_width)
+        first_line = [((start, "text"),)]
+        second_line = [((rest, "text"),)]
+        detail.show((first_line, ()), (second_line, ()))
 
     @on(ExpandedLines.Resized)
     def _resized(self) -> None:
@@ -288,7 +364,7 @@ class ExpandedPanel(Vertical):
 
     def clear_filter(self) -> None:
         self._set_filter("")
-        self._close()
+        self._close_filter()
 
     @on(Input.Changed, "#narrow")
     def _typing(self, event: Input.Changed) -> None:
@@ -299,13 +375,13 @@ class ExpandedPanel(Vertical):
         # Journal searches may be sensitive, so they are not stored.
         self.query_one(CompletingInput).history.remember(words, kept=False)
         self._set_filter(words)
-        self._close()
+        self._close_filter()
 
     def _set_filter(self, value: str) -> None:
         self._words = search_words(value)
         if self._data is not None:
             self.set_data(self._data)
 
-    def _close(self) -> None:
+    def _close_filter(self) -> None:
         self.query_one(Input).display = False
         self.screen.set_focus(self.lines)

@@ -299,14 +299,14 @@ async def test_only_visible_processes_are_formatted(monkeypatch: pytest.MonkeyPa
     fleet = mixed_fleet(12, ticks=4)
     fleet.processes[:] = [Process(n, f"p{n}", "root", "S", n / 100, n, 1.0, 1, 0, 1, n) for n in range(2, 5000)]
     built = 0
-    before = processes._line
+    before = processes._format_line
 
     def line(*words: Any) -> StyledText:
         nonlocal built
         built += 1
         return before(*words)
 
-    monkeypatch.setattr(processes, "_line", line)
+    monkeypatch.setattr(processes, "_format_line", line)
     app = make_dashboard(fleet)
     async with app.run_test(size=SIZE) as pilot:
         screen = await page(pilot, app)
