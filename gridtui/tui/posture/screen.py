@@ -1,4 +1,9 @@
-"""The posture screen: one node's findings, changes since the previous report, and fixes."""
+"""The posture screen: one node's findings, changes since the previous report, and fixes.
+
+A node's posture is the result of its security checks. A finding is a check that failed. It may name a playbook that
+fixes it, and the inventory may accept it as a known risk. A line of text is a list of chunks, a chunk is a tuple of
+(text, role) pairs, and the theme turns a role into a colour.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,10 @@ from . import text as posture_text
 
 
 class PostureScreen(TablePage[Finding]):
-    """Shows the cached report immediately, and checks the node if the report is missing or stale."""
+    """The page with the security findings of one node.
+
+    It shows the cached report immediately, and checks the node if the report is missing or stale.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("posture")]
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (80, "-wide")]  # noqa: RUF012 - as declared by Textual
@@ -32,6 +40,7 @@ class PostureScreen(TablePage[Finding]):
         super().__init__(posture_text.COLUMNS, lambda finding: finding.id)
         self.node = name
         self._checking: set[str] = set()
+        """The nodes whose check is running. The user may have moved on to another node."""
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -59,15 +68,19 @@ class PostureScreen(TablePage[Finding]):
             self.action_recheck()
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         nodes = self.context.fleet.nodes
         finding = self.table.selected
         if action == "fix":
             return self.node in nodes and finding is not None and bool(finding.playbook)
         if action == "recheck":
             return self.node in nodes and self.node not in self._checking
-        return action not in ("next_node", "previous_node") or len(nodes) > 1
+        if action in ("next_node", "previous_node"):
+            return len(nodes) > 1
+        return True
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
+        """Return what the user can copy from the selected finding, as (label, text)."""
         finding = self.table.selected
         if finding is None:
             return ()
@@ -76,9 +89,11 @@ class PostureScreen(TablePage[Finding]):
 
     @property
     def _report(self) -> PostureReport:
+        """The node's latest report, or an empty one."""
         return self.context.posture.report(self.node) or PostureReport(self.node)
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the node, whether it is being checked, and the summary of its report."""
         context = self.context
         chunks = posture_text.format_summary(self._report, context.clock())
         if self.node not in context.fleet.nodes:
@@ -88,37 +103,42 @@ class PostureScreen(TablePage[Finding]):
         return [((text.plain(self.node), "title"),), *chunks]
 
     def show(self) -> None:
+        """Redraw the table of findings and the four panels below it."""
         report = self._report
         now = self.context.clock()
-        findings = self.table
         posture = report.posture
-        self.fill(posture.findings if posture else (), "no findings" if posture else "not checked yet")
-        findings.styles.max_height = max(1, findings.count) + findings.HEADER_LINES
-        finding = findings.selected
-        self.query_one("#seen", Panel).show(
-            lambda width: posture_text.format_details(finding, width) if finding else []
-        )
-        self.query_one("#drift", Panel).show(lambda width: posture_text.format_drift(report, now, width))
-        self.query_one("#unknowns", Panel).show(
-            lambda width: posture_text.format_unknowns(posture, width) if posture else []
-        )
-        self.query_one("#ports", Panel).show(lambda width: posture_text.format_ports(posture, width) if posture else [])
+        if posture:
+            self.fill(posture.findings, "no findings")
+        else:
+            self.fill((), "not checked yet")
+        self.table.styles.max_height = max(1, self.table.count) + self.table.HEADER_LINES
+
+        # A panel takes a function that returns its lines for a width.
+        finding = self.table.selected
+        details = self.query_one("#seen", Panel)
+        details.show(lambda width: posture_text.format_details(finding, width) if finding else [])
+        drift = self.query_one("#drift", Panel)
+        drift.show(lambda width: posture_text.format_drift(report, now, width))
+        unknowns = self.query_one("#unknowns", Panel)
+        unknowns.show(lambda width: posture_text.format_unknowns(posture, width) if posture else [])
+        ports = self.query_one("#ports", Panel)
+        ports.show(lambda width: posture_text.format_ports(posture, width) if posture else [])
         super().show()
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table, which says how to fix the selected finding."""
         finding = self.table.selected
-        if finding is None or not finding.playbook or finding.accepted:
-            return (
-                [(("no playbook fixes this finding", "dim"),)] if finding is not None and not finding.accepted else []
-            )
-        return [
-            (
-                (self.context.key("fix"), "key"),
-                (" start a dry run of ", "text"),
-                (text.plain(finding.playbook), "accent"),
-                (f" on {text.plain(self.node)}", "text"),
-            )
-        ]
+        if finding is None or finding.accepted:
+            return []
+        if not finding.playbook:
+            return [(("no playbook fixes this finding", "dim"),)]
+        hint = (
+            (self.context.key("fix"), "key"),
+            (" start a dry run of ", "text"),
+            (text.plain(finding.playbook), "accent"),
+            (" on " + text.plain(self.node), "text"),
+        )
+        return [hint]
 
     @on(Lines.Chosen)
     def _chosen(self) -> None:
@@ -133,6 +153,7 @@ class PostureScreen(TablePage[Finding]):
             self.show()
 
     async def _check(self, name: str) -> None:
+        """Check a node, and show its new report or the error."""
         try:
             await self.context.posture.check([name])
         except GridtuiError as error:
@@ -145,6 +166,7 @@ class PostureScreen(TablePage[Finding]):
     # ---- keys ----
 
     def action_fix(self) -> None:
+        """Open a dry run of the playbook that fixes the selected finding. Without a playbook, show the advice."""
         finding = self.table.selected
         if finding is None or self.node not in self.context.fleet.nodes:
             return
@@ -159,15 +181,16 @@ class PostureScreen(TablePage[Finding]):
             self.show_message(str(error))
 
     def action_next_node(self) -> None:
-        self._step(1)
+        self._show_neighbour(1)
 
     def action_previous_node(self) -> None:
-        self._step(-1)
+        self._show_neighbour(-1)
 
-    def _step(self, step: int) -> None:
-        other = self.context.navigator.neighbour(self.node, step)
-        if other is not None and other != self.node:
-            self.node = other
+    def _show_neighbour(self, step: int) -> None:
+        """Switch the page to the next (`step` 1) or previous (`step` -1) node of the fleet screen."""
+        neighbour = self.context.navigator.neighbour(self.node, step)
+        if neighbour is not None and neighbour != self.node:
+            self.node = neighbour
             self.set_message("")
             self.table.move_cursor(0)
             self._check_if_stale()

@@ -1,4 +1,8 @@
-"""The dashboard's cache of posture reports."""
+"""The dashboard's cache of posture reports.
+
+A node's posture is the result of its security checks, with a score. A report holds the posture, how it has changed, and
+the error if the node could not be checked.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,8 @@ class PostureCache:
         for name in list(self._reports):
             old = before.get(name)
             new = self._nodes.get(name)
-            if old is None or new is None or (old.address, old.port) != (new.address, new.port):
+            is_same_machine = old is not None and new is not None and (old.address, old.port) == (new.address, new.port)
+            if not is_same_machine:
                 del self._reports[name]
 
     async def load_stored(self) -> None:
@@ -66,13 +71,15 @@ class PostureCache:
 
     async def check(self, names: Sequence[str]) -> None:
         """Check nodes now. A node that does not answer keeps its previous posture. Raises GridtuiError."""
-        for name, report in (await self._feed.source.queries.posture(names=names)).items():
-            before = self.posture(name)
+        reports = await self._feed.source.queries.posture(names=names)
+        for name, report in reports.items():
+            if report.posture is None:
+                report = replace(report, posture=self.posture(name))
             self._stale.discard(name)
-            self._reports[name] = report if report.posture is not None else replace(report, posture=before)
+            self._reports[name] = report
 
     async def check_and_notify(self, names: Sequence[str]) -> None:
-        """Like `check`, with notifications for the start, the result and errors."""
+        """Check nodes, and tell the user about the start and the result. Do nothing if such a check is running."""
         if self._checking:
             return
         from . import text
@@ -84,7 +91,8 @@ class PostureCache:
         except GridtuiError as error:
             self._app.notify(str(error), severity="error")
         else:
-            self._app.notify(text.format_fleet_summary(list(filter(None, map(self.report, names)))))
+            reports = [self._reports[name] for name in names if name in self._reports]
+            self._app.notify(text.format_fleet_summary(reports))
         finally:
             self._checking = False
         self._app.post_message(DataChanged())

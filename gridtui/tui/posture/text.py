@@ -1,4 +1,9 @@
-"""Format posture reports: score, findings, drift, skipped checks and ports."""
+"""Format posture reports: score, findings, drift, skipped checks and ports.
+
+A node's posture is the result of its security checks. A finding is a check that failed, and the inventory may accept it
+as a known risk. Drift is what has changed since the previous report. Styled text is a tuple of (text, role) pairs, and
+the theme turns a role into a colour.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,8 @@ from ..kit.text import Span, StyledText, plural
 
 GLYPHS: Mapping[Severity, str] = {Severity.HIGH: "◆", Severity.MEDIUM: "▲", Severity.LOW: "○"}
 ROLES: Mapping[Severity, str] = {Severity.HIGH: "critical", Severity.MEDIUM: "warning", Severity.LOW: "text"}
+MAX_PORTS = 24
+"""The most listening ports that are listed."""
 
 
 def _format_severity(finding: Finding) -> Span:
@@ -20,39 +27,25 @@ def _format_severity(finding: Finding) -> Span:
     return f"{GLYPHS[finding.severity]} {finding.severity.word}", ROLES[finding.severity]
 
 
+def _format_playbook(finding: Finding) -> Span:
+    if finding.accepted or not finding.playbook:
+        return "", "accent"
+    return finding.playbook, "accent"
+
+
 COLUMNS: Sequence[TableColumn[Finding]] = (
     TableColumn("SEVERITY", _format_severity),
     TableColumn("FINDING", lambda row: (row.title, "dim" if row.accepted else "text"), min_width=36),
     TableColumn("POINTS", lambda row: ("" if row.accepted else str(-row.weight), "dim"), right=True, optional=True),
-    TableColumn("PLAYBOOK", lambda row: ("" if row.accepted else row.playbook or "", "accent"), optional=True),
+    TableColumn("PLAYBOOK", _format_playbook, optional=True),
 )
 
 
 def format_summary(report: PostureReport, now: float) -> list[StyledText]:
-    """The score, findings by severity, coverage and age of a report."""
-    posture = report.posture
+    """Return the top line of a report: its score, findings by severity, coverage, age, drift and error."""
     chunks: list[StyledText] = []
-    if posture is not None:
-        if posture.score is not None and posture.grade is not None:
-            chunks.append((("score ", "dim"), (f"{posture.score} {posture.grade}", GRADE_ROLES[posture.grade])))
-        else:
-            chunks.append((("no score", "dim"),))
-        findings = posture.counted
-        counts = {
-            severity: sum(finding.severity is severity for finding in findings)
-            for severity in sorted(Severity, reverse=True)
-        }
-        chunks += [
-            ((f"{GLYPHS[severity]} {count} {severity.word}", ROLES[severity]),)
-            for severity, count in counts.items()
-            if count
-        ]
-        if not findings:
-            chunks.append((("no findings", "ok"),))
-        chunks.append(((f"{posture.confidence}% checked", "dim"),))
-        if not posture.privileged:
-            chunks.append((("not as root", "warning"),))
-        chunks.append(((f"{text.age(now - posture.time)} ago", "dim"),))
+    if report.posture is not None:
+        chunks += _summarise_posture(report.posture, now)
         if report.drift is not None and report.drift.worse:
             chunks.append(((f"{len(report.drift.worse)} worse than before", "warning"),))
     if report.error:
@@ -60,13 +53,39 @@ def format_summary(report: PostureReport, now: float) -> list[StyledText]:
     return chunks
 
 
+def _summarise_posture(posture: Posture, now: float) -> list[StyledText]:
+    """Return the score, the number of findings of each severity, how much was checked, and when."""
+    chunks: list[StyledText] = []
+    if posture.score is not None and posture.grade is not None:
+        chunks.append((("score ", "dim"), (f"{posture.score} {posture.grade}", GRADE_ROLES[posture.grade])))
+    else:
+        chunks.append((("no score", "dim"),))
+
+    findings = posture.counted  # without the accepted ones
+    for severity in sorted(Severity, reverse=True):
+        count = sum(finding.severity is severity for finding in findings)
+        if count:
+            chunks.append(((f"{GLYPHS[severity]} {count} {severity.word}", ROLES[severity]),))
+    if not findings:
+        chunks.append((("no findings", "ok"),))
+
+    chunks.append(((f"{posture.confidence}% checked", "dim"),))
+    if not posture.privileged:
+        chunks.append((("not as root", "warning"),))
+    age = text.age(now - posture.time)
+    chunks.append(((f"{age} ago", "dim"),))
+    return chunks
+
+
 def format_fleet_summary(reports: Sequence[PostureReport]) -> str:
-    """`posture of 40 nodes: 12 with high findings, 2 did not answer`."""
-    high = sum(report.posture is not None and report.posture.high > 0 for report in reports)
-    unanswered = sum(bool(report.error) for report in reports)
-    parts = [f"{high} with high findings" if high else "no high findings"]
-    parts += [f"{unanswered} did not answer"] if unanswered else []
-    return f"posture of {plural(len(reports), 'node')}: {', '.join(parts)}"
+    """Return a text such as `posture of 40 nodes: 12 with high findings, 2 did not answer`."""
+    nodes = plural(len(reports), "node")
+    high_count = sum(report.posture is not None and report.posture.high > 0 for report in reports)
+    result = f"{high_count} with high findings" if high_count else "no high findings"
+    unanswered_count = sum(bool(report.error) for report in reports)
+    if unanswered_count:
+        result += f", {unanswered_count} did not answer"
+    return f"posture of {nodes}: {result}"
 
 
 def format_details(finding: Finding, width: int) -> list[StyledText]:
@@ -76,9 +95,9 @@ def format_details(finding: Finding, width: int) -> list[StyledText]:
         lines.append((("accepted in the inventory", "dim"),))
     if finding.playbook:
         lines.append((("fix: ", "dim"), (text.plain(finding.playbook), "accent")))
-        lines += [
-            ((f"  {text.plain(name)}: {text.plain(str(value))}", "dim"),) for name, value in finding.variables.items()
-        ]
+        for name, value in finding.variables.items():
+            variable = text.plain(name) + ": " + text.plain(str(value))
+            lines.append(((f"  {variable}", "dim"),))
     elif finding.advice:
         lines += [((line, "accent"),) for line in text.wrap(text.plain(finding.advice), width)]
     lines.append((("id ", "faint"), (text.plain(finding.id), "faint")))
@@ -86,26 +105,28 @@ def format_details(finding: Finding, width: int) -> list[StyledText]:
 
 
 def format_drift(report: PostureReport, now: float, width: int) -> list[StyledText]:
-    """The changes since the previous report."""
+    """Return the changes since the previous report: new and fixed findings, opened and closed ports, and others."""
     drift: PostureDrift | None = report.drift
     if report.posture is None:
         return []
     if drift is None:
         return [(("no earlier report to compare with", "dim"),)]
-    since = f"previous report {text.age(now - drift.before)} ago"
-    if not drift:
+    age = text.age(now - drift.before)
+    since = f"previous report {age} ago"
+    if not drift:  # nothing has changed
         return [((f"none; {since}", "dim"),)]
+
     lines: list[StyledText] = [((since, "dim"),)]
     lines += [(("+ ", "critical"), (text.plain(finding.title), "text")) for finding in drift.appeared]
     lines += [(("✔ ", "ok"), (text.plain(finding.title), "text"), (" fixed", "dim")) for finding in drift.resolved]
-    lines += [
-        (("+ ", "warning" if port.public else "dim"), (f"{text.plain(str(port))} opened", "text"))
-        for port in drift.opened
-    ]
-    lines += [(("- ", "dim"), (f"{text.plain(str(port))} closed", "text")) for port in drift.closed]
+    for port in drift.opened:
+        role = "warning" if port.public else "dim"
+        lines.append((("+ ", role), (text.plain(str(port)) + " opened", "text")))
+    lines += [(("- ", "dim"), (text.plain(str(port)) + " closed", "text")) for port in drift.closed]
     for change in drift.changed:
         first, *rest = text.wrap(text.plain(str(change)), max(8, width - 2)) or [""]
-        lines += [(("~ ", "accent"), (first, "text")), *((("  " + part, "text"),) for part in rest)]
+        lines.append((("~ ", "accent"), (first, "text")))
+        lines += [((f"  {continuation}", "text"),) for continuation in rest]
     return lines
 
 
@@ -119,12 +140,21 @@ def format_unknowns(posture: Posture, width: int) -> list[StyledText]:
 
 
 def format_ports(posture: Posture, width: int) -> list[StyledText]:
-    """The listening ports, externally reachable ones first."""
-    if not isinstance(posture.ports, tuple):
-        return [((text.plain(posture.ports.why) or "unknown", "faint"),)]
-    lines: list[StyledText] = []
+    """Return the listening ports with their units, the externally reachable ones first."""
+    if not isinstance(posture.ports, tuple):  # they could not be listed
+        reason = text.plain(posture.ports.why) or "unknown"
+        return [((reason, "faint"),)]
+
     ports: list[ListeningPort] = sorted(posture.ports, key=lambda port: (not port.public, port.protocol, port.port))
-    for port in ports[:24]:
-        content = f"{text.plain(str(port))}{f'  {text.plain(port.unit)}' if port.unit else ''}"
-        lines.append(((text.fit(content, width), "text" if port.public else "dim"),))
-    return lines + ([((f"and {len(ports) - 24} more", "faint"),)] if len(ports) > 24 else [])
+    lines: list[StyledText] = []
+    for port in ports[:MAX_PORTS]:
+        content = text.plain(str(port))
+        if port.unit:
+            content += "  " + text.plain(port.unit)
+        role = "text" if port.public else "dim"
+        lines.append(((text.fit(content, width), role),))
+
+    omitted = len(ports) - MAX_PORTS
+    if omitted > 0:
+        lines.append(((f"and {omitted} more", "faint"),))
+    return lines

@@ -1,4 +1,10 @@
-"""The keys that change a unit, the preview of a change, and its entry in the activity log."""
+"""The keys that change a systemd unit, the preview of a change, and its entry in the activity log.
+
+A `Service` is a unit or a container on one node. Its `engine` is `docker` or `podman` for a container, and its `boot`
+says whether it starts at boot: `enabled`, `static`, `masked` and so on. A verb is a command of systemctl, such as
+`restart`. A span is a text with its role, which the theme turns into a colour. `fold` shortens a list of node names,
+for example to `web[01-03]`.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +20,23 @@ from ..kit.text import Span, plural
 from ..node.survey import SurveyPage, group_nodes
 
 ACTION_VERBS = {
-    **{f"{verb}_unit": verb for verb in ("start", "stop", "restart", "reload", "enable", "disable")},
+    "start_unit": "start",
+    "stop_unit": "stop",
+    "restart_unit": "restart",
+    "reload_unit": "reload",
+    "enable_unit": "enable",
+    "disable_unit": "disable",
     "reset_failed": "reset-failed",
 }
+"""The verb of systemctl for each action of the dashboard."""
+_FIXED_BOOT_STATES = ("static", "transient", "masked", "masked-runtime")
+"""A unit in one of these states can be neither enabled nor disabled."""
+_MAX_NAMES = 3
+"""The most names that a line of the preview lists."""
 
 
 class ServiceKeys:
-    """Calls `request` with the verb of systemctl."""
+    """The keys that change a unit. Each calls `request` with its verb of systemctl."""
 
     def __init__(self, request: Callable[[str], None]) -> None:
         self._request = request
@@ -48,7 +64,7 @@ class ServiceKeys:
 
 
 class HiddenContainers:
-    """Asks for the sudo password, so that a page can list root's containers."""
+    """The nodes of a page on which only root can list some containers, and the key that asks for the sudo password."""
 
     def __init__(self, page: SurveyPage[Any, Any]) -> None:
         self._page = page
@@ -56,13 +72,18 @@ class HiddenContainers:
 
     @property
     def nodes(self) -> list[str]:
+        """The nodes of the page that may have hidden containers."""
         hidden = self._context.feed.fleet.services.hidden
         return [node for node in self._page.nodes if node in hidden and node in self._context.fleet.nodes]
 
     def list_notes(self) -> dict[str, str]:
-        return dict.fromkeys(self.nodes, f"{self._context.key('sudo')} lists root's containers too")
+        """Return, for each of these nodes, a note that names the key."""
+        key = self._context.key("sudo")
+        return dict.fromkeys(self.nodes, f"{key} lists root's containers too")
 
     def action_sudo(self) -> None:
+        """Ask for the sudo password in the background, and then query these nodes again."""
+
         async def unlock() -> None:
             fleet = self._context.feed.fleet
             nodes = self.nodes
@@ -76,6 +97,7 @@ class HiddenContainers:
 
 
 def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -> None:
+    """Open the logs of a unit or, for a name such as `container:db`, of a container."""
     if name.startswith(CONTAINER):
         context.navigator.open_logs(nodes, container=name.removeprefix(CONTAINER))
     else:
@@ -83,7 +105,7 @@ def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -
 
 
 def describe_effect(verb: str, service: Service) -> str:
-    """The expected transition, such as `failed → active`; '' if the verb does not apply."""
+    """Return what a verb is expected to do to a service, such as `failed → active`, or "" if it does not apply."""
     state = service.state
     boot = service.boot
     if state == MISSING or (service.engine and verb not in containers.VERBS):
@@ -97,52 +119,85 @@ def describe_effect(verb: str, service: Service) -> str:
             return f"{state} → inactive"
         case "reset-failed" if state == "failed":
             return "failed → inactive"
-        case "enable" | "disable" if boot not in (f"{verb}d", "static", "transient", "masked", "masked-runtime"):
-            return f"{boot or 'unknown'} → {verb}d"
+        case "enable" | "disable" if boot != f"{verb}d" and boot not in _FIXED_BOOT_STATES:
+            before = boot or "unknown"
+            return f"{before} → {verb}d"
     return ""
 
 
 def explain_skip(verb: str, service: Service) -> str:
+    """Return why a verb does not apply to a service. Usually that is its state, such as `inactive` or `masked`."""
     if service.engine and verb not in containers.VERBS:
         return "not for containers"
-    by_boot = verb in ("enable", "disable") or service.boot.startswith("masked")
-    return (by_boot and service.boot) or service.state
+    is_about_boot = verb in ("enable", "disable") or service.boot.startswith("masked")
+    if is_about_boot and service.boot:
+        return service.boot
+    return service.state
 
 
 def preview_change(
     verb: str, targets: Mapping[str, Service], skipped: Mapping[str, str], fold: Callable[[Iterable[str]], str]
 ) -> list[Span]:
-    """The lines of the confirmation. Warnings come before node lists, which a small terminal may cut off."""
-    services = targets.values()
+    """Return the lines of the confirmation: the command, warnings, and the effect on each node.
 
-    def join(names: Iterable[str]) -> str:
-        unique = sorted({*names})
-        return ", ".join(unique[:3]) + (f" and {len(unique) - 3} more" if unique[3:] else "")
-
+    `targets` has the service on each node that is changed, and `skipped` a reason for each other node. The warnings
+    come before the lists of nodes, which a small terminal may cut off.
+    """
+    services = list(targets.values())
     sudo = "sudo " if any(service.needs_sudo for service in services) else ""
-    program = join(service.engine or "systemctl" for service in services)
-    names = join(service.name.removeprefix(CONTAINER) for service in services)
+    program = _join_names(service.engine or "systemctl" for service in services)
+    names = _join_names(service.name.removeprefix(CONTAINER) for service in services)
     lines = [(f"{sudo}{program} {verb} {names}", "accent")]
+
     if verb != "reset-failed" and any(service.affects_access for service in services):
         lines.append(("▲ This may cut SSH access. Without SSH, it cannot be undone.", "critical"))
-    if verb in ("stop", "restart") and (units := join(unit for service in services for unit in service.dependants)):
-        undo = " Undo does not start them." if verb == "stop" else ""
-        lines.append((f"Also {verb}s dependent units: {units}.{undo}", "warning"))
-    if verb == "stop" and (units := join(unit for service in services for unit in service.triggers)):
-        lines.append((f"{units} can start it again.", "warning"))
-    if verb == "stop" and any(service.boot == "transient" for service in services):
-        what = "transient unit" if program == "systemctl" else "container with its files (it was started with --rm)"
-        lines.append((f"This removes the {what} and cannot be undone.", "warning"))
-    if verb == "restart" and any(service.engine == "podman" and service.boot == "transient" for service in services):
-        lines.append(("Podman may remove the container with its files, because it was started with --rm.", "warning"))
-    if verb == "disable" and any(service.linked for service in services):
-        lines.append(("This removes the link to the unit file and cannot be undone.", "warning"))
+    lines += [(warning, "warning") for warning in _list_side_effects(verb, services, program)]
+    lines.append(("", "text"))
+
     effects = {node: describe_effect(verb, service) for node, service in targets.items()}
-    lines += [("", "text"), *((line, "text") for line in group_nodes(effects, fold, 4))]
-    lines += [(f"skipped, {line}", "dim") for line in group_nodes(skipped, fold, 3)]
-    if verb in ("reload", "reset-failed") or (verb == "restart" and any(service.running for service in services)):
+    lines += [(line, "text") for line in group_nodes(effects, fold, limit=4)]
+    lines += [(f"skipped, {line}", "dim") for line in group_nodes(skipped, fold, limit=3)]
+
+    restarts_running = verb == "restart" and any(service.running for service in services)
+    if verb in ("reload", "reset-failed") or restarts_running:
         lines.append((f"A {verb} cannot be undone.", "dim"))
     return lines
+
+
+def _list_side_effects(verb: str, services: Sequence[Service], program: str) -> list[str]:
+    """Return a warning for each thing that a change does, or may cause, beyond what its verb says."""
+    dependants = _join_names(unit for service in services for unit in service.dependants)
+    triggers = _join_names(unit for service in services for unit in service.triggers)
+    transient = [service for service in services if service.boot == "transient"]
+
+    warnings = []
+    if verb == "stop":
+        if dependants:
+            warnings.append(f"Also stops dependent units: {dependants}. Undo does not start them.")
+        if triggers:
+            warnings.append(f"{triggers} can start it again.")
+        if transient and program == "systemctl":
+            warnings.append("This removes the transient unit and cannot be undone.")
+        elif transient:
+            warnings.append(
+                "This removes the container with its files (it was started with --rm) and cannot be undone."
+            )
+    elif verb == "restart":
+        if dependants:
+            warnings.append(f"Also restarts dependent units: {dependants}.")
+        if any(service.engine == "podman" for service in transient):
+            warnings.append("Podman may remove the container with its files, because it was started with --rm.")
+    elif verb == "disable" and any(service.linked for service in services):
+        warnings.append("This removes the link to the unit file and cannot be undone.")
+    return warnings
+
+
+def _join_names(names: Iterable[str]) -> str:
+    """Return the sorted names without duplicates, such as `a, b, c and 2 more`."""
+    unique = sorted(set(names))
+    listed = ", ".join(unique[:_MAX_NAMES])
+    omitted = len(unique) - _MAX_NAMES
+    return f"{listed} and {omitted} more" if omitted > 0 else listed
 
 
 async def apply_change(
@@ -152,20 +207,26 @@ async def apply_change(
     targets: Mapping[str, Service],
     on_result: Callable[[str, ServiceResult], None],
 ) -> None:
-    """Make a change and report it, even if its screen has been closed."""
+    """Change a unit on the nodes of `targets`, record that, and tell the user, even if its screen has been closed.
+
+    `on_result` is called for each node as soon as it is done.
+    """
+    # This text stays for the nodes that have no result when the task is cancelled.
     errors = dict.fromkeys(targets, "result unknown: the dashboard was closed")
 
-    def ended(node: str, result: ServiceResult) -> None:
+    def note_result(node: str, result: ServiceResult) -> None:
         errors[node] = result.error
         on_result(node, result)
 
     try:
-        await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=ended)
+        await context.fleet.services.change(verb, unit, targets, ask=context.ask_sudo, on_result=note_result)
     except GridtuiError as error:
         errors = dict.fromkeys(targets, str(error))
     finally:
         errors = {node: error for node, error in errors.items() if error}
         context.activity.record_change(f"{verb} {unit}", targets, errors, audited=True)
-    outcome = f"failed on {len(errors)} of" if errors else "done on"
-    lines = [f"{verb} {unit}: {outcome} {plural(len(targets), 'node')}", *group_nodes(errors, context.fleet.fold, 2)]
-    context.app.notify("; ".join(lines), severity="error" if errors else "information")
+
+    all_nodes = plural(len(targets), "node")
+    outcome = f"failed on {len(errors)} of {all_nodes}" if errors else f"done on {all_nodes}"
+    parts = [f"{verb} {unit}: {outcome}", *group_nodes(errors, context.fleet.fold, limit=2)]
+    context.app.notify("; ".join(parts), severity="error" if errors else "information")

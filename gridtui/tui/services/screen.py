@@ -1,4 +1,8 @@
-"""The units and containers of some nodes, with the number of nodes in each state. Failed units come first."""
+"""The systemd units and containers of some nodes, with the number of nodes in each state. Failed units come first.
+
+A `Service` is a unit or a container on one node. The base class `SurveyPage` calls `fetch` for each node, and
+`build_rows` with the replies. A span is a text with its role, which the theme turns into a colour.
+"""
 
 from __future__ import annotations
 
@@ -17,60 +21,94 @@ from ..kit.table import TableColumn
 from ..kit.text import Span, StyledText
 from ..node.survey import SurveyPage
 from .changes import ACTION_VERBS, HiddenContainers, ServiceKeys, describe_effect, open_unit_logs
-from .unit_screen import UnitScreen, style_state
+from .unit_screen import StateStyle, UnitScreen, style_state
 
 
 @dataclass(slots=True)
 class UnitSummary:
+    """A row of the table: one unit on all nodes that have it."""
+
     name: str
     variants: dict[Service, list[str]] = field(default_factory=dict)
     """The nodes, grouped by their listing of this unit."""
 
     @property
     def worst(self) -> Service:
+        """The variant with the worst state."""
         return min(self.variants, key=lambda service: style_state(service.state))
 
     @property
     def states(self) -> list[str]:
+        """The states that the unit has on its nodes, the worst first."""
         return sorted({service.state for service in self.variants}, key=style_state)
 
     def nodes(self, state: str = "") -> list[str]:
-        return [node for service, nodes in self.variants.items() if state in ("", service.state) for node in nodes]
+        """Return the nodes on which the unit has this state or, by default, all nodes that have the unit."""
+        names: list[str] = []
+        for service, nodes in self.variants.items():
+            if not state or service.state == state:
+                names += nodes
+        return names
 
 
 def _state_cell(row: UnitSummary) -> Span:
-    _, glyph, role = style_state(row.worst.state)
-    return f"{glyph} {row.worst.detail if row.worst.state == 'active' else row.worst.state}", role
+    """Return a unit's worst state. For `active`, the detail says more, such as `running` or `exited`."""
+    worst = row.worst
+    style = style_state(worst.state)
+    label = worst.detail if worst.state == "active" else worst.state
+    return f"{style.glyph} {label}", style.role
 
 
 def _boot_cell(row: UnitSummary) -> Span:
+    """Return whether a unit starts at boot, such as `enabled`, or `mixed` if its nodes differ."""
     values = {service.boot for service in row.variants}
     return (values.pop(), "dim") if len(values) == 1 else ("mixed", "warning")
 
 
 def _count_column(state: str) -> TableColumn[UnitSummary]:
-    return TableColumn(state.upper(), lambda row: (str(len(row.nodes(state)) or ""), style_state(state)[2]), right=True)
+    """Define the column with the number of nodes on which a unit has this state."""
+
+    def format_cell(row: UnitSummary) -> Span:
+        count = len(row.nodes(state))
+        content = str(count) if count else ""
+        return content, style_state(state).role
+
+    return TableColumn(state.upper(), format_cell, right=True)
 
 
-def _columns(counts: bool) -> list[TableColumn[UnitSummary]]:
+def _columns(with_counts: bool) -> list[TableColumn[UnitSummary]]:
+    """Return the table's columns. `with_counts` adds the number of nodes in each of the main states."""
+    counted_states = ("failed", "active", "inactive") if with_counts else ()
     return [
         TableColumn("STATE", _state_cell),
         TableColumn("UNIT", lambda row: (row.name, "text"), min_width=28),
-        *map(_count_column, ("failed", "active", "inactive") if counts else ()),
+        *map(_count_column, counted_states),
         TableColumn("AT BOOT", _boot_cell, min_width=8, optional=True),
         TableColumn("DESCRIPTION", lambda row: (row.worst.description, "dim"), optional=True),
     ]
 
 
+def _rank_unit(row: UnitSummary) -> tuple[StateStyle, bool, bool, str]:
+    """Return a sort key: the worst state first. Within a state, containers come first, then running units."""
+    worst = row.worst
+    is_container = bool(worst.engine)
+    is_running = worst.detail == "running"
+    return style_state(worst.state), not is_container, not is_running, row.name.lower()
+
+
 class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
+    """The page that lists the units and containers of some nodes, with one row per unit."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("services")]
     INTERVAL = 30.0  # listing unit files can occupy systemd for a second
     EMPTY = "no units to show"
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        super().__init__(nodes, _columns(len(nodes) > 1), lambda row: row.name)
+        super().__init__(nodes, _columns(with_counts=len(nodes) > 1), lambda row: row.name)
         self._counts: Counter[str] = Counter()
+        """The number of units by their worst state."""
         self._notes: dict[str, str] = {}
+        """For each node, why some of its units or containers cannot be listed, or ""."""
 
     @property
     def breadcrumb(self) -> str:
@@ -85,37 +123,40 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return row.nodes() if row else ()
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         row = self.table.selected
         verb = ACTION_VERBS.get(action)
         if verb:
             return row is not None and any(describe_effect(verb, service) for service in row.variants)
         if action == "sudo":
             return bool(HiddenContainers(self).nodes)
-        return row is not None or action not in ("open_unit", "logs")
+        if action in ("open_unit", "logs"):
+            return row is not None
+        return True
 
     async def fetch(self, node: str) -> Sequence[Service]:
-        services, self._notes[node] = await self.context.fleet.services.list_with_containers(node)
+        services, note = await self.context.fleet.services.list_with_containers(node)
+        self._notes[node] = note
         return cast("Sequence[Service]", services)
 
     def list_notes(self) -> Mapping[str, str]:
-        return HiddenContainers(self).list_notes() | {node: note for node, note in self._notes.items() if note}
+        """Return what is missing from the lists of some nodes, by node."""
+        notes = HiddenContainers(self).list_notes()
+        for node, note in self._notes.items():
+            if note:
+                notes[node] = note
+        return notes
 
     def build_rows(self, replies: Mapping[str, Sequence[Service]], problems: Mapping[str, str]) -> list[UnitSummary]:
+        """Merge the lists of all nodes into one sorted row per unit, and count the rows in each state."""
         units: dict[str, UnitSummary] = {}
         for node in self.nodes:
             for service in replies.get(node, ()):
                 if service.name not in units:
                     units[service.name] = UnitSummary(service.name)
                 units[service.name].variants.setdefault(service, []).append(node)
-        rows = sorted(
-            units.values(),
-            key=lambda row: (
-                style_state(row.worst.state),
-                not row.worst.engine,
-                row.worst.detail != "running",
-                row.name.lower(),
-            ),
-        )
+
+        rows = sorted(units.values(), key=_rank_unit)
         self._counts = Counter(row.worst.state for row in rows)
         return rows
 
@@ -126,23 +167,30 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         )
 
     def summary(self) -> list[StyledText]:
-        counts = [((f"{count} {state}", style_state(state)[2]),) for state, count in self._counts.items()]
-        containers = sum(row.name.startswith(CONTAINER) for row in self.rows)
-        total = text.plural(len(self.rows) - containers, "unit") + f", {text.plural(containers, 'container')}" * bool(
-            containers
-        )
-        return [((total, "strong"),), self.coverage(), *counts]
+        """Return the top line: the numbers of units, containers and nodes, and of the units in each state."""
+        container_count = sum(row.name.startswith(CONTAINER) for row in self.rows)
+        total = text.plural(len(self.rows) - container_count, "unit")
+        if container_count:
+            total += ", " + text.plural(container_count, "container")
+
+        chunks: list[StyledText] = [((total, "strong"),), self.coverage()]
+        for state, count in self._counts.items():
+            chunks.append(((f"{count} {state}", style_state(state).role),))
+        return chunks
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: each state of the selected unit, with its nodes."""
         row = self.table.selected
         if row is None:
             return []
-        fold = self.context.fleet.fold
-        return [
-            ((f"{state} ", style_state(state)[2]), (text.plain(fold(row.nodes(state))), "text")) for state in row.states
-        ]
+        chunks: list[StyledText] = []
+        for state in row.states:
+            nodes = text.plain(self.context.fleet.fold(row.nodes(state)))  # such as `web[01-03]`
+            chunks.append(((f"{state} ", style_state(state).role), (nodes, "text")))
+        return chunks
 
     def action_open_unit(self, verb: str = "") -> None:
+        """Open the page of the selected unit. With a `verb` such as `restart`, that page proposes the change."""
         row = self.table.selected
         if row is None:
             return

@@ -1,4 +1,9 @@
-"""One unit on many nodes: its state on each, changes and their results."""
+"""One systemd unit or container on many nodes: its state on each, changes and their results.
+
+A `Service` is that unit on one node. A verb is a command of systemctl, such as `restart`. The base class `SurveyPage`
+calls `fetch` for each node, and keeps the results in `replies`, or else the reason in `problems`. A span is a text with
+its role, which the theme turns into a colour.
+"""
 
 from __future__ import annotations
 
@@ -29,41 +34,59 @@ from .changes import (
 
 PREVIEW_WAIT = 3.0
 """Seconds for which a change from the unit list waits for slow nodes, which are then skipped."""
+
+
+class StateStyle(NamedTuple):
+    """How the state of a unit is sorted and shown."""
+
+    rank: int
+    """Lower ranks come first."""
+    glyph: str
+    role: str
+
+
 _STATES = {
-    "failed": (0, "✖", "critical"),
-    "active": (2, "●", "ok"),
-    "inactive": (3, "○", "dim"),
-    MISSING: (5, "·", "faint"),
+    "failed": StateStyle(0, "✖", "critical"),
+    "active": StateStyle(2, "●", "ok"),
+    "inactive": StateStyle(3, "○", "dim"),
+    MISSING: StateStyle(5, "·", "faint"),
 }
+_OTHER_STATE = StateStyle(1, "▸", "warning")
+"""For all other states, such as `activating`."""
+_NO_REPLY = StateStyle(4, "?", "unknown")
 
 
-def style_state(state: str) -> tuple[int, str, str]:
-    """The sort rank, symbol and role of a unit's state."""
-    return _STATES.get(state, (1, "▸", "warning"))
+def style_state(state: str) -> StateStyle:
+    """Return the sort rank, glyph and role of a unit's state."""
+    return _STATES.get(state, _OTHER_STATE)
 
 
 class UnitRow(NamedTuple):
+    """A row of the table: the unit on one node."""
+
     node: str
     service: Service
     """Without a reply, the name is empty and the detail is the reason."""
 
     @property
-    def style(self) -> tuple[int, str, str]:
-        return style_state(self.service.state) if self.service.name else (4, "?", "unknown")
+    def style(self) -> StateStyle:
+        return style_state(self.service.state) if self.service.name else _NO_REPLY
 
 
-def _number_column(title: str, field: str, show: Callable[[int], str] = str) -> TableColumn[UnitRow]:
-    return TableColumn(
-        title,
-        lambda row: (show(value) if (value := getattr(row.service, field)) else "", "dim"),
-        right=True,
-        optional=True,
-    )
+def _number_column(title: str, field: str, format_number: Callable[[int], str] = str) -> TableColumn[UnitRow]:
+    """Define a column for a numeric field of `Service`. It is empty where the number is zero or unknown."""
+
+    def format_cell(row: UnitRow) -> Span:
+        value = getattr(row.service, field)
+        content = format_number(value) if value else ""
+        return content, "dim"
+
+    return TableColumn(title, format_cell, right=True, optional=True)
 
 
 _COLUMNS: tuple[TableColumn[UnitRow], ...] = (
     TableColumn("NODE", lambda row: (row.node, "strong")),
-    TableColumn("STATE", lambda row: (f"{row.style[1]} {row.service.state}", row.style[2])),
+    TableColumn("STATE", lambda row: (f"{row.style.glyph} {row.service.state}", row.style.role)),
     TableColumn("DETAIL", lambda row: (row.service.detail, "text"), min_width=12),
     TableColumn("AT BOOT", lambda row: (row.service.boot, "text"), optional=True),
     _number_column("FOR", "age", text.age),
@@ -74,6 +97,8 @@ _COLUMNS: tuple[TableColumn[UnitRow], ...] = (
 
 
 class UnitScreen(SurveyPage[UnitRow, Service]):
+    """The page that shows one unit with a row for each node, and starts, stops or otherwise changes it."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("unit")]
     EMPTY = "no nodes selected"
 
@@ -88,6 +113,7 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self.unit = unit_name(unit)
         super().__init__(nodes, _COLUMNS, lambda row: row.node)
         self._proposal = verb
+        """The verb for which a confirmation opens by itself once the nodes have replied, or ""."""
         self._report_change = on_change
         self.table.marked = lambda row: row.node in self.context.marks
 
@@ -109,12 +135,14 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     @property
     def targets(self) -> list[str]:
-        """Marks on nodes outside this page do not count."""
+        """The nodes that a key acts on: the marked ones on this page, or else the selected one."""
         marks = self.context.marks
-        known = self.context.fleet.nodes
-        return [node for node in self.nodes if node in marks and node in known] or super().targets
+        inventory = self.context.fleet.nodes
+        marked = [node for node in self.nodes if node in marks and node in inventory]
+        return marked or super().targets
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         verb = ACTION_VERBS.get(action)
         if verb:
             return any(describe_effect(verb, self.replies[node]) for node in self.targets if node in self.replies)
@@ -122,7 +150,10 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             return self.unit.startswith(CONTAINER) and bool(HiddenContainers(self).nodes)
         if action in ("mark", "mark_all"):
             return len(self.nodes) > 1
-        return action != "undo_change" or bool(self._find_undo()[1])
+        if action == "undo_change":
+            _verb, undo_targets = self._find_undo()
+            return bool(undo_targets)
+        return True
 
     # ---- display ----
 
@@ -130,46 +161,66 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return await self.context.fleet.services.show(node, self.unit)
 
     def build_rows(self, replies: Mapping[str, Service], problems: Mapping[str, str]) -> Sequence[UnitRow]:
-        rows = [UnitRow(node, replies.get(node) or Service("", "unknown", problems[node])) for node in self.nodes]
+        """Return one row per node, the worst state first."""
+        rows = []
+        for node in self.nodes:
+            service = replies.get(node) or Service(name="", state="unknown", detail=problems[node])
+            rows.append(UnitRow(node, service))
         return sorted(rows, key=lambda row: (row.style, row.node))
 
     def set_rows(self, rows: Sequence[UnitRow], empty: str = "", cursor: int | None = None) -> None:
-        columns = (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20))
-        filled = [column for column in columns if any(column.cell(row)[0] for row in rows)]
-        if filled != self.table.columns:
-            self.table.set_columns(filled)
+        """Show the rows without the columns that are empty. Once all nodes have replied, propose the pending change."""
+        filled_columns = []
+        for column in (*_COLUMNS, TableColumn("LAST CHANGE", self._describe_change, min_width=20)):
+            cells = map(column.cell, rows)
+            if any(content for content, _role in cells):
+                filled_columns.append(column)
+        if filled_columns != self.table.columns:
+            self.table.set_columns(filled_columns)
+
         super().set_rows(rows, empty, cursor)
         if self._proposal and WAITING not in self.problems.values():
             self.call_later(self._propose)
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the unit, the number of nodes in each state, and the number of marked nodes."""
+        chunks: list[StyledText] = [((self.unit, "strong"),)]
         counts = Counter((row.style, row.service.state) for row in self.rows)
-        marked = sum(map(self.context.marks.__contains__, self.nodes))
-        return [
-            ((self.unit, "strong"),),
-            *(((f"{glyph} {count} {state}", role),) for ((_, glyph, role), state), count in counts.items()),
-            *([((f"{marked} marked", "accent"),)] if marked else []),
-        ]
+        for (style, state), count in counts.items():
+            chunks.append(((f"{style.glyph} {count} {state}", style.role),))
+        marked_count = sum(node in self.context.marks for node in self.nodes)
+        if marked_count:
+            chunks.append(((f"{marked_count} marked", "accent"),))
+        return chunks
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the error of the selected node's last change, or the unit's description."""
         row = self.table.selected
         if row is None:
             return []
-        change = self._describe_change(row)
-        return [(change if change[1] == "critical" else (row.service.description or row.service.detail, "dim"),)]
+        outcome, role = self._describe_change(row)
+        if role == "critical":
+            return [((outcome, role),)]
+        description = row.service.description or row.service.detail
+        return [((description, "dim"),)]
 
     @property
     def _changes(self) -> Sequence[ServiceChange]:
+        """The changes that were made to this unit, the latest first."""
         return self.context.feed.fleet.services.changes(self.unit)[::-1]
 
     def _describe_change(self, row: UnitRow) -> Span:
-        change = next((change for change in self._changes if row.node in change.nodes), None)
-        if change is None:
-            return "", "text"
-        result = change.results.get(row.node)
-        if result is None:
-            return f"{change.verb}: in progress", "warning"
-        return text.plain(f"{change.verb}: {result.error or 'done'}"), "critical" if result.error else "ok"
+        """Return the outcome of the latest change on a row's node, such as `restart: done`. It is empty without one."""
+        for change in self._changes:
+            if row.node not in change.nodes:
+                continue
+            result = change.results.get(row.node)
+            if result is None:
+                return f"{change.verb}: in progress", "warning"
+            if result.error:
+                return text.plain(f"{change.verb}: {result.error}"), "critical"
+            return text.plain(f"{change.verb}: done"), "ok"
+        return "", "text"
 
     # ---- changes ----
 
@@ -177,27 +228,34 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self.set_timer(PREVIEW_WAIT + len(self.nodes) / START_RATE, self._propose)
 
     def on_key(self) -> None:
-        self._proposal = ""  # a late dialog would take keys that are meant for the page
+        """Cancel the proposal: a late dialog would take keys that are meant for the page."""
+        self._proposal = ""
 
     def _propose(self) -> None:
+        """Ask the user to confirm the change with which the page was opened. This happens at most once."""
         verb = self._proposal
         self._proposal = ""
         if verb and self.is_active:
             self._request(verb, self.nodes)
 
     def _request(self, verb: str, nodes: Sequence[str]) -> None:
-        known = {node: self.replies[node] for node in nodes if node in self.replies}
-        targets = {node: service for node, service in known.items() if describe_effect(verb, service)}
-        skipped = {
-            node: self.problems.get(node) or explain_skip(verb, known[node]) for node in nodes if node not in targets
-        }
+        """Ask the user to confirm a change on those of `nodes` to which it applies, or say why it applies to none."""
+        targets: dict[str, Service] = {}
+        skipped: dict[str, str] = {}
+        for node in nodes:
+            if node in self.replies and describe_effect(verb, self.replies[node]):
+                targets[node] = self.replies[node]
+            else:
+                skipped[node] = self.problems.get(node) or explain_skip(verb, self.replies[node])
+
         if targets:
             self._confirm(verb.capitalize(), verb, targets, skipped)
         else:
-            reasons = ", ".join(sorted({*skipped.values()})) or "no node selected"
+            reasons = ", ".join(sorted(set(skipped.values()))) or "no node selected"
             self.app.notify(f"cannot {verb} {self.unit}: {reasons}", severity="warning")
 
     def _confirm(self, title: str, verb: str, targets: Mapping[str, Service], skipped: Mapping[str, str]) -> None:
+        """Show the preview of a change, and make the change if the user agrees."""
         context = self.context
 
         def start() -> None:
@@ -205,9 +263,11 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
             self.rebuild()
 
         lines = preview_change(verb, targets, skipped, context.fleet.fold)
-        confirm(context.app, f"{title} {self.unit} on {context.marks.describe([*targets])}?", lines, start)
+        where = context.marks.describe(list(targets))
+        confirm(context.app, f"{title} {self.unit} on {where}?", lines, start)
 
     def _show_result(self, node: str, result: ServiceResult) -> None:
+        """Show the unit's state after a change on one node, and have that node queried again."""
         self.reload([node])
         self._report_change([node])
         if result.after and node in self.nodes:
@@ -215,11 +275,16 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self.rebuild()
 
     def _find_undo(self) -> tuple[str, Mapping[str, Service]]:
-        """The verb and targets that revert the latest change that reached a node."""
+        """Return the verb and the targets that revert the latest change that reached a node.
+
+        There are no targets if there is nothing to undo.
+        """
         for change in self._changes:
             if change.nodes.isdisjoint(self.nodes):
                 continue
-            if len(change.results) < len(change.nodes) or any(result.after for result in change.results.values()):
+            is_in_progress = len(change.results) < len(change.nodes)
+            has_reached_node = any(result.after for result in change.results.values())
+            if is_in_progress or has_reached_node:
                 return INVERSE.get(change.verb, ""), change.revertible()
         return "", {}
 
@@ -236,12 +301,16 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         open_unit_logs(self.context, self.targets, self._find_real_name(self.targets))
 
     def action_journal(self) -> None:
+        """Open the unit's logs on the selected node only, whatever is marked."""
         nodes = super().targets
         if nodes and not self.context.refuses("logs"):
             open_unit_logs(self.context, nodes, self._find_real_name(nodes))
 
     def _find_real_name(self, nodes: Sequence[str]) -> str:
-        """journalctl does not resolve aliases."""
+        """Return the unit's own name if these nodes agree on it, otherwise the name with which the page was opened.
+
+        That name may be an alias, which journalctl does not resolve.
+        """
         names = {self.replies[node].name for node in nodes if node in self.replies}
         return names.pop() if len(names) == 1 else self.unit
 
