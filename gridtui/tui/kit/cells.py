@@ -1,4 +1,8 @@
-"""Terminal cells, and short control sequences (ECMA-48) that write them."""
+"""Terminal cells, and short control sequences (ECMA-48) that write them.
+
+A cell is one position of the screen. A pen is the colours and attributes that text is written with. A cell is irregular
+if terminals may disagree on its width, as with emoji and combining marks.
+"""
 
 from __future__ import annotations
 
@@ -18,81 +22,128 @@ _GLYPH_ATTRIBUTES = {"bold": "1", "dim": "2", "italic": "3", "blink": "5", "blin
 _CELL_ATTRIBUTES = {"underline": "4", "reverse": "7", "strike": "9", "underline2": "21", "overline": "53"}
 """These are also visible on a space."""
 _JOINER = "\u200d"
+"""The zero-width joiner, which makes one emoji out of several."""
 _REPEATED = re.compile(r"([ -~])\1{5,}|([^ -~])\2{2,}")
+"""Six or more copies of an ASCII character, or three or more of another one. From there on, REP saves bytes."""
+_DEFAULT_BACKGROUND = "49"
+_DEFAULT_COLOUR = "39"
+_MAX_SINGLE_STEPS = 3
+"""Up to this distance, it pays to move the cursor with one byte per step instead of with a control sequence."""
+_UNKNOWN_LINE = -9
+"""A cursor position so far above the screen that the first move cannot be relative."""
 
 
 class Pen(NamedTuple):
-    """SGR parameters. In sorted order, each pen differs little from the next."""
+    """The attributes and colours of text, as parameters of the control sequence SGR.
+
+    In sorted order, each pen differs little from the next.
+    """
 
     attributes: tuple[str, ...] = ()
-    background: str = "49"
-    colour: str = "39"
+    background: str = _DEFAULT_BACKGROUND
+    colour: str = _DEFAULT_COLOUR
     """Empty if any colour will do."""
 
 
 Cell = tuple[str, Pen, bool]
-"""Text, pen, and whether terminals may disagree on the width. The second half of a wide character has no text."""
+"""The text of a cell, its pen, and whether it is irregular. The second half of a wide character has no text."""
 
 
 @lru_cache(4096)
 def blank(pen: Pen) -> Cell:
     """A space written with this pen. Spaces that look the same are equal."""
-    visible = any(code in pen.attributes for code in _CELL_ATTRIBUTES.values())
-    return " ", pen if visible else Pen((), pen.background, ""), False
+    is_visible = any(code in pen.attributes for code in _CELL_ATTRIBUTES.values())
+    if not is_visible:
+        pen = Pen((), pen.background, "")  # only the background matters
+    return " ", pen, False
 
 
 def to_cells(segments: Iterable[Segment], colours: ColorSystem) -> list[Cell]:
+    """Convert Rich's segments of one line to cells, with the colours that the terminal has."""
     cells: list[Cell] = []
     for text, style, _ in segments:
-        marks, more = _split(text, style, colours)
+        marks, new_cells = _split(text, style, colours)
         if marks and cells:
-            at = -1 if cells[-1][0] else -2
-            cells[at] = cells[at][0] + marks, cells[at][1], True
-        cells += more
+            _append_marks(cells, marks)
+        cells += new_cells
     return cells
+
+
+def _append_marks(cells: list[Cell], marks: str) -> None:
+    """Add combining marks to the last character. If that is wide, its text is in the last cell but one."""
+    last_text, _, _ = cells[-1]
+    index = -1 if last_text else -2
+    text, pen, _ = cells[index]
+    cells[index] = (text + marks, pen, True)
 
 
 @lru_cache(4096)
 def _split(text: str, style: Style | None, colours: ColorSystem) -> tuple[str, list[Cell]]:
-    """The combining marks that belong to the previous segment, and the cells."""
+    """Split a segment into cells. Return (leading combining marks, cells); the marks belong to the previous segment."""
     pen = _pen(style or Style.null(), colours)
     space = blank(pen)
     if all(map(_is_narrow, set(text))):
-        known = {char: (char, pen, False) for char in set(text)} | {" ": space}
-        return "", [known[char] for char in text]
+        cell_by_char = {char: (char, pen, False) for char in set(text)}
+        cell_by_char[" "] = space
+        return "", [cell_by_char[char] for char in text]
+
+    leading_marks, *clusters = _split_clusters(text)
+    second_half: Cell = ("", pen, True)
+    cells: list[Cell] = []
+    for cluster in clusters:
+        if cluster == " ":
+            cells.append(space)
+        else:
+            is_irregular = len(cluster) > 1 or not _is_narrow(cluster)
+            cells.append((cluster, pen, is_irregular))
+        cells += [second_half] * (cell_len(cluster) - 1)
+    return leading_marks, cells
+
+
+def _split_clusters(text: str) -> list[str]:
+    """Group each character with the characters without width that follow it. Control characters are left out.
+
+    The first item is what comes before the first character that has a width. Usually it is empty.
+    """
     clusters = [""]
     for char in text:
-        if unicodedata.category(char) == "Cc":
+        is_control = unicodedata.category(char) == "Cc"
+        if is_control:
             continue
-        if cell_len(_JOINER + char if clusters[-1].endswith(_JOINER) else char):
+        measured = _JOINER + char if clusters[-1].endswith(_JOINER) else char  # a joined character has no width
+        if cell_len(measured):
             clusters.append(char)
         else:
             clusters[-1] += char
-    cells: list[Cell] = []
-    for cluster in clusters[1:]:
-        cells.append(space if cluster == " " else (cluster, pen, len(cluster) > 1 or not _is_narrow(cluster)))
-        cells += [("", pen, True)] * (cell_len(cluster) - 1)
-    return clusters[0], cells
+    return clusters
 
 
 @lru_cache(4096)
 def _is_narrow(char: str) -> bool:
     """Whether every terminal gives this character one cell."""
-    return char <= "\uffff" and char.isprintable() and cell_len(char) == 1 and unicodedata.category(char)[0] != "M"
+    if char > "\uffff" or not char.isprintable():
+        return False
+    is_mark = unicodedata.category(char).startswith("M")
+    return cell_len(char) == 1 and not is_mark
 
 
 @lru_cache(1024)
 def _pen(style: Style, colours: ColorSystem) -> Pen:
-    return Pen(
-        tuple(code for name, code in (_GLYPH_ATTRIBUTES | _CELL_ATTRIBUTES).items() if getattr(style, name)),
-        ";".join(style.bgcolor.downgrade(colours).get_ansi_codes(foreground=False)) if style.bgcolor else "49",
-        ";".join(style.color.downgrade(colours).get_ansi_codes()) if style.color else "39",
-    )
+    """Convert one of Rich's styles to a pen, with the colours that the terminal has."""
+    all_attributes = _GLYPH_ATTRIBUTES | _CELL_ATTRIBUTES
+    attributes = tuple(code for name, code in all_attributes.items() if getattr(style, name))
+    background = _DEFAULT_BACKGROUND
+    if style.bgcolor:
+        background = ";".join(style.bgcolor.downgrade(colours).get_ansi_codes(foreground=False))
+    colour = _DEFAULT_COLOUR
+    if style.color:
+        colour = ";".join(style.color.downgrade(colours).get_ansi_codes())
+    return Pen(attributes, background, colour)
 
 
 @dataclass
 class TerminalFeatures:
-    """Sequences that not every terminal has."""
+    """Which of the optional control sequences may be sent to this terminal."""
 
     erase: bool = False
     """Erased cells take the current background (`bce` in terminfo(5))."""
@@ -104,20 +155,46 @@ class TerminalFeatures:
     """The terminal can show output all at once (mode 2026)."""
 
     def shorten(self, text: str) -> str:
-        return _REPEATED.sub(lambda run: run[0][0] + sequence(len(run[0]) - 1, "b"), text) if self.repeat else text
+        """Replace repeated characters by the control sequence REP, if the terminal has it."""
+        if not self.repeat:
+            return text
+        return _REPEATED.sub(_encode_repetition, text)
+
+
+def _encode_repetition(match: re.Match[str]) -> str:
+    """Write the matched character once, and then REP for its other copies."""
+    copies = match[0]
+    return copies[0] + sequence(len(copies) - 1, "b")
 
 
 def sequence(count: int, final: str) -> str:
-    """A control sequence whose parameter defaults to 1."""
-    return f"\x1b[{'' if count == 1 else count}{final}"
+    """Build a control sequence from its number and its final letter. A 1 is left out, because it is the default."""
+    if count == 1:
+        return f"\x1b[{final}"
+    return f"\x1b[{count}{final}"
 
 
 def move_to(x: int, y: int) -> str:
-    return f"\x1b[{y + 1};{x + 1}H" if x else sequence(y + 1, "H")
+    """Build the control sequence that puts the cursor on a cell. `x` and `y` count from 0."""
+    if x == 0:
+        return sequence(y + 1, "H")
+    return f"\x1b[{y + 1};{x + 1}H"
+
+
+def _move_sideways(cells: int) -> str:
+    """Build the output that moves the cursor to the right, or to the left if `cells` is negative."""
+    if cells > 0:
+        return sequence(cells, "C")
+    if -cells <= _MAX_SINGLE_STEPS:
+        return "\b" * -cells
+    return sequence(-cells, "D")
 
 
 class CellWriter:
-    """Collects output. It tracks the cursor and the pen, to send only their changes. It starts and ends with the default pen."""
+    """Collects output for the terminal. It tracks the cursor and the pen, to send only their changes.
+
+    The output starts and ends with the default pen.
+    """
 
     def __init__(self, width: int, features: TerminalFeatures) -> None:
         self._width = width
@@ -125,49 +202,75 @@ class CellWriter:
         self._parts: list[str] = []
         self._pen = Pen()
         self._x = width
-        self._y = -9
+        """The cursor's column. It equals the width if the column is not certain."""
+        self._y = _UNKNOWN_LINE
 
     def move(self, x: int, y: int) -> None:
+        """Move the cursor to a cell in the way that takes the fewest bytes."""
         down = y - self._y
-        right = x - self._x
-        ways = [move_to(x, y)]
-        if 0 < down < 4:
-            ways.append("\r" + ("\v" if self._features.vertical_tab else "\n") * down + (sequence(x, "C") if x else ""))
-        # Terminals differ on where the cursor is after the last column.
-        if self._x < self._width and (not down or (0 < down < 4 and self._features.vertical_tab)):
-            across = "\b" * -right if -4 < right <= 0 else sequence(abs(right), "C" if right > 0 else "D")
-            ways.insert(0, "\v" * down + across)
+        is_just_below = 0 < down <= _MAX_SINGLE_STEPS
+        has_vertical_tab = self._features.vertical_tab
+        ways = []
+
+        # From the cursor's own column. Terminals differ on where the cursor is after the last column.
+        is_column_known = self._x < self._width
+        if is_column_known and (down == 0 or (is_just_below and has_vertical_tab)):
+            ways.append("\v" * down + _move_sideways(x - self._x))
+
+        ways.append(move_to(x, y))
+
+        # From the start of the line.
+        if is_just_below:
+            step_down = "\v" if has_vertical_tab else "\n"
+            ways.append("\r" + step_down * down + _move_sideways(x))
+
         self._parts.append(min(ways, key=len))
         self._x = x
         self._y = y
 
     def write(self, text: str, pen: Pen, width: int | None) -> None:
-        """`cells` is how far the cursor moves, if that is certain."""
+        """Write text at the cursor. `width` is how many cells the cursor moves, or None if that is not certain."""
         if pen != self._pen:
             self._select(pen)
         self._parts.append(text)
         self._x = self._width if width is None else self._x + width
 
     def move_lines(self, count: int, deleted: int, inserted: int) -> None:
-        """Delete lines and insert as many, which scrolls the lines in between."""
-        self._parts += move_to(0, deleted), sequence(count, "M"), move_to(0, inserted), sequence(count, "L")
+        """Delete `count` lines at the line `deleted` and insert as many at `inserted`. The lines between scroll."""
+        self._parts += [move_to(0, deleted), sequence(count, "M")]
+        self._parts += [move_to(0, inserted), sequence(count, "L")]
         self._x = 0
         self._y = inserted
 
     def _select(self, pen: Pen) -> None:
+        """Switch to another pen, and send only the parameters that differ."""
         old = self._pen
         codes = []
-        if not set(old.attributes) <= set(pen.attributes):
+        loses_attribute = not set(old.attributes) <= set(pen.attributes)
+        if loses_attribute:
+            codes.append("0")  # back to the default pen
             old = Pen()
-            codes = ["0"]
-        self._pen = pen = Pen(pen.attributes, pen.background, pen.colour or old.colour)
-        codes += [code for code in pen.attributes if code not in old.attributes]
-        codes += [new for new, before in zip(pen[1:], old[1:], strict=True) if new != before]
+
+        new = Pen(pen.attributes, pen.background, pen.colour or old.colour)
+        codes += [code for code in new.attributes if code not in old.attributes]
+        if new.background != old.background:
+            codes.append(new.background)
+        if new.colour != old.colour:
+            codes.append(new.colour)
+
+        self._pen = new
         if codes:
-            self._parts.append(f"\x1b[{';'.join(codes)}m")
+            parameters = ";".join(codes)
+            self._parts.append(f"\x1b[{parameters}m")
 
     def take(self) -> str:
-        """The output since the last call."""
-        text = "".join(self._parts) + ("" if self._pen == Pen() else "\x1b[m")
-        self._parts, self._pen = [], Pen()
-        return f"\x1b[?2026h{text}\x1b[?2026l" if text and self._features.synchronise else text
+        """Return the output since the last call, and forget it."""
+        text = "".join(self._parts)
+        if self._pen != Pen():
+            text += "\x1b[m"  # back to the default pen
+        self._parts = []
+        self._pen = Pen()
+
+        if text and self._features.synchronise:
+            return f"\x1b[?2026h{text}\x1b[?2026l"
+        return text

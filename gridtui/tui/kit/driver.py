@@ -1,4 +1,8 @@
-"""A terminal driver for Textual 8.2 that survives slow, stalled and disconnected terminals."""
+"""A terminal driver for Textual 8.2 that survives slow, stalled and disconnected terminals.
+
+A cursor report is the terminal's reply to a query for the cursor position. It arrives among the keys, and tells the
+painter that a frame has been shown. In "application mode", the dashboard has the terminal and uses its whole screen.
+"""
 
 from __future__ import annotations
 
@@ -40,14 +44,32 @@ ESCAPE_DELAY = constants.ESCAPE_DELAY if "ESCDELAY" in os.environ else 0.025
 """Seconds after which a lone ESC is the Escape key. Textual waits 0.1, tmux 0.01."""
 SEQUENCE_TIMEOUT = 1.0
 """Seconds to wait for the rest of a control sequence. The parts of a reply must not become keys."""
+_PARSER_TIMEOUT = 0.1
+"""Seconds to wait for more input while Textual's parser is in the middle of a sequence."""
 _CURSOR_REPORT = re.compile(r"\x1b\[([2-9]);([0-9]{1,4})R")
-"""Not from the first line: that is F3 with a modifier."""
+"""`ESC [ line ; column R`. Reports from the first line are not matched: they look like F3 with a modifier."""
 _REPORT_TAIL = re.compile(r"\[[2-9];")
+"""The start of a cursor report that has lost its ESC."""
 _UNFINISHED = re.compile(r"\x1b(O|\[[ -?]*)?\Z")
+"""A control sequence at the end of the input that lacks its final character, such as `ESC` or `ESC [ 2 ;`."""
 _PASTE_MARK = re.compile(r"\x1b\[20([01])~")
-_PUSH_TITLE, _POP_TITLE = "\x1b[22;2t", "\x1b[23;2t"
-"""XTWINOPS: save and restore the title."""
-_ALL_OFF = "\x1b[m\x1b[?2026l\x1b[?2004l\x1b[?7h\x1b[?2048l\x1b[?1000l\x1b[?1003l\x1b[?1015l\x1b[?1006l\x1b[<u\x1b[?1049l\x1b[?25h\x1b[?1004l"
+"""The start (0) or the end (1) of pasted text."""
+_PUSH_TITLE = "\x1b[22;2t"
+"""Saves the title of the terminal's window (XTWINOPS)."""
+_POP_TITLE = "\x1b[23;2t"
+"""Restores the saved title."""
+_ALL_OFF = (
+    "\x1b[m"  # colours and attributes
+    "\x1b[?2026l"  # synchronised output
+    "\x1b[?2004l"  # bracketed paste
+    "\x1b[?7h"  # wrap lines again
+    "\x1b[?2048l"  # reports of the window's size
+    "\x1b[?1000l\x1b[?1003l\x1b[?1015l\x1b[?1006l"  # mouse
+    "\x1b[<u"  # keyboard protocol
+    "\x1b[?1049l"  # alternate screen
+    "\x1b[?25h"  # show the cursor again
+    "\x1b[?1004l"  # focus events
+)
 """Disables every mode that Textual enables."""
 _FINAL_WRITE_TIMEOUT = 0.5
 """Seconds to wait for the final message to be written."""
@@ -62,11 +84,14 @@ class TerminalOutput:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._texts: list[str] = []
+        """What was written since the last flush."""
         self._changed = threading.Condition()
         self._waiting: deque[str] = deque()
+        """The flushed texts that the thread has not begun to write."""
         self._thread: threading.Thread | None = None
         self._ending = False
         self._progress = 0.0
+        """When the terminal last accepted output, on the monotonic clock."""
         self.written = 0
         """The number of characters written or dropped."""
 
@@ -104,28 +129,39 @@ class TerminalOutput:
             self._ending = True
             self._progress = time.monotonic()
             self._changed.notify_all()
-            while self._thread is not None and (left := self._progress + STALL_TIMEOUT - time.monotonic()) > 0:
-                self._changed.wait(left)
+            while self._thread is not None:
+                seconds_left = self._progress + STALL_TIMEOUT - time.monotonic()
+                if seconds_left <= 0:
+                    break
+                self._changed.wait(seconds_left)
 
     def _run(self) -> None:
+        """Write the flushed texts to the terminal, until `finish` is called. This is the writer thread."""
         while True:
-            with self._changed:
-                while not self._waiting:
-                    if self._ending:
-                        self._thread = None
-                        self._changed.notify_all()
-                        return
-                    self._changed.wait()
-                text = self._waiting.popleft()
+            text = self._wait_for_text()
+            if text is None:
+                return
             with contextlib.suppress(OSError):  # the terminal is gone: the rest of the text is dropped
                 self._send(text.encode("utf-8", "replace"))
             self.written += len(text)
 
+    def _wait_for_text(self) -> str | None:
+        """Return the next text to write. None means that all is written and the thread has to end."""
+        with self._changed:
+            while not self._waiting:
+                if self._ending:
+                    self._thread = None
+                    self._changed.notify_all()
+                    return None
+                self._changed.wait()
+            return self._waiting.popleft()
+
     def _send(self, data: bytes) -> None:
-        at = 0
-        while at < len(data):
+        """Write all bytes in small pieces, and note the time of each piece that the terminal accepts."""
+        sent = 0
+        while sent < len(data):
             try:
-                at += os.write(self._descriptor, data[at : at + WRITE_BYTES])
+                sent += os.write(self._descriptor, data[sent : sent + WRITE_BYTES])
             except BlockingIOError:  # another program made the terminal non-blocking
                 select.select([], [self._descriptor], [], 1.0)
             else:
@@ -136,30 +172,42 @@ class TerminalInput:
     """Separates cursor reports from keys, pastes and mouse events, which Textual parses."""
 
     def __init__(self, report: Callable[[int, int], None]) -> None:
+        """`report` is called with the x and y of each cursor report, counted from 0."""
         self._report = report
         self._parser = XTermParser()
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._held = ""
-        self._pasting = self._escaped = False
+        """An unfinished control sequence that waits for its rest."""
+        self._pasting = False
+        self._escaped = False
+        """Whether the last input was a lone ESC that has been passed on as the Escape key."""
 
     @property
     def timeout(self) -> float | None:
         """Seconds without input after which `expire` is due; None if nothing is unfinished."""
         if not self._held and self._parser._timeout_time is None:
             return None
-        return {"": 0.1, "\x1b": ESCAPE_DELAY}.get(self._held, SEQUENCE_TIMEOUT)
+        if not self._held:
+            return _PARSER_TIMEOUT
+        if self._held == "\x1b":
+            return ESCAPE_DELAY
+        return SEQUENCE_TIMEOUT
 
     def feed(self, data: bytes) -> Iterator[Message]:
+        """Take bytes from the terminal, report the cursor positions in them, and yield the events of the rest."""
         text = self._held + self._decoder.decode(data)
         if self._escaped and _REPORT_TAIL.match(text):  # too late to take back the Escape key
             text = "\x1b" + text
         self._escaped = False
+
         for line, column in _CURSOR_REPORT.findall(text):
             self._report(int(column) - 1, int(line) - 1)
         text = _CURSOR_REPORT.sub("", text)
-        marks = _PASTE_MARK.findall(text)
-        if marks:
-            self._pasting = marks[-1] == "0"
+
+        paste_marks = _PASTE_MARK.findall(text)
+        if paste_marks:
+            self._pasting = paste_marks[-1] == "0"
+
         match = _UNFINISHED.search(text)
         self._held = match[0] if match else ""
         text = text.removesuffix(self._held)
@@ -167,13 +215,15 @@ class TerminalInput:
             yield from self._parser.feed(text)
 
     def expire(self) -> Iterator[Message]:
+        """Stop waiting for the rest of a control sequence, and yield what has arrived as keys."""
         if self._pasting:  # without its end mark, a paste would swallow all later keys
             return
         if self._held:
             yield from self._parser.feed(self._held)
-            self._held, self._escaped = "", self._held == "\x1b"
+            self._escaped = self._held == "\x1b"
+            self._held = ""
         if self._parser._timeout_time is not None:
-            self._parser._timeout_time = 0
+            self._parser._timeout_time = 0  # so that the parser gives up at this tick
         yield from self._parser.tick()
 
 
@@ -184,7 +234,7 @@ class _SelectableEvent(threading.Event):
         super().__init__()
         self._reader, self._writer = os.pipe()
         os.set_blocking(self._reader, False)
-        weakref.finalize(self, lambda *ends: list(map(os.close, ends)), self._reader, self._writer)
+        weakref.finalize(self, _close_pipe, self._reader, self._writer)
 
     def fileno(self) -> int:
         return self._reader
@@ -199,28 +249,49 @@ class _SelectableEvent(threading.Event):
         super().clear()
 
 
+def _close_pipe(reader: int, writer: int) -> None:
+    os.close(reader)
+    os.close(writer)
+
+
 def terminal_size() -> tuple[int, int]:
-    """The size from COLUMNS and LINES, or of the terminal on standard error. 80 by 24 if it has none, like many serial consoles."""
-    columns = lines = 0
+    """Return the width and height from COLUMNS and LINES, or else those of the terminal on standard error.
+
+    The size is 80 by 24 if the terminal has none, like many serial consoles.
+    """
+    columns = 0
+    lines = 0
     with contextlib.suppress(OSError):
         columns, lines = os.get_terminal_size(2)
-    wanted = (os.environ.get(name, "") for name in ("COLUMNS", "LINES"))
-    width, height = (int(word) if word.isascii() and word.isdigit() else 0 for word in wanted)
-    return width or columns or 80, height or lines or 24
+    width = _read_number_variable("COLUMNS") or columns or 80
+    height = _read_number_variable("LINES") or lines or 24
+    return width, height
+
+
+def _read_number_variable(name: str) -> int:
+    """Return the number in an environment variable, or 0 if it holds none."""
+    value = os.environ.get(name, "")
+    return int(value) if value.isascii() and value.isdigit() else 0
 
 
 class TerminalDriver(LinuxDriver):
-    """Writes through `TerminalOutput`, and not at all while another program has the terminal."""
+    """Textual's Linux driver, changed so that a slow or lost terminal never blocks the dashboard.
+
+    It writes through `TerminalOutput`, and not at all while another program has the terminal.
+    """
 
     def __init__(self, app: App[Any], *, size: tuple[int, int] | None = None, **options: Any) -> None:
         # Without a size, Textual lays out twice: for Rich's estimate, then for its own measurement.
         super().__init__(app, size=size or terminal_size(), **options)
-        self.exit_event = self._exit = _SelectableEvent()
+        self._exit = _SelectableEvent()
+        self.exit_event = self._exit
         self._output = TerminalOutput(2)
         self._file = self._output  # type: ignore[assignment]
         self._guard: ExitGuard | None = getattr(app, "guard", None)
         self._submitted = 0
-        self._since = 0.0
+        """The number of characters that were passed to `write`."""
+        self._pending_since = 0.0
+        """Since when output has been pending, on the monotonic clock."""
         self._suspended = False
         self._title = ""
         colours = COLOR_SYSTEMS.get(app.console.color_system or "", ColorSystem.TRUECOLOR)
@@ -234,7 +305,8 @@ class TerminalDriver(LinuxDriver):
         before = self._title
         self._title = message
         if not self._suspended and not self.behind:
-            self.write(f"{'' if before else _PUSH_TITLE}\x1b]2;{message}\x07")
+            save_title = "" if before else _PUSH_TITLE
+            self.write(f"{save_title}\x1b]2;{message}\x07")
 
     @property
     def suspended(self) -> bool:
@@ -242,9 +314,11 @@ class TerminalDriver(LinuxDriver):
         return self._suspended
 
     def _is_reading(self) -> bool:
+        """Whether the thread that reads the terminal's input is running."""
         return self._key_thread is not None and self._key_thread.is_alive()
 
     def _is_in_background(self) -> bool:
+        """Whether another process group has the terminal, as after `bg` in a shell."""
         with contextlib.suppress(OSError):
             return os.tcgetpgrp(self.fileno) != os.getpgrp()
         return False
@@ -260,7 +334,10 @@ class TerminalDriver(LinuxDriver):
         self._suspended = True
 
     def resume_application_mode(self) -> None:
-        """Reclaim the terminal, unless exiting: a background process (`kill %1`) would be stopped again before it could exit."""
+        """Reclaim the terminal, unless the dashboard is exiting.
+
+        A background process that is told to exit (`kill %1`) would otherwise be stopped again before it could.
+        """
         if self._is_in_background():
             time.sleep(0.05)  # the terminating signal may arrive just after its SIGCONT
         if self._guard is not None and self._guard.exit_requested:
@@ -276,6 +353,7 @@ class TerminalDriver(LinuxDriver):
             self.write(f"{_PUSH_TITLE}\x1b]2;{self._title}\x07")
 
     def stop_application_mode(self) -> None:
+        """Give the terminal back, with its earlier title. Frames that a slow terminal has not taken are dropped."""
         if not self._suspended:
             self.painter.stop(self._is_reading)
             if self.behind:
@@ -301,7 +379,8 @@ class TerminalDriver(LinuxDriver):
         if self.attrs_before is not None:
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(self.fileno, termios.TCSANOW, self.attrs_before)
-        text = f"{_POP_TITLE if self._title else ''}{_ALL_OFF}{message}\r\n"
+        restore_title = _POP_TITLE if self._title else ""
+        text = f"{restore_title}{_ALL_OFF}{message}\r\n"
 
         def write() -> None:
             with contextlib.suppress(OSError):
@@ -321,14 +400,19 @@ class TerminalDriver(LinuxDriver):
         source = TerminalInput(self.painter.note_reply)
         with contextlib.suppress(OSError):
             while not self.exit_event.is_set():
-                if self.fileno not in select.select([self.fileno, self._exit], [], [], source.timeout)[0]:
-                    messages = source.expire()
-                elif data := os.read(self.fileno, 4096):
-                    messages = source.feed(data)
-                else:
+                messages = self._read_messages(source)
+                if messages is None:
                     return
                 for message in messages:
                     self.process_message(message)
+
+    def _read_messages(self, source: TerminalInput) -> Iterator[Message] | None:
+        """Wait for input, for its timeout or for the exit. Return the events, or None if the terminal is gone."""
+        readable, _, _ = select.select([self.fileno, self._exit], [], [], source.timeout)
+        if self.fileno not in readable:
+            return source.expire()
+        data = os.read(self.fileno, 4096)
+        return source.feed(data) if data else None
 
     def process_message(self, message: Message) -> None:
         if isinstance(message, Key) and message.key == "ctrl+c" and self._guard is not None:
@@ -336,13 +420,16 @@ class TerminalDriver(LinuxDriver):
         super().process_message(message)
 
     def write(self, data: str) -> None:
-        if not self._suspended:
-            if self._submitted == self._output.written:
-                self._since = time.monotonic()
-            self._submitted += len(data)
-            super().write(data)
+        """Queue output for the terminal. While another program has the terminal, the output is dropped."""
+        if self._suspended:
+            return
+        if self._submitted == self._output.written:  # nothing was pending until now
+            self._pending_since = time.monotonic()
+        self._submitted += len(data)
+        super().write(data)
 
     @property
     def behind(self) -> bool:
         """Whether output has been pending for too long. Drawing more would block the event loop."""
-        return self._submitted != self._output.written and time.monotonic() - self._since > MAX_LAG
+        is_pending = self._submitted != self._output.written
+        return is_pending and time.monotonic() - self._pending_since > MAX_LAG

@@ -20,29 +20,39 @@ REPEAT_TIMEOUT = 1.0
 """Seconds that remain after a repeated exit request."""
 POLL_INTERVAL = 1.0
 _TERMINAL = 0
+"""The descriptor of standard input."""
 
 
 class ExitGuard:
-    """Exits without cleanup if shutdown exceeds `SHUTDOWN_TIMEOUT`, or the loop is unresponsive for `LOOP_TIMEOUT` during it."""
+    """A watchdog that ends the process without cleanup if its shutdown hangs.
+
+    It does so if the shutdown takes longer than `SHUTDOWN_TIMEOUT`, or if the event loop is unresponsive for
+    `LOOP_TIMEOUT` during the shutdown or after Ctrl-C. All times are on the monotonic clock.
+    """
 
     def __init__(
         self, status: Callable[[], int | None], hung_up: Callable[[], None], abandon: Callable[[str], None]
     ) -> None:
-        """`status` returns None until the app is exiting. `abandon` restores the terminal from this thread and prints a message.
+        """Create the guard on the running event loop. Its thread runs within a `with` block.
 
-        `hung_up` runs on the event loop when the terminal disconnects; only the session leader and the foreground group get SIGHUP.
+        `status` returns the exit status, or None until the app is exiting. `abandon` is called in the guard's thread,
+        to restore the terminal and print a message. `hung_up` runs on the event loop when the terminal disconnects.
+        That is needed because only the session leader and the foreground group get SIGHUP.
         """
         self._exit_status = status
         self._hung_up = hung_up
         self._abandon = abandon
         self._loop = asyncio.get_running_loop()
-        self._wake, self._waker = os.pipe()
-        os.set_blocking(self._waker, False)
+        self._wake_reader, self._wake_writer = os.pipe()
+        os.set_blocking(self._wake_writer, False)
         self._status: int | None = None
-        self._since = 0.0
+        """The exit status; None until the exit is requested."""
+        self._requested_at = 0.0
         self._limit = SHUTDOWN_TIMEOUT
+        """The seconds that the shutdown may take."""
         self._interrupted_at: float | None = None
-        self._answered = 0.0
+        """When Ctrl-C was pressed, until the event loop has shown that it still runs."""
+        self._loop_answered_at = 0.0
         self._closed = False
         self._thread = threading.Thread(target=self._watch, name="exit-guard", daemon=True)
 
@@ -56,21 +66,24 @@ class ExitGuard:
         self._closed = True
         self._wake_thread()
         self._thread.join()
-        os.close(self._wake)
-        os.close(self._waker)
+        os.close(self._wake_reader)
+        os.close(self._wake_writer)
 
     @property
     def exit_requested(self) -> bool:
         return self._status is not None
 
     def request_exit(self, status: int) -> None:
-        """Start the timeout, or shorten it on a later request. A forced exit uses `status`. Safe in a signal handler."""
+        """Start the timeout of the shutdown, or shorten it if the exit was already requested.
+
+        A forced exit uses the `status` of the first request. This is safe in a signal handler.
+        """
         now = time.monotonic()
         if self._status is None:
             self._status = status
-            self._since = now
-        elif now - self._since > POLL_INTERVAL:
-            self._limit = min(self._limit, now - self._since + REPEAT_TIMEOUT)
+            self._requested_at = now
+        elif now - self._requested_at > POLL_INTERVAL:
+            self._limit = min(self._limit, now - self._requested_at + REPEAT_TIMEOUT)
         self._wake_thread()
 
     def interrupted(self) -> None:
@@ -81,42 +94,54 @@ class ExitGuard:
 
     def _wake_thread(self) -> None:
         with contextlib.suppress(OSError):  # the pipe is full, so the thread wakes anyway
-            os.write(self._waker, b"x")
+            os.write(self._wake_writer, b"x")
 
     def _watch(self) -> None:
+        """Watch the terminal and the timeouts until the guard is closed. This is the guard's thread."""
         poll = select.poll()
-        poll.register(self._wake, select.POLLIN)
+        poll.register(self._wake_reader, select.POLLIN)
         poll.register(_TERMINAL, 0)  # POLLHUP is always reported
         while not self._closed:
             polled_at = time.monotonic()
             for descriptor, _ in poll.poll(POLL_INTERVAL * 1000):
-                if descriptor == self._wake:
-                    os.read(self._wake, 1024)
+                if descriptor == self._wake_reader:
+                    os.read(self._wake_reader, 1024)
                 else:
-                    poll.unregister(_TERMINAL)
+                    poll.unregister(_TERMINAL)  # it has disconnected
                     self._call(self._hung_up)
                     self.request_exit(128 + signal.SIGHUP)
-            if self._status is None and (status := self._exit_status()) is not None:
-                self.request_exit(status)
+
+            if self._status is None:
+                status = self._exit_status()
+                if status is not None:
+                    self.request_exit(status)
+
             now = time.monotonic()
             if now - polled_at > 2 * POLL_INTERVAL:  # the whole process was stopped or starved, not just the loop
-                self._answered = now
+                self._loop_answered_at = now
             self._check_timeouts(now)
 
     def _check_timeouts(self, now: float) -> None:
-        if self._interrupted_at is not None and self._answered > self._interrupted_at:
+        """After an exit request or Ctrl-C, test the event loop, and end the process if a timeout has passed."""
+        if self._interrupted_at is not None and self._loop_answered_at > self._interrupted_at:
             self._interrupted_at = None
-        since = self._since if self._status is not None else self._interrupted_at
+        since = self._requested_at if self._status is not None else self._interrupted_at
         if since is None or self._closed:
             return
+
         self._call(self._answer)
-        if now - max(since, self._answered) > LOOP_TIMEOUT or (self._status is not None and now - since > self._limit):
+        loop_hangs = now - max(since, self._loop_answered_at) > LOOP_TIMEOUT
+        is_overdue = self._status is not None and now - since > self._limit
+        if loop_hangs or is_overdue:
             self._abandon(f"gridtui did not exit within {now - since:.0f} seconds and was terminated")
-            os._exit(128 + signal.SIGINT if self._status is None else self._status)
+            status = 128 + signal.SIGINT if self._status is None else self._status
+            os._exit(status)
 
     def _answer(self) -> None:
-        self._answered = time.monotonic()
+        """Note that the event loop still runs."""
+        self._loop_answered_at = time.monotonic()
 
     def _call(self, call: Callable[[], None]) -> None:
+        """Have the event loop call a function soon."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(call)

@@ -1,6 +1,11 @@
 """What the terminal shows, what it should show, and the output that turns one into the other.
 
-A true colour costs 19 bytes and a cursor move about 5, so the changed cells are written colour by colour, not line by line.
+A true colour costs 19 bytes and a cursor move about 5, so the changed cells are written colour by colour, not line by
+line.
+
+A cell is a tuple of (text, pen, is irregular), and a pen is the colours and attributes of text. An irregular cell is
+one whose width terminals may disagree on. The second half of a wide character is a cell without text. `blank(pen)` is
+a space; its pen has no text colour if that would be invisible. A run is a row of adjacent cells that one pen can write.
 """
 
 from __future__ import annotations
@@ -11,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import compress, count, groupby
 from operator import itemgetter, ne
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .cells import Cell, CellWriter, Pen, TerminalFeatures, blank, sequence
 
@@ -20,10 +25,22 @@ MOVE_BYTES = 5
 STAGED_BYTES = 2000
 """Bytes from which a slow link gets a frame in stages."""
 _GRAPHICS = re.compile(r"(?: |\x1b\[\d*[bX]|[\u2500-\u259f\u2800-\u28ff])+")
+"""Output without words: spaces, sequences that repeat or erase, box drawing, blocks and braille."""
 _UNKNOWN: Cell = ("", Pen(), False)
+"""Stands for a cell whose content on the terminal is not known. It differs from every real cell."""
 _ERASE = "\x1b[K"
-_text = itemgetter(0)
-_irregular = itemgetter(2)
+"""Erases from the cursor to the end of the line."""
+_SCROLL_BYTES = 4 * MOVE_BYTES
+"""The cost of scrolling, which takes four control sequences."""
+_MAX_BACKSPACES = 3
+"""More backspaces than this are no shorter than a cursor move."""
+
+# The positions in a cell. Cells are plain tuples for speed.
+_TEXT: Final = 0
+_PEN: Final = 1
+_IRREGULAR: Final = 2
+_text = itemgetter(_TEXT)
+_irregular = itemgetter(_IRREGULAR)
 
 
 class _CellRun(NamedTuple):
@@ -38,6 +55,11 @@ class _CellRun(NamedTuple):
 
 
 class FrameBuffer:
+    """Two copies of the screen: the cells that are wanted, and those that the terminal shows.
+
+    `put` changes the wanted cells, and `render` returns the output that makes the terminal show them.
+    """
+
     def __init__(self, width: int, height: int) -> None:
         self.width = width
         self.height = height
@@ -55,22 +77,29 @@ class FrameBuffer:
     def invalidate(self) -> None:
         """Assume nothing about what the terminal shows."""
         self._shown = [[_UNKNOWN] * self.width] * self.height
-        self.pending, self.urgent = set(range(self.height)), set(range(self.height))
+        self.pending = set(range(self.height))
+        self.urgent = set(range(self.height))
 
     def put(self, x: int, y: int, cells: list[Cell], urgent: bool = False) -> bool:
-        """Return whether anything changed."""
+        """Set the wanted cells of line `y`, from column `x` on. Return whether anything changed."""
         row = self._wanted[y]
         end = min(self.width, x + len(cells))
         if row[x:end] == cells:
             return False
-        # Half of a wide character becomes a space.
-        if not row[x][0]:
-            row[x - 1] = blank(row[x][1])
-        if end < self.width and not row[end][0]:
-            row[end] = blank(row[end][1])
-        row[x:end] = cells[: end - x]
-        if end - x < len(cells) and not cells[end - x][0]:
-            row[-1] = blank(row[-1][1])
+
+        # If a wide character is cut in two, the half that remains becomes a space.
+        starts_in_wide_character = not row[x][_TEXT]
+        if starts_in_wide_character:
+            row[x - 1] = blank(row[x][_PEN])
+        ends_in_wide_character = end < self.width and not row[end][_TEXT]
+        if ends_in_wide_character:
+            row[end] = blank(row[end][_PEN])
+        fitting = end - x
+        row[x:end] = cells[:fitting]
+        is_cut_by_edge = fitting < len(cells) and not cells[fitting][_TEXT]
+        if is_cut_by_edge:
+            row[-1] = blank(row[-1][_PEN])
+
         self.pending.add(y)
         if urgent:
             self.urgent.add(y)
@@ -82,13 +111,40 @@ class FrameBuffer:
             self._painted[y] = 0
 
     def render(self, features: TerminalFeatures, budget: float = math.inf) -> str:
-        """Update whole lines until about `budget` bytes are used: the urgent lines if there are any, least recently written first."""
+        """Return the output that updates the pending lines, and count them as shown.
+
+        A finite `budget` means that the link is slow. Then whole lines are updated until about that many bytes are
+        used: only the urgent lines if there are any, and the least recently written first.
+        """
         self._frame += 1
+        is_slow_link = budget < math.inf
         writer = CellWriter(self.width, features)
-        if len(self.pending) > (3 if budget < math.inf else self.height / 2):  # on a fast link, CPU time counts more
+
+        scroll_threshold = 3 if is_slow_link else self.height / 2  # on a fast link, CPU time counts more than bytes
+        if len(self.pending) > scroll_threshold:
             self._scroll(writer)
+
+        lines = self.urgent if self.urgent and is_slow_link else self.pending
+        runs = self._update_lines(lines, writer, features, budget)
+        is_staged = is_slow_link and _cost(runs) > STAGED_BYTES
+        stages = self._split_into_stages(runs) if is_staged else [runs]
+
+        output = ""
+        for stage in stages:
+            for run in _in_order(stage, features):
+                writer.move(run.x, run.y)
+                writer.write(run.text, run.pen, run.cells)
+            output += writer.take()
+        return output
+
+    def _update_lines(
+        self, lines: set[int], writer: CellWriter, features: TerminalFeatures, budget: float
+    ) -> list[_CellRun]:
+        """Count lines as shown until the budget is used, and return the runs that have to be written for them.
+
+        A line with irregular cells has no runs: it goes to `writer` at once.
+        """
         runs: list[_CellRun] = []
-        lines = self.urgent if self.urgent and budget < math.inf else self.pending
         for y in sorted(lines, key=lambda y: (self._painted[y], y)):
             old = self._shown[y]
             new = self._wanted[y]
@@ -97,139 +153,224 @@ class FrameBuffer:
                     break
                 if any(map(_irregular, old)) or any(map(_irregular, new)):
                     _rewrite(writer, y, new, features)
-                    budget -= 2 * self.width
+                    budget -= 2 * self.width  # an estimate
                 else:
-                    cell_runs = _update(y, old, new, features)
-                    budget -= _cost(cell_runs)
-                    runs += cell_runs
-                self._shown[y], self._painted[y] = new.copy(), self._frame
+                    line_runs = _plan_line(y, old, new, features)
+                    budget -= _cost(line_runs)
+                    runs += line_runs
+                self._shown[y] = new.copy()
+                self._painted[y] = self._frame
             self.pending.discard(y)
             self.urgent.discard(y)
-        output = ""
-        for stage in self._stages(runs) if budget < math.inf and _cost(runs) > STAGED_BYTES else [runs]:
-            for run in _in_order(stage, features):
-                writer.move(run.x, run.y)
-                writer.write(run.text, run.pen, run.cells)
-            output += writer.take()
-        return output
+        return runs
 
-    def _stages(self, runs: list[_CellRun]) -> list[list[_CellRun]]:
-        """Header and footer, which confirm the key; the other text; bars, borders and charts. They share few pens."""
-        text = {run.pen for run in runs if not _GRAPHICS.fullmatch(run.text)}
-        backgrounds = [row[0][1].background for row in self._wanted]
-        stages: list[list[_CellRun]] = [[], [], []]
+    def _split_into_stages(self, runs: list[_CellRun]) -> list[list[_CellRun]]:
+        """Split a large frame into three parts, so that a slow link shows the most useful one first.
+
+        The header and footer confirm the key. Then comes the other text, and last the bars, borders and charts. The
+        split costs little, because the parts share few pens.
+        """
+        text_pens = {run.pen for run in runs if not _GRAPHICS.fullmatch(run.text)}
+        backgrounds = [row[0][_PEN].background for row in self._wanted]
+        header_background = backgrounds[0]
+
+        header_and_footer = []
+        other_text = []
+        graphics = []
         for run in runs:
-            stages[backgrounds[run.y] != backgrounds[0] if run.pen in text else 2].append(run)
-        return stages
+            if run.pen not in text_pens:
+                graphics.append(run)
+            elif backgrounds[run.y] == header_background:
+                header_and_footer.append(run)
+            else:
+                other_text.append(run)
+        return [header_and_footer, other_text, graphics]
 
     def _scroll(self, writer: CellWriter) -> None:
-        """Move a block of lines up or down, if fewer cells differ afterwards."""
+        """Let the terminal move a block of lines up or down, if fewer cells differ afterwards."""
         moves = self._find_moves()
         if not moves:
             return
-        shift = Counter(source - y for y, source in moves).most_common(1)[0][0]
+        shifts = Counter(source - target for target, source in moves)
+        shift, _ = shifts.most_common(1)[0]  # positive if the text moves up
         if not shift:
             return
-        ends = [end for y, source in moves if source - y == shift for end in (y, source)]
-        top = min(ends)
-        bottom = max(ends) + 1
-        lines = abs(shift)
+
+        # The block spans all lines that take part in the most common shift.
+        involved: list[int] = []
+        for target, source in moves:
+            if source - target == shift:
+                involved += (target, source)
+        top = min(involved)
+        bottom = max(involved) + 1
+
+        distance = abs(shift)
         before = self._shown[top:bottom]
-        gap = [[_UNKNOWN] * self.width] * lines
-        after = before[lines:] + gap if shift > 0 else gap + before[:-lines]
-
-        def differences(rows: list[list[Cell]]) -> int:
-            return sum(
-                self.width // 2 if old is gap[0] else sum(map(ne, old, new))
-                for old, new in zip(rows, self._wanted[top:bottom], strict=True)
-            )
-
-        if differences(after) + 4 * MOVE_BYTES >= differences(before):
+        new_row = [_UNKNOWN] * self.width
+        if shift > 0:
+            after = before[distance:] + [new_row] * distance
+            deleted_at = top
+            inserted_at = bottom - distance
+        else:
+            after = [new_row] * distance + before[:-distance]
+            deleted_at = bottom - distance
+            inserted_at = top
+        if self._count_differences(after, top, new_row) + _SCROLL_BYTES >= self._count_differences(before, top):
             return
-        deleted, inserted = (top, bottom - lines) if shift > 0 else (bottom - lines, top)
+
         self._shown[top:bottom] = after
-        self.prefer(range(inserted, inserted + lines))
+        self.prefer(range(inserted_at, inserted_at + distance))
         self.pending.update(range(top, bottom))
-        writer.move_lines(lines, deleted, inserted)
+        writer.move_lines(distance, deleted_at, inserted_at)
+
+    def _count_differences(self, rows: list[list[Cell]], top: int, new_row: list[Cell] | None = None) -> int:
+        """Count the cells in which `rows` differ from the wanted lines from `top` on.
+
+        `new_row` is the row that scrolling inserts. Half of its cells are assumed to differ.
+        """
+        differences = 0
+        for y, row in enumerate(rows, start=top):
+            if row is new_row:
+                differences += self.width // 2
+            else:
+                differences += sum(map(ne, row, self._wanted[y]))
+        return differences
 
     def _find_moves(self) -> list[tuple[int, int]]:
-        """Pairs of a line and the only line that shows a quarter of its text now. The rest may have changed, like a scroll bar."""
+        """Find text that has moved to another line. Return (line that wants it, line that shows it) for each piece.
+
+        Lines are compared in quarters, because the rest of a line may have changed, like a scroll bar. A quarter that
+        several lines show is ignored.
+        """
         step = self.width // 4 + 1
 
-        def quarters(row: list[Cell]) -> Iterator[tuple[int, str]]:
+        def split_into_quarters(row: list[Cell]) -> list[tuple[int, str]]:
             text = "".join(map(_text, row))
-            return ((x, text[x : x + step]) for x in range(0, len(text), step))
+            return [(x, text[x : x + step]) for x in range(0, len(text), step)]
 
-        sources: dict[tuple[int, str], int] = {}
+        sources: dict[tuple[int, str], int | None] = {}
         for y in self.pending:
-            for part in quarters(self._shown[y]):
-                sources[part] = -1 if part in sources else y
-        return [
-            (y, sources[part]) for y in self.pending for part in quarters(self._wanted[y]) if sources.get(part, -1) >= 0
-        ]
+            for quarter in split_into_quarters(self._shown[y]):
+                sources[quarter] = None if quarter in sources else y
+
+        moves = []
+        for y in self.pending:
+            for quarter in split_into_quarters(self._wanted[y]):
+                source = sources.get(quarter)
+                if source is not None:
+                    moves.append((y, source))
+        return moves
 
 
 def _cost(runs: list[_CellRun]) -> int:
+    """Estimate the bytes that it takes to write some runs."""
     return sum(len(run.text.encode(errors="replace")) + MOVE_BYTES for run in runs)
 
 
 def _in_order(runs: list[_CellRun], features: TerminalFeatures) -> Iterator[_CellRun]:
-    """Erasures first, then pen by pen. Follow a narrow column downwards: VT and backspace take one byte each."""
+    """Yield runs in a cheap order: erasures first, then pen by pen.
+
+    If the terminal has the vertical tab, a narrow column is followed downwards: tab and backspace take one byte each.
+    """
     yield from sorted(run for run in runs if not run.cells)
-    left = {run[:3]: run for run in runs if run.cells}
-    for start in sorted(left):
-        run = left.pop(start, None)
+
+    remaining = {(run.pen, run.y, run.x): run for run in runs if run.cells}
+    for start in sorted(remaining):
+        run = remaining.pop(start, None)  # None if it was yielded as a part of a column
         while run is not None:
             yield run
-            pen, y, x, _, width = run
-            run = None
-            for back in range(4 * features.vertical_tab):
-                run = run or left.pop((pen, y + 1, x + width - back), None)
+            run = _pop_run_below(run, remaining) if features.vertical_tab else None
 
 
-def _update(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
-    """Write the changed cells, or erase the line first if that is shorter."""
-    runs = _changes(y, old, new, features)
+def _pop_run_below(run: _CellRun, remaining: dict[tuple[Pen, int, int], _CellRun]) -> _CellRun | None:
+    """Remove and return a run with the same pen that begins below the end of `run`, or a few cells left of that."""
+    end = run.x + run.cells
+    for backspaces in range(_MAX_BACKSPACES + 1):
+        below = remaining.pop((run.pen, run.y + 1, end - backspaces), None)
+        if below is not None:
+            return below
+    return None
+
+
+def _plan_line(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
+    """Return the runs that turn the old line into the new one. They erase the line first if that is shorter."""
+    runs = _find_changed_runs(y, old, new, features)
     if not features.erase:
         return runs
-    space = blank(Pen(background=new[len(new) // 2][1].background))
-    if _cost(runs) <= len(new) - new.count(space):
+
+    middle_pen = new[len(new) // 2][_PEN]
+    space = blank(Pen(background=middle_pen.background))
+    cells_to_write_after_erasing = len(new) - new.count(space)
+    if _cost(runs) <= cells_to_write_after_erasing:
         return runs
-    fresh = [_CellRun(space[1], y, 0, _ERASE, 0), *_changes(y, [space] * len(new), new, features)]
-    # Erased lines get a bonus: their runs line up in columns, which makes moves cheaper.
-    return fresh if _cost(fresh) - len(fresh) < _cost(runs) else runs
+
+    erasure = _CellRun(space[_PEN], y, x=0, text=_ERASE, cells=0)
+    erased_line = [space] * len(new)
+    runs_with_erasure = [erasure, *_find_changed_runs(y, erased_line, new, features)]
+    # Erased lines get a bonus of one byte per run: their runs line up in columns, which makes moves cheaper.
+    if _cost(runs_with_erasure) - len(runs_with_erasure) < _cost(runs):
+        return runs_with_erasure
+    return runs
 
 
-def _changes(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
-    spans: list[tuple[Pen, int, int]] = []
+def _find_changed_runs(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
+    """Group the cells in which two lines differ into runs."""
+    changed_columns = compress(count(), map(ne, old, new))  # each x with old[x] != new[x], but faster than a loop
+
+    runs = []
+    # The current run covers new[start:end]. Before the first change, there is none, and `end` is 0.
     pen = Pen()
     start = 0
     end = 0
-    for x in compress(count(), map(ne, old, new)):
-        own = new[x][1]
-        if end and x - end < MOVE_BYTES:
-            if x == end and own == pen:
+    for x in changed_columns:
+        cell_pen = new[x][_PEN]
+        if end and x - end < MOVE_BYTES:  # rewriting a short gap costs less than moving over it
+            if x == end and cell_pen == pen:
                 end += 1
                 continue
-            # Spaces join the text on either side, and rewriting a short gap costs less than moving over it.
-            joint = own if not pen.colour and blank(own)[1] == pen else pen
-            usable = joint, blank(joint)[1]
-            if own in usable and (x == end or all(cell[1] in usable and cell[0] <= "~" for cell in new[end:x])):
-                pen = joint
+            shared_pen = _find_shared_pen(pen, new[end:x], cell_pen)
+            if shared_pen is not None:
+                pen = shared_pen
                 end = x + 1
                 continue
-        spans.append((pen, start, end))
-        pen = own
+
+        if end:
+            runs.append(_encode(pen, y, start, new[start:end], features))
+        pen = cell_pen
         start = x
         end = x + 1
-    spans.append((pen, start, end))
-    return [_encode(pen, y, start, "".join(map(_text, new[start:end])), features) for pen, start, end in spans[1:]]
+
+    if end:
+        runs.append(_encode(pen, y, start, new[start:end], features))
+    return runs
 
 
-def _encode(pen: Pen, y: int, x: int, text: str, features: TerminalFeatures) -> _CellRun:
+def _find_shared_pen(run_pen: Pen, gap: list[Cell], next_pen: Pen) -> Pen | None:
+    """Return one pen for a run, the unchanged cells after it and the next changed cell. None if they need several.
+
+    Spaces have no text colour, so they can join the text on either side. The gap must be ASCII, which is cheap.
+    """
+    has_only_spaces = not run_pen.colour
+    pen = next_pen if has_only_spaces and blank(next_pen)[_PEN] == run_pen else run_pen
+
+    usable = (pen, blank(pen)[_PEN])
+    if next_pen not in usable:
+        return None
+    for text, gap_pen, _ in gap:
+        if gap_pen not in usable or text > "~":
+            return None
+    return pen
+
+
+def _encode(pen: Pen, y: int, x: int, cells: list[Cell], features: TerminalFeatures) -> _CellRun:
+    """Make a run of cells, with the shortest text that this terminal understands."""
+    text = "".join(map(_text, cells))
     width = len(text.rstrip(" ")) or 1
-    if features.erase and len(text) - width > MOVE_BYTES and not blank(pen)[1].attributes:
-        return _CellRun(pen, y, x, features.shorten(text[:width]) + sequence(len(text) - width, "X"), width)
+    trailing_spaces = len(text) - width
+    # Erased cells get only a background, so spaces with attributes, such as underlined ones, have to be written.
+    if features.erase and trailing_spaces > MOVE_BYTES and not blank(pen)[_PEN].attributes:
+        erase_spaces = sequence(trailing_spaces, "X")  # it does not move the cursor
+        return _CellRun(pen, y, x, features.shorten(text[:width]) + erase_spaces, width)
     return _CellRun(pen, y, x, features.shorten(text), len(text))
 
 
@@ -237,8 +378,8 @@ def _rewrite(writer: CellWriter, y: int, row: list[Cell], features: TerminalFeat
     """Write a whole line from the left. If the terminal gives a character another width, the rest stays in place."""
     x = 0
     writer.move(0, y)
-    writer.write(_ERASE, Pen(background=row[0][1].background), 0)
-    for (pen, irregular), group in groupby(row, itemgetter(1, 2)):
+    writer.write(_ERASE, Pen(background=row[0][_PEN].background), 0)
+    for (pen, irregular), group in groupby(row, itemgetter(_PEN, _IRREGULAR)):
         texts = list(map(_text, group))
         writer.move(x, y)
         if irregular:

@@ -1,6 +1,9 @@
 """Measure the link to the terminal, and decide when to send how much.
 
-A write that returns proves nothing: sshd and TCP buffer minutes of a slow link's output. Only a reply from the terminal shows what arrived.
+A write that returns proves nothing: sshd and TCP buffer minutes of a slow link's output. Only a reply from the terminal
+shows what arrived. So each frame, which is one update of the screen, has a number that the terminal sends back.
+
+A frame is urgent if it shows the effect of a key. All other frames are routine updates.
 """
 
 from __future__ import annotations
@@ -15,31 +18,41 @@ LEAD = 0.04
 """Seconds by which an urgent frame is sent early, so that the link does not run empty."""
 FAST = 0.02
 """A link is fast if it usually carries a frame within this many seconds."""
-OVERDUE, RETRY = 0.25, 1.0
-"""Seconds after which a late reply stops the output, and between frames from then on: the reply may be lost."""
+OVERDUE = 0.25
+"""Seconds by which a reply may be late before the output stops."""
+RETRY = 1.0
+"""Seconds between frames while a reply is overdue. The output does not stop for good, because the reply may be lost."""
 SILENT_RATE = 6000
 """Bytes per second of routine updates for a terminal that never replies."""
 WINDOW = 24_000
 """Bytes without a reply from which frames wait. A link that turns slow is noticed only a round trip later."""
-SMALL, LARGE = 120, 300
-"""Bytes. Small frames measure the round trip, large ones the rate."""
+SMALL = 120
+"""Frames of up to this many bytes measure the round trip."""
+LARGE = 300
+"""Frames of at least this many bytes measure the rate."""
 
 
 class _SentFrame(NamedTuple):
+    """A frame's number, when it was sent, and its size in bytes."""
+
     number: int
     time: float
     size: int
 
 
 class FramePacer:
-    """Times are seconds on one monotonic clock."""
+    """Estimates the round trip and the rate of the link from the terminal's replies, and schedules the frames.
+
+    Times are seconds on one monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._unanswered: deque[_SentFrame] = deque(maxlen=NUMBERS - 1)
         self._round_trips: deque[float] = deque(maxlen=16)
         self._transfers: deque[tuple[int, float]] = deque(maxlen=7)
+        """The bytes of the latest large frames, each with the seconds that the link needed for them."""
         self._last = _SentFrame(-1, -math.inf, 0)
-        self._replied = -math.inf
+        self._replied_at = -math.inf
         self.rate = math.inf
         """Bytes per second; infinite on a fast link."""
 
@@ -52,43 +65,70 @@ class FramePacer:
         self._round_trips.append(seconds)
 
     def note_frame(self, size: int, now: float, expect_reply: bool) -> int:
-        """Return the number that the reply must carry."""
-        self._last = _SentFrame((self._last.number + 1) % NUMBERS, now, size)
+        """Record that a frame of `size` bytes is sent. Return the number that its reply must carry."""
+        number = (self._last.number + 1) % NUMBERS
+        self._last = _SentFrame(number, now, size)
         if expect_reply:
             self._unanswered.append(self._last)
         return self._last.number
 
     def note_reply(self, number: int, now: float) -> None:
-        """A reply also confirms all earlier frames."""
+        """Record the reply to a frame, and update the estimates. A reply also confirms all earlier frames."""
         if all(frame.number != number for frame in self._unanswered):
             return
-        while (frame := self._unanswered.popleft()).number != number:
-            pass
-        if frame.size <= SMALL or now - frame.time < min(self._round_trips):
-            self.note_round_trip(now - frame.time)
+        frame = self._unanswered.popleft()
+        while frame.number != number:
+            frame = self._unanswered.popleft()
+
+        elapsed = now - frame.time
+        if frame.size <= SMALL or elapsed < min(self._round_trips):
+            self.note_round_trip(elapsed)
         if frame.size >= LARGE:
-            began = max(frame.time + min(self._round_trips), self._replied)
+            # Neither the round trip nor the wait for the previous frame counts as transfer time.
+            began = max(frame.time + min(self._round_trips), self._replied_at)
             self._transfers.append((frame.size, max(now - began, 1e-6)))
-            # Medians, because a busy machine delays single replies.
-            middle = len(self._transfers) // 2
-            slow = sum(seconds > FAST for _, seconds in self._transfers) > middle
-            self.rate = sorted(size / seconds for size, seconds in self._transfers)[middle] if slow else math.inf
-        self._replied = now
+            self.rate = self._estimate_rate()
+        self._replied_at = now
+
+    def _estimate_rate(self) -> float:
+        """Return the median rate of the latest transfers, or infinity unless most of them were slow.
+
+        A mean would mislead, because a busy machine delays single replies.
+        """
+        middle = len(self._transfers) // 2
+        slow_transfers = [seconds for _, seconds in self._transfers if seconds > FAST]
+        if len(slow_transfers) <= middle:
+            return math.inf
+        rates = sorted(size / seconds for size, seconds in self._transfers)
+        return rates[middle]
 
     def budget(self, seconds: float) -> float:
         """The size in bytes of a frame that may occupy the link this long."""
         return max(LARGE, self.rate * seconds)
 
     def delay(self, urgent: bool, now: float) -> float:
-        """Seconds until the next frame may be sent; 0 or less means now. Routine updates leave the link empty half of the time."""
+        """Return the seconds until the next frame may be sent; 0 or less means now."""
+        last = self._last
         if not self.measured:
-            return 0 if urgent else self._last.time + min(RETRY, self._last.size / SILENT_RATE) - now
+            if urgent:
+                return 0
+            return last.time + min(RETRY, last.size / SILENT_RATE) - now
+
+        # Estimate when the link will have carried all frames that have no reply yet.
         round_trip = min(self._round_trips)
-        empty = self._replied - round_trip
-        size = 0
+        max_unanswered_bytes = 2 * WINDOW if urgent else WINDOW
+        empty_at = self._replied_at - round_trip
+        unanswered_bytes = 0
         for frame in self._unanswered:
-            empty = max(empty, frame.time) + frame.size / self.rate
-            size = size + frame.size
-            if now > empty + round_trip + OVERDUE or size > WINDOW * (1 + urgent):
-                return self._last.time + max(RETRY, self._last.size / min(self.rate, SILENT_RATE)) - now
-        return empty - now + (-LEAD if urgent else min(RETRY, self._last.size / self.rate))
+            empty_at = max(empty_at, frame.time) + frame.size / self.rate
+            unanswered_bytes += frame.size
+            is_overdue = now > empty_at + round_trip + OVERDUE
+            if is_overdue or unanswered_bytes > max_unanswered_bytes:
+                cautious_rate = min(self.rate, SILENT_RATE)
+                return last.time + max(RETRY, last.size / cautious_rate) - now
+
+        if urgent:
+            return empty_at - now - LEAD
+        # Routine updates leave the link empty half of the time: they pause for as long as the last frame took.
+        pause = min(RETRY, last.size / self.rate)
+        return empty_at - now + pause

@@ -1,6 +1,11 @@
 """Send Textual's frames to the terminal: only the changed cells, and no faster than they arrive.
 
-Each frame ends with a query for the cursor position (DSR 6), at a position that encodes the frame's number.
+A frame is one update of the screen. Each frame ends with a query for the cursor position (DSR 6), at a position that
+encodes the frame's number. The terminal's reply therefore tells which frame has arrived. The very first query is the
+"probe", which tests what the terminal can do.
+
+A change is urgent if it is the effect of a key; other changes are routine. A large change affects more than half of the
+lines.
 """
 
 from __future__ import annotations
@@ -10,12 +15,13 @@ import math
 import os
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import TypeGuard
 
 from rich.color import ColorSystem
 from textual._compositor import ChopsUpdate, LayoutUpdate
+from textual.strip import Strip
 
 from ..._base.terminals import is_like_xterm
 from .cells import TerminalFeatures, move_to, to_cells
@@ -37,14 +43,32 @@ REPLY_TIMEOUT = 2.0
 PROBE_TIMEOUT = 1.0
 """The same for a terminal that has never replied, counted from the first query."""
 _POLL = 0.05
+"""Seconds to wait before trying to paint again."""
 _QUERY = "\x1b[6n"
+"""Asks the terminal for the cursor position."""
 _COLUMNS = 16
-"""Frame numbers use this many columns, from the second line on: a reply from the first line looks like F3 with a modifier."""
+"""Frame numbers use this many columns.
+
+They begin in the second line, because a reply from the first line looks like F3 with a modifier.
+"""
 _PROBE = f"\x1b[m{move_to(0, 1)}─\x1b[2b\v{_QUERY}\x1b[2J"
-"""The cursor ends in the fourth column if REP works, and in the third line if VT does."""
+"""Writes a character into the second line, repeats it twice (REP), moves down (VT), and clears the screen again.
+
+The cursor ends in the fourth column if REP works, and in the third line if VT does.
+"""
+_PROBE_NUMBER = -1
+"""Stands in for a frame's number in the reply to the probe."""
+
+_Piece = tuple[int, int, Iterable[Strip]]
+"""The x and y of a part of a line, and its content."""
 
 
 class TerminalPainter:
+    """Collects Textual's frames in a `FrameBuffer`, and writes the changes when the `FramePacer` allows it.
+
+    Times are on the monotonic clock.
+    """
+
     def __init__(self, write: Callable[[str], None], blocked: Callable[[], bool], colours: ColorSystem) -> None:
         """`blocked` tells whether earlier output still waits to be written."""
         self._write = write
@@ -57,12 +81,18 @@ class TerminalPainter:
         self._can_erase = is_like_xterm() and "STY" not in os.environ  # GNU screen cannot, whatever TERM says
         self._timer: asyncio.TimerHandle | None = None
         self._active = False
-        self._probed = self._pinged = self._last_input = -math.inf
+        self._probed_at = -math.inf
+        self._pinged_at = -math.inf
+        """When an empty frame was last sent to measure the round trip."""
+        self._last_input = -math.inf
         self._asked: int | None = None
+        """The number of the last frame that asked for a reply."""
         self._answered: int | None = None
+        """The number in the last reply. None if the terminal has never replied."""
         self._cursor = (0, 0)
         self._large_changes = deque([-math.inf], maxlen=3)
-        self._expected = False
+        """The times of the latest large changes that no key has caused."""
+        self._expects_large_change = False
         """Whether the last key has not caused a large change yet."""
         self._streamed: set[int] = set()
         """The lines of the last large change."""
@@ -70,18 +100,25 @@ class TerminalPainter:
     def start(self) -> None:
         """Take over an empty screen. May be called from a signal handler."""
         self._active = True
-        if self._probed == -math.inf:
-            self._probed = time.monotonic()
+        if self._probed_at == -math.inf:
+            self._probed_at = time.monotonic()
             self._write(_PROBE)
         self._loop.call_soon_threadsafe(self.redraw)
 
     def stop(self, reading: Callable[[], bool]) -> None:
-        """Stop painting, and block until the last reply was read. It would otherwise be typed into the next program."""
-        active = self._active
+        """Stop painting, and block until the last reply was read. It would otherwise be typed into the next program.
+
+        `reading` tells whether the terminal's input is still being read.
+        """
+        was_active = self._active
         self._active = False
-        end = self._probed + PROBE_TIMEOUT if self._asked is None else time.monotonic() + REPLY_TIMEOUT
-        while active and reading() and time.monotonic() < end:
-            if self._answered is not None and self._asked in (None, self._answered):
+        if not was_active:
+            return
+
+        deadline = self._probed_at + PROBE_TIMEOUT if self._asked is None else time.monotonic() + REPLY_TIMEOUT
+        while reading() and time.monotonic() < deadline:
+            is_last_query_answered = self._answered is not None and self._asked in (None, self._answered)
+            if is_last_query_answered:
                 return
             time.sleep(0.005)
 
@@ -92,19 +129,25 @@ class TerminalPainter:
         self._paint_in(_POLL)
 
     def note_input(self) -> None:
+        """Note that the user has pressed a key or used the mouse, so that the next changes count as urgent."""
         self._last_input = time.monotonic()
-        self._expected = True
+        self._expects_large_change = True
 
     def note_reply(self, x: int, y: int) -> None:
-        """Called in the input thread with a reported cursor position."""
-        self._answered = number = -1 if self._answered is None else (y - 1) * _COLUMNS + x
-        if number < 0:
-            self._features.repeat, self._features.vertical_tab = x == 3, y == 2 and x > 0
+        """Take a cursor position that the terminal has reported. This is called in the input thread."""
+        if self._answered is None:  # the first reply answers the probe
+            number = _PROBE_NUMBER
+            self._features.repeat = x == 3
+            self._features.vertical_tab = y == 2 and x > 0
+        else:
+            number = (y - 1) * _COLUMNS + x
+        self._answered = number
         self._loop.call_soon_threadsafe(self._acknowledge, number, time.monotonic())
 
     def _acknowledge(self, number: int, now: float) -> None:
-        if number < 0:
-            self._pacer.note_round_trip(now - self._probed)
+        """Pass a reply to the pacer, which may then allow the next frame."""
+        if number == _PROBE_NUMBER:
+            self._pacer.note_round_trip(now - self._probed_at)
         else:
             self._pacer.note_reply(number, now)
         self._paint()
@@ -114,32 +157,33 @@ class TerminalPainter:
         return isinstance(renderable, LayoutUpdate | ChopsUpdate)
 
     def show(self, update: LayoutUpdate | ChopsUpdate, cursor: tuple[int, int], synchronise: bool) -> None:
-        """`cursor` is invisible, but input methods open their window there."""
-        if isinstance(update, LayoutUpdate):
-            width, height = update.region.size
-            parts = [(0, y, line) for y, line in enumerate(update.strips)]
-        else:
-            width = max(chain(*update.chop_ends[:1]), default=0)
-            height = len(update.chops)
-            parts = [
-                (x, y, [strip])
-                for y, left, right in update.spans
-                if 0 <= y < height
-                for end, (x, strip) in zip(update.chop_ends[y], update.chops[y].items(), strict=True)
-                if strip is not None and x < right and end > left
-            ]
+        """Take a frame from Textual, and paint as much of it as the link allows now.
+
+        The cursor is invisible, but input methods open their window at its position, `cursor`. `synchronise` tells
+        whether the terminal can show a frame all at once.
+        """
+        width, height = _measure_screen(update)
         if (width, height) != (self._buffer.width, self._buffer.height):
             self._buffer = FrameBuffer(width, height)
+
         urgent = time.monotonic() - self._last_input < REACTION_TIME
-        urgent |= self._expected and isinstance(update, LayoutUpdate)  # a slow machine takes longer to open a screen
-        changed = {y for x, y, line in parts if self._buffer.put(x, y, to_cells(chain(*line), self._colours), urgent)}
+        if self._expects_large_change and isinstance(update, LayoutUpdate):
+            urgent = True  # a slow machine takes longer to open a screen
+
+        changed_lines = set()
+        for x, y, strips in _list_pieces(update):
+            cells = to_cells(chain(*strips), self._colours)
+            if self._buffer.put(x, y, cells, urgent):
+                changed_lines.add(y)
+
         if urgent:
-            self._buffer.prefer(changed - self._streamed)  # such as a prompt below streaming output
-        if len(changed) > height / 2:
-            if not self._expected:
+            self._buffer.prefer(changed_lines - self._streamed)  # such as a prompt below streaming output
+        if len(changed_lines) > height / 2:
+            if not self._expects_large_change:
                 self._large_changes.append(time.monotonic())
-            self._expected = False
-            self._streamed = changed
+            self._expects_large_change = False
+            self._streamed = changed_lines
+
         self._cursor = cursor
         self._features.synchronise = synchronise
         self._paint()
@@ -150,36 +194,76 @@ class TerminalPainter:
         self._timer = self._loop.call_later(seconds, self._paint)
 
     def _paint(self) -> None:
-        buffer = self._buffer
-        pacer = self._pacer
-        while self._active and buffer.pending:
+        """Send frames until no line is pending. If the link is not ready, set a timer to continue later."""
+        while self._active and self._buffer.pending:
             now = time.monotonic()
-            urgent = bool(buffer.urgent)
-            streaming = now - self._large_changes[0] < STREAM_TIME
-            budget = pacer.budget((STREAM_SLICE if streaming else URGENT_SLICE) if urgent else ROUTINE_SLICE)
-            if streaming and not pacer.measured:
-                urgent = False
-                budget = SILENT_RATE * STREAM_SLICE
-            delay = _POLL if self._blocked() else pacer.delay(urgent, now)
+            is_streaming = now - self._large_changes[0] < STREAM_TIME
+            urgent, budget = self._plan_frame(is_streaming)
+
+            delay = _POLL if self._blocked() else self._pacer.delay(urgent, now)
             if delay > 0:
                 self._paint_in(delay)
                 return
-            if streaming and not urgent and pacer.rate < math.inf and now > self._pinged + STREAM_TIME:
-                self._pinged = now
-                self._send("")  # only a small frame measures the round trip
+
+            # Only a small frame measures the round trip, and streaming output has none. So send an empty one.
+            is_slow_link = self._pacer.rate < math.inf
+            is_ping_due = now > self._pinged_at + STREAM_TIME
+            if is_streaming and not urgent and is_slow_link and is_ping_due:
+                self._pinged_at = now
+                self._send("")
                 self._paint_in(_POLL)
                 return
+
             # Erasing can flicker, and a fast link gains nothing from it.
-            silent = self._answered is None and now > self._probed + PROBE_TIMEOUT
-            self._features.erase = self._can_erase and (silent or pacer.rate < math.inf)
-            text = buffer.render(self._features, budget)
+            never_replies = self._answered is None and now > self._probed_at + PROBE_TIMEOUT
+            self._features.erase = self._can_erase and (never_replies or is_slow_link)
+            text = self._buffer.render(self._features, budget)
             if text:
                 self._send(text)
 
+    def _plan_frame(self, is_streaming: bool) -> tuple[bool, float]:
+        """Return whether the next frame counts as urgent, and how many bytes it may have."""
+        if is_streaming and not self._pacer.measured:
+            return False, SILENT_RATE * STREAM_SLICE
+        if not self._buffer.urgent:
+            return False, self._pacer.budget(ROUTINE_SLICE)
+        seconds = STREAM_SLICE if is_streaming else URGENT_SLICE
+        return True, self._pacer.budget(seconds)
+
     def _send(self, text: str) -> None:
-        ask = self._pacer.measured and self._buffer.width >= _COLUMNS and self._buffer.height > NUMBERS // _COLUMNS
-        number = self._pacer.note_frame(len(text.encode(errors="replace")), time.monotonic(), ask)
-        if ask:
+        """Write one frame. If the terminal replies to queries, ask it to report the frame's number."""
+        has_room_for_numbers = self._buffer.width >= _COLUMNS and self._buffer.height > NUMBERS // _COLUMNS
+        expect_reply = self._pacer.measured and has_room_for_numbers
+        size = len(text.encode(errors="replace"))
+        number = self._pacer.note_frame(size, time.monotonic(), expect_reply)
+        if expect_reply:
             self._asked = number
             text += move_to(number % _COLUMNS, 1 + number // _COLUMNS) + _QUERY
         self._write(text + move_to(*self._cursor))
+
+
+def _measure_screen(update: LayoutUpdate | ChopsUpdate) -> tuple[int, int]:
+    """Return the width and height of the screen that an update belongs to."""
+    if isinstance(update, LayoutUpdate):
+        return update.region.size
+    ends_in_first_line = update.chop_ends[0] if update.chop_ends else []
+    return max(ends_in_first_line, default=0), len(update.chops)
+
+
+def _list_pieces(update: LayoutUpdate | ChopsUpdate) -> list[_Piece]:
+    """Return the parts of lines that an update draws.
+
+    A `LayoutUpdate` draws the whole screen. A `ChopsUpdate` has each line cut into "chops" at the edges of widgets,
+    and draws those that overlap its spans.
+    """
+    if isinstance(update, LayoutUpdate):
+        return [(0, y, line) for y, line in enumerate(update.strips)]
+
+    pieces: list[_Piece] = []
+    for y, left, right in update.spans:
+        if not 0 <= y < len(update.chops):
+            continue
+        for end, (start, strip) in zip(update.chop_ends[y], update.chops[y].items(), strict=True):
+            if strip is not None and start < right and end > left:
+                pieces.append((start, y, [strip]))
+    return pieces

@@ -1,7 +1,7 @@
 """Run a program in the dashboard's terminal, and restore the terminal however it exits.
 
-The program gets its own foreground process group (termios(3), tcsetpgrp(3)). Ctrl-C and Ctrl-Z reach only the program, and the event loop
-keeps running.
+The program gets its own foreground process group (termios(3), tcsetpgrp(3)). Ctrl-C and Ctrl-Z reach only the program,
+and the event loop keeps running.
 """
 
 from __future__ import annotations
@@ -28,13 +28,16 @@ RESET = (
 )
 """Disables modes that a program may leave on: application keys, mouse, focus events, bracketed paste."""
 HARD_RESET = "\x1b[<u\x1b[?1047l"
-"""After an abnormal exit, also resets the keyboard protocol and the alternate screen (1047, because 1049 moves the cursor)."""
+"""Also resets the keyboard protocol and the alternate screen, after an abnormal exit.
+
+It uses mode 1047, because 1049 moves the cursor.
+"""
 SSH_FAILED = 255
 """The exit status of ssh(1) after a failed or lost connection."""
 
 
 class ForegroundProgram:
-    """A program that can be suspended and resumed."""
+    """A program that runs in the foreground of the terminal, and that can be suspended and resumed."""
 
     def __init__(self, argv: Sequence[str], keys: int = 0, screen: int = 2) -> None:
         """`keys` and `screen` are the terminal's input and output descriptors."""
@@ -43,6 +46,7 @@ class ForegroundProgram:
         self._screen = screen
         self._process: subprocess.Popen[bytes] | None = None
         self._modes: list[Any] | None = None
+        """The terminal's modes as the program left them, for resuming it."""
         self.orphaned = False
         """Whether the terminal disconnected. Only the program, in the foreground, received that SIGHUP."""
 
@@ -52,11 +56,12 @@ class ForegroundProgram:
         Cancellation terminates the program. Raises UsageError if it cannot start.
         """
         try:
-            before = termios.tcgetattr(self._keys)
+            own_modes = termios.tcgetattr(self._keys)
             own_group = os.tcgetpgrp(self._keys)
         except (OSError, termios.error):
             raise UsageError(f"cannot run {self._argv[0]}: not on the controlling terminal") from None
-        status: int | None = -signal.SIGHUP
+
+        status: int | None = -signal.SIGHUP  # it stays so if the program does not start, or is cancelled
         try:
             process = self._start()
             _set_foreground(self._keys, process.pid)
@@ -72,18 +77,26 @@ class ForegroundProgram:
                 raise
         finally:
             try:
-                _set_foreground(self._keys, own_group)
-                self._modes = termios.tcgetattr(self._keys)
-                termios.tcsetattr(self._keys, termios.TCSANOW, before)
-                abnormal = status is not None and (status < 0 or status == SSH_FAILED)
-                if abnormal:
-                    termios.tcflush(self._keys, termios.TCIFLUSH)  # discard input meant for the program
-                os.write(self._screen, (RESET + (HARD_RESET if abnormal else "")).encode())
+                self._reclaim_terminal(own_group, own_modes, status)
             except (OSError, termios.error):
                 self.orphaned = True
         return status
 
+    def _reclaim_terminal(self, own_group: int, own_modes: list[Any], status: int | None) -> None:
+        """Put our process group into the foreground again, and undo what the program has done to the terminal."""
+        _set_foreground(self._keys, own_group)
+        self._modes = termios.tcgetattr(self._keys)
+        termios.tcsetattr(self._keys, termios.TCSANOW, own_modes)
+
+        reset = RESET
+        ended_abnormally = status is not None and (status < 0 or status == SSH_FAILED)
+        if ended_abnormally:
+            termios.tcflush(self._keys, termios.TCIFLUSH)  # discard input meant for the program
+            reset += HARD_RESET
+        os.write(self._screen, reset.encode())
+
     def _start(self) -> subprocess.Popen[bytes]:
+        """Start the process. If it exists already, it was suspended: give it its terminal modes back instead."""
         if self._process is None:
             try:
                 self._process = subprocess.Popen(
@@ -120,9 +133,9 @@ class ForegroundProgram:
 
 
 def _wait(process: subprocess.Popen[bytes]) -> int | None:
-    """Block until the process exits (its status) or is suspended (None)."""
+    """Block until the process exits or is suspended. Return its exit status, or None if it is suspended."""
     try:
-        status = os.waitpid(process.pid, os.WUNTRACED)[1]
+        _, status = os.waitpid(process.pid, os.WUNTRACED)
     except ChildProcessError:  # `reap` was faster
         return process.wait()
     if not os.WIFSTOPPED(status):
@@ -136,7 +149,7 @@ def _signal(group: int, number: signal.Signals) -> None:
 
 
 def _set_foreground(terminal: int, group: int) -> None:
-    """Raises OSError."""
+    """Make a process group the foreground group of a terminal. Raises OSError."""
     # SIGTTOU would stop a background process (tcsetpgrp(3)).
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
