@@ -1,12 +1,17 @@
-"""Draw curves over time as styled text, for the dashboard and `gridtui history --plot`. A cell holds two buckets of a timeline."""
+"""Draw curves over time as styled text, for the dashboard and `gridtui history --plot`.
+
+Time is divided into buckets of equal length, and one cell of the terminal holds two buckets. A track has the mean and
+the peak of each bucket, or NaN where there is no value. A span is a text and its role; the role decides the colour.
+Presence tells whether a node was up, down or not watched. A mark is an event, such as a reboot, on the time axis.
+"""
 
 from __future__ import annotations
 
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import groupby
+from dataclasses import dataclass, replace
+from itertools import filterfalse, groupby
 
 from ...monitor.history import Presence
 from ...monitor.timeline import Mark, MarkKind, Timeline, Track, Window
@@ -34,13 +39,33 @@ PRESENCE: Mapping[Presence, Span] = {
     Presence.DOWN: (LOST, "critical"),
 }
 PRESENCE_LABELS = {Presence.DOWN: "down", Presence.OFF: "off as planned", Presence.UNSEEN: "nobody watched"}
+_MINUTE = 60
+_HOUR = 3600
 _DAY = 86400
-_TICKS = (30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, *(_DAY * n for n in (1, 2, 7, 14, 28, 91)))
+_TICKS = (
+    30,
+    *(minutes * _MINUTE for minutes in (1, 2, 5, 10, 15, 30)),
+    *(hours * _HOUR for hours in (1, 2, 3, 6, 12)),
+    *(days * _DAY for days in (1, 2, 7, 14, 28, 91)),
+)
+"""The possible seconds between two labels of the time axis."""
 _MONDAY = 4 * _DAY
+"""The first Monday in Unix time. Ticks count from here, so that weekly ones fall on Mondays."""
+_FRAME_LINES = 3
+"""The lines of a plot that hold no values: the title, the baseline and the times."""
+_LEGEND_LAYOUTS = (
+    ("name", "value", "peak"),
+    ("name", "value"),
+    ("value",),
+    ("name",),
+)
+"""What a legend shows of each curve. The first layout that fits is used."""
 
 
 @dataclass(frozen=True, slots=True)
 class Curve:
+    """One line of a plot, with its name for the legend."""
+
     name: str
     track: Track
     role: str = "bar"
@@ -52,7 +77,7 @@ class Curve:
 
 @dataclass(frozen=True, slots=True)
 class TimeAxis:
-    """What all plots of a screen share."""
+    """The horizontal axis that all plots of a screen share."""
 
     window: Window
     presence: Sequence[Presence] = ()
@@ -61,9 +86,14 @@ class TimeAxis:
     cursor: float | None = None
 
     def locate_cursor(self, split: int = 2) -> slice | None:
-        """Return the buckets of the cursor's cell."""
-        at = -1 if self.cursor is None else self.window.locate(self.cursor) // split * split
-        return slice(at, at + split) if 0 <= at < self.window.length else None
+        """Return the buckets of the cursor's cell, or None if no cursor is in view. A cell has `split` buckets."""
+        if self.cursor is None:
+            return None
+        cell = self.window.locate(self.cursor) // split
+        first_bucket = cell * split
+        if 0 <= first_bucket < self.window.length:
+            return slice(first_bucket, first_bucket + split)
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,197 +115,386 @@ class Chart:
     def draw(
         self, curves: Sequence[Curve], axis: TimeAxis, cells: int, height: int, note: str = ""
     ) -> list[list[Span]]:
-        """Return `height` lines. A single curve is an area. Dots above a curve lead to its peaks. `note` stands in for missing values."""
-        title = [(f" {self.title[:1].upper()}{self.title[1:]}", "title")]
+        """Draw the plot as `height` lines of `cells` cells. If there is no room for values, draw only the title.
+
+        A single curve is filled. Dots above a curve lead to its peaks. `note` is shown if there are no values.
+        """
+        heading = self.title[:1].upper() + self.title[1:]
+        title = [(f" {heading}", "title")]
         title += self._format_legend(curves, axis, cells - 1 - width(self.title))
-        lines = [[*title, (" " + "─" * (cells - total_width(title) - 2), "track")]]
-        if height > 3:
-            lines += self._draw_body(curves, axis, height - 3, note)
-            baseline, labels = draw_axis(axis)
-            lines += [[(" " * LABEL_WIDTH + "└", "track"), *baseline], [(" " * (LABEL_WIDTH + 1) + labels, "faint")]]
+        rule = "─" * (cells - total_width(title) - 2)
+        lines = [[*title, (f" {rule}", "track")]]
+        if height <= _FRAME_LINES:
+            return lines
+
+        lines += self._draw_body(curves, axis, height - _FRAME_LINES, note)
+        baseline, times = draw_axis(axis)
+        lines.append([(" " * LABEL_WIDTH + "└", "track"), *baseline])
+        lines.append([(" " * (LABEL_WIDTH + 1) + times, "faint")])
         return lines
 
     def _format_legend(self, curves: Sequence[Curve], axis: TimeAxis, space: int) -> list[Span]:
-        """Drop peaks, then names, then values until the legend fits."""
-        rows = []
-        for curve in sorted(curves, key=lambda curve: curve.letter):  # the drawing order changes
-            value, peak = read_curve(curve, axis, self.latest)
-            text = "lost" if value == math.inf else self.form(value)
-            rows.append((curve, text, f" ↑{self.form(peak)}" if self.form(peak) not in (text, UNKNOWN) else ""))
-        parts: list[Span] = []
-        for has_peak, has_name, has_value in ((1, 1, 1), (0, 1, 1), (0, 0, 1), (0, 1, 0)):
-            parts = []
-            for curve, text, more in rows:
-                name = " ".join(filter(None, (curve.letter, curve.name))) if has_name else curve.letter
-                parts += [
-                    (f"  {name} " if name else " ", curve.role),
-                    (text * has_value, "strong" if name or not rows[1:] else curve.role),
-                    (more * has_peak, "dim"),
-                ]
-            if total_width(parts) <= space:
+        """Format the name, value and peak of each curve. Drop peaks, then names, then values until the legend fits."""
+        by_letter = sorted(curves, key=lambda curve: curve.letter)  # the drawing order changes
+        readings = [self._format_reading(curve, axis) for curve in by_letter]
+
+        legend: list[Span] = []
+        for layout in _LEGEND_LAYOUTS:
+            legend = []
+            for curve, (value, peak) in zip(by_letter, readings, strict=True):
+                legend += _format_legend_entry(curve, value, peak, layout, is_alone=len(curves) == 1)
+            if total_width(legend) <= space:
                 break
-        return parts
+        return legend
+
+    def _format_reading(self, curve: Curve, axis: TimeAxis) -> tuple[str, str]:
+        """Return the value and the peak of a curve for the legend. The peak is empty if it adds nothing."""
+        value, peak = read_curve(curve, axis, self.latest)
+        value_text = "lost" if value == math.inf else self.form(value)
+        peak_text = self.form(peak)
+        if peak_text in (value_text, UNKNOWN):
+            return value_text, ""
+        return value_text, f" ↑{peak_text}"
 
     def _draw_body(self, curves: Sequence[Curve], axis: TimeAxis, rows: int, note: str) -> list[list[Span]]:
-        columns = axis.window.length // 2
-        cursor = axis.locate_cursor()
-        known = [value for curve in curves for series in curve.track for value in series if value == value]
-        high, share, labels = 1.0, None, [""] * rows
+        """Draw the lines between the title and the baseline: the labels of the scale, and the curves."""
+        known: list[float] = []
+        for curve in curves:
+            known += filterfalse(math.isnan, curve.track.means)
+            known += filterfalse(math.isnan, curve.track.peaks)
+
+        high = 1.0
+        labels = [""] * rows
         if known and self.scale:
             scale = self.scale(known)
-            share = scale.share
-            labels = _label_powers(scale, rows, self.form, 32.0 if self.binary else 10.0)
+            labels = _label_powers(scale, rows, self.form, base=32.0 if self.binary else 10.0)
+            curves = [_apply_scale(curve, scale) for curve in curves]
         elif known:
-            high = self.high or braille.ceiling(known, self.least, 1024.0 if self.binary else 10.0)
+            high = self.high or braille.ceiling(known, self.least, base=1024.0 if self.binary else 10.0)
             labels = braille.axis_labels(0.0, high, rows, self.form, self.binary)
-        dots = [[0] * columns for _ in range(rows)]
-        roles = [["track"] * columns for _ in range(rows)]
-        glyphs: list[dict[int, Span]] = [{} for _ in range(rows)]
-        lines = []
-        peaks = []
-        for number, curve in enumerate(curves):
-            means, tops = ([share(v) if v == v else v for v in series] if share else series for series in curve.track)
-            peaks.append(
-                (
-                    braille.draw_peaks(means, tops, columns, rows, high, not curves[1:]),
-                    curve.role if curves[1:] else "flow0",
-                )
-            )
-            lines.append((braille.draw_curve(means, columns, rows, 0.0, high, len(curves) == 1), curve.role))
-            for x, value in _place_letters(means, number, len(curves)) if curve.letter else ():
-                glyphs[braille.row_of(value, rows, 0.0, high)][x] = curve.letter, curve.role
-            for at in (at for at, loss in enumerate(curve.loss) if loss >= MIN_LOSS):
-                glyphs[-1][at // 2] = LOST, curve.role if curve.letter else "critical"
-        for grid, role in (*peaks, *lines):  # a cell has only one colour: the last one
-            for y, row in enumerate(grid):
-                for x in (x for x, bits in enumerate(row) if bits) if any(row) else ():
-                    dots[y][x] |= row[x]
-                    roles[y][x] = role
-        if not known and not glyphs[-1]:
-            glyphs[rows // 2] = {x: (char, "faint") for x, char in enumerate(fit(note.center(columns), columns))}
+
+        canvas = _Canvas(axis.window.length // 2, rows, high)
+        canvas.draw_curves(curves)
+        canvas.draw_signs(curves)
+        if not known:
+            canvas.draw_note(note)
+
+        cursor = axis.locate_cursor()
+        cursor_column = cursor.start // 2 if cursor else None
         body = []
-        for y in range(rows):
-            chars = list(braille.row_text(dots[y]))
-            for x, (char, role) in glyphs[y].items():
-                chars[x] = char
-                roles[y][x] = role
-            if cursor:
-                x = cursor.start // 2
-                chars[x] = "│" if chars[x] == " " else chars[x]
-                roles[y][x] = "strong"
-            label = [(fit(labels[y], LABEL_WIDTH, right=True), "faint"), ("┤" if labels[y] else "│", "track")]
-            body.append(label + join_cells(chars, roles[y]))
+        for y, label in enumerate(labels):
+            edge = "┤" if label else "│"
+            margin = [(fit(label, LABEL_WIDTH, right=True), "faint"), (edge, "track")]
+            body.append(margin + canvas.format_row(y, cursor_column))
         return body
 
 
+class _Canvas:
+    """The cells of a plot that hold its values, on a scale from 0 to `high`.
+
+    Each cell has braille dots, or a glyph such as a letter that covers them.
+    """
+
+    def __init__(self, columns: int, rows: int, high: float) -> None:
+        self._columns = columns
+        self._rows = rows
+        self._high = high
+        self._dots = [[0] * columns for _ in range(rows)]
+        self._roles = [["track"] * columns for _ in range(rows)]
+        self._glyphs: list[dict[int, Span]] = [{} for _ in range(rows)]
+        """The glyphs of each row, by column."""
+
+    def draw_curves(self, curves: Sequence[Curve]) -> None:
+        """Draw the peaks of all curves, and then their means on top. A single curve is filled."""
+        is_alone = len(curves) == 1
+        for curve in curves:
+            means, peaks = curve.track
+            grid = braille.draw_peaks(means, peaks, self._columns, self._rows, self._high, fill=is_alone)
+            self._add_dots(grid, "flow0" if is_alone else curve.role)
+        for curve in curves:
+            grid = braille.draw_curve(curve.track.means, self._columns, self._rows, 0.0, self._high, fill=is_alone)
+            self._add_dots(grid, curve.role)
+
+    def _add_dots(self, grid: braille.DotGrid, role: str) -> None:
+        """Add the dots of a grid. A cell has only one colour, so it takes the role of the dots that came last."""
+        for y, row in enumerate(grid):
+            if not any(row):
+                continue
+            for x, bits in enumerate(row):
+                if bits:
+                    self._dots[y][x] |= bits
+                    self._roles[y][x] = role
+
+    def draw_signs(self, curves: Sequence[Curve]) -> None:
+        """Put each curve's letter on its line, and a sign into the lowest row wherever it lost pings."""
+        for number, curve in enumerate(curves):
+            if curve.letter:
+                for x, value in _place_letters(curve.track.means, number, len(curves)):
+                    y = braille.row_of(value, self._rows, 0.0, self._high)
+                    self._glyphs[y][x] = (curve.letter, curve.role)
+
+            loss_role = curve.role if curve.letter else "critical"
+            for bucket, loss in enumerate(curve.loss):
+                if loss >= MIN_LOSS:
+                    self._glyphs[-1][bucket // 2] = (LOST, loss_role)
+
+    def draw_note(self, note: str) -> None:
+        """Write a text into the middle, unless there are signs of lost pings."""
+        if self._glyphs[-1]:
+            return
+        centred = fit(note.center(self._columns), self._columns)
+        self._glyphs[self._rows // 2] = {x: (char, "faint") for x, char in enumerate(centred)}
+
+    def format_row(self, y: int, cursor_column: int | None) -> list[Span]:
+        """Return one row as styled text. The cursor is a vertical line behind the curves."""
+        chars = list(braille.row_text(self._dots[y]))
+        roles = self._roles[y].copy()
+        for x, (char, role) in self._glyphs[y].items():
+            chars[x] = char
+            roles[x] = role
+        if cursor_column is not None:
+            if chars[cursor_column] == " ":
+                chars[cursor_column] = "│"
+            roles[cursor_column] = "strong"
+        return join_cells(chars, roles)
+
+
+def _apply_scale(curve: Curve, scale: Scale) -> Curve:
+    """Return a copy of a curve whose values are positions on a scale, from 0 to 1. NaN stays NaN."""
+
+    def convert(values: Sequence[float]) -> list[float]:
+        return [value if math.isnan(value) else scale.share(value) for value in values]
+
+    return replace(curve, track=Track(convert(curve.track.means), convert(curve.track.peaks)))
+
+
+def _format_legend_entry(curve: Curve, value: str, peak: str, layout: Sequence[str], is_alone: bool) -> list[Span]:
+    """Format one curve of a legend, with the parts that `layout` names. Its letter is always shown."""
+    label = curve.letter
+    if "name" in layout and curve.name:
+        label = f"{curve.letter} {curve.name}" if curve.letter else curve.name
+    if "value" not in layout:
+        value = ""
+    if "peak" not in layout:
+        peak = ""
+
+    if label:
+        return [(f"  {label} ", curve.role), (value, "strong"), (peak, "dim")]
+    # Without a label, only the colour tells which of several curves the value belongs to.
+    value_role = "strong" if is_alone else curve.role
+    return [(" ", curve.role), (value, value_role), (peak, "dim")]
+
+
 def read_curve(curve: Curve, axis: TimeAxis, latest: float) -> tuple[float, float]:
-    """Return the value that a legend shows, infinite for lost pings, and its peak."""
+    """Return the (value, peak) that a legend shows. The value is infinite if there are only lost pings.
+
+    With a cursor, these are the mean and the peak of its cell. Otherwise they cover the whole range. But if the range
+    is at most `latest` seconds long, the value is the newest one, and the peak is NaN.
+    """
     window = axis.window
     buckets = axis.locate_cursor()
-    is_latest = not buckets and window.length * window.step <= latest
-    if is_latest:
-        newest = range(window.length - 1, window.length - 4, -1)  # the last cell reaches into the future
-        at = next(
-            (at for at in newest if any(v == v for v in (*curve.track.means[at : at + 1], *curve.loss[at : at + 1]))),
-            -1,
-        )
-        buckets = slice(at, at + 1)
-    mean, peak = curve.track.summarise(buckets or slice(None))
-    if mean != mean and any(loss >= MIN_LOSS for loss in curve.loss[buckets or slice(None)]):
+    shows_newest = False
+    if buckets is None:
+        shows_newest = window.length * window.step <= latest
+        buckets = _find_newest_bucket(curve, window.length) if shows_newest else slice(None)
+
+    mean, peak = curve.track.summarise(buckets)
+    if math.isnan(mean) and any(loss >= MIN_LOSS for loss in curve.loss[buckets]):
         return math.inf, math.nan
-    return mean, math.nan if is_latest else peak
+    if shows_newest:
+        return mean, math.nan
+    return mean, peak
+
+
+def _find_newest_bucket(curve: Curve, length: int) -> slice:
+    """Return the newest of the last three buckets that has a value or a loss. If none has, the slice is empty.
+
+    The very last bucket is not enough, because the last cell reaches into the future.
+    """
+    for index in (length - 1, length - 2, length - 3):
+        bucket = slice(index, index + 1)
+        values = (*curve.track.means[bucket], *curve.loss[bucket])
+        if any(not math.isnan(value) for value in values):
+            return bucket
+    return slice(0, 0)
 
 
 def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
     """Return the baseline with outages and marks, and the clock times that go below it. A cell has `split` buckets."""
     window = axis.window
-    presence = axis.presence or [Presence.UP] * axis.window.length
-    cells = [PRESENCE[max(presence[at : at + split])] for at in range(0, window.length, split)]
-    labels = ""
+    presence = axis.presence or [Presence.UP] * window.length
+    cells = [PRESENCE[max(presence[first : first + split])] for first in range(0, window.length, split)]
+
+    times = ""
     for x, label in list_ticks(window.since, window.step * split, len(cells)):
-        start = max(0, min(x - len(label) // 2, len(cells) - len(label)))
-        if start > len(labels) or not labels:
-            labels = labels.ljust(start) + label
-            cells[x] = ("┬", "faint") if cells[x] == PRESENCE[Presence.UP] else cells[x]
-    for mark in sorted(axis.marks, key=lambda mark: list(MarkKind).index(mark.kind), reverse=True):
-        x = window.locate(mark.time) // split
-        if 0 <= x < len(cells) and (mark.kind is not MarkKind.JOB or cells[x] != PRESENCE[Presence.DOWN]):
-            cells[x] = MARKS[mark.kind]
+        centred_start = x - len(label) // 2
+        start = max(0, min(centred_start, len(cells) - len(label)))
+        if times and start <= len(times):
+            continue  # it would touch the previous label
+        times = times.ljust(start) + label
+        if cells[x] == PRESENCE[Presence.UP]:
+            cells[x] = ("┬", "faint")
+
+    _add_marks(cells, axis, split)
+
     cursor = axis.locate_cursor(split)
     if cursor:
-        cells[cursor.start // split] = cells[cursor.start // split][0], "match"
-    return join_cells(*zip(*cells, strict=True)), labels[: len(cells)]
+        x = cursor.start // split
+        char, _ = cells[x]
+        cells[x] = (char, "match")
+
+    chars, roles = zip(*cells, strict=True)
+    return join_cells(chars, roles), times[: len(cells)]
+
+
+def _add_marks(cells: list[Span], axis: TimeAxis, split: int) -> None:
+    """Put the marks into the cells of a baseline. If several share a cell, the first kind in `MarkKind` wins."""
+    kinds = list(MarkKind)
+    for mark in sorted(axis.marks, key=lambda mark: kinds.index(mark.kind), reverse=True):
+        x = axis.window.locate(mark.time) // split
+        if not 0 <= x < len(cells):
+            continue
+        if mark.kind is MarkKind.JOB and cells[x] == PRESENCE[Presence.DOWN]:
+            continue  # a job does not hide an outage
+        cells[x] = MARKS[mark.kind]
 
 
 def list_ticks(since: float, step: float, cells: int) -> list[tuple[int, str]]:
-    """Return the cells of `step` seconds that contain a round local time, with their labels."""
-    gap = next((gap for gap in _TICKS if gap >= step * (10 if gap < 60 else 8)), _TICKS[-1])
+    """Return (cell, label) for each cell of a time axis that contains a round local time.
+
+    The axis begins at the time `since`, and has `cells` cells of `step` seconds.
+    """
+    gap = _choose_tick_gap(step)
     ticks = []
     for x in range(cells):
-        begin = since + x * step
-        local = begin + time.localtime(begin).tm_gmtoff - _MONDAY
-        tick = math.ceil(local / gap) * gap
-        if tick < local + step:
-            form = "%b %-d" if gap > _DAY else "%a %-d" if not tick % _DAY else "%H:%M:%S" if gap < 60 else "%H:%M"
-            ticks.append((x, time.strftime(form, time.gmtime(tick + _MONDAY))))
+        cell_start = since + x * step
+        local_start = cell_start + time.localtime(cell_start).tm_gmtoff - _MONDAY
+        next_tick = math.ceil(local_start / gap) * gap
+        if next_tick < local_start + step:
+            ticks.append((x, _format_tick(next_tick + _MONDAY, gap)))
     return ticks
 
 
+def _choose_tick_gap(step: float) -> int:
+    """Return the fewest seconds between two ticks that leave room for their labels, if a cell has `step` seconds."""
+    for gap in _TICKS:
+        label_cells = 10 if gap < _MINUTE else 8  # a label with seconds is longer
+        if gap >= step * label_cells:
+            return gap
+    return _TICKS[-1]
+
+
+def _format_tick(local_time: int, gap: int) -> str:
+    """Format a tick as precisely as the `gap` between ticks needs. `local_time` includes the time zone's offset."""
+    if gap > _DAY:
+        form = "%b %-d"  # Nov 22
+    elif local_time % _DAY == 0:
+        form = "%a %-d"  # Sun 22
+    elif gap < _MINUTE:
+        form = "%H:%M:%S"
+    else:
+        form = "%H:%M"
+    return time.strftime(form, time.gmtime(local_time))
+
+
 def join_cells(chars: Sequence[str], roles: Sequence[str]) -> list[Span]:
-    """Blank cells join the previous span: fewer spans paint faster."""
+    """Join neighbouring cells with the same role into spans.
+
+    A blank cell joins the span before it, whatever its role, because fewer spans paint faster.
+    """
+    span_roles = []
     role = "track"
-    owners = [role := role if char == " " else cell_role for char, cell_role in zip(chars, roles, strict=True)]
-    spans = []
+    for char, cell_role in zip(chars, roles, strict=True):
+        if char != " ":
+            role = cell_role
+        span_roles.append(role)
+
     text = "".join(chars)
+    spans = []
     start = 0
-    for role, group in groupby(owners):
-        spans.append((text[start : (start := start + len(list(group)))], role))
+    for role, group in groupby(span_roles):
+        end = start + len(list(group))
+        spans.append((text[start:end], role))
+        start = end
     return spans
 
 
 def describe_period(
     timeline: Timeline, axis: TimeAxis, nodes: Sequence[str], now: float, selected: str | None = None
 ) -> list[StyledText]:
-    """The availability of the nodes and of the selected one, the share that was watched, and the signs on the axis."""
+    """Describe the plotted period, as the chunks of one line.
+
+    They give the availability of the nodes and of the selected one, the share of the time that was watched, and the
+    meaning of the signs on the axis.
+    """
+    subjects = [("", nodes)]
+    if selected and len(nodes) > 1:
+        subjects.append((f"{plain(selected)} ", [selected]))
     chunks: list[StyledText] = []
-    for label, names in (("", nodes), *([(f"{plain(selected)} ", [selected])] if selected and nodes[1:] else ())):
+    for label, names in subjects:
         percent = timeline.measure_availability(names)
         if percent is not None:
             chunks.append(((f"{label}up ", "dim"), (format_availability(percent), "text")))
-    watched = sum(timeline.count_seconds(nodes).values()) / max(1, len(nodes))
-    share = 100 * watched / max(1.0, min(now, axis.window.until) - axis.window.since)
-    if share < 99:
-        chunks.append((("watched ", "dim"), ("<1%" if 0 < share < 1 else f"{share:.0f}%", "text")))
-    shown = set(axis.presence[: axis.window.locate(now)])
+
+    watched_seconds = sum(timeline.count_seconds(nodes).values()) / max(1, len(nodes))
+    past_seconds = min(now, axis.window.until) - axis.window.since
+    watched_percent = 100 * watched_seconds / max(1.0, past_seconds)
+    if watched_percent < 99:
+        share = "<1%" if 0 < watched_percent < 1 else f"{watched_percent:.0f}%"
+        chunks.append((("watched ", "dim"), (share, "text")))
+
+    return chunks + _explain_signs(axis, now)
+
+
+def _explain_signs(axis: TimeAxis, now: float) -> list[StyledText]:
+    """Return each sign that occurs on the baseline, together with its meaning."""
+    presences = set(axis.presence[: axis.window.locate(now)])
+    presences |= set(axis.presence) - {Presence.UNSEEN}  # nobody has watched the future, which needs no explanation
     kinds = {mark.kind for mark in axis.marks}
-    shown |= set(axis.presence) - {Presence.UNSEEN}  # nobody has watched the future
-    signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in shown]
+
+    signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in presences]
     signs += [(sign, str(kind)) for kind, sign in MARKS.items() if kind in kinds]
-    return chunks + [(sign, (f" {label}", "faint")) for sign, label in signs]
+    return [(sign, (f" {label}", "faint")) for sign, label in signs]
 
 
 def format_availability(percent: float | None) -> str:
-    """`100%`, `99.95%`, `87.2%`. An outage is never rounded away."""
+    """Format an availability, such as `100%`, `99.95%` or `87.2%`. It rounds down, so that an outage always shows."""
     if percent is None:
         return UNKNOWN
-    digits = 0 if percent in (0, 100) else 2 if percent > 99 else 1
-    return f"{math.floor(percent * 10**digits) / 10**digits:.{digits}f}%"
+    if percent in (0, 100):
+        digits = 0
+    elif percent > 99:
+        digits = 2
+    else:
+        digits = 1
+    rounded_down = math.floor(percent * 10**digits) / 10**digits
+    return f"{rounded_down:.{digits}f}%"
 
 
 def _place_letters(values: Sequence[float], number: int, count: int) -> list[tuple[int, float]]:
-    """Return cells and values for the letter of a curve. They repeat from its newest value, with a different offset for each curve."""
-    cells = [(at // 2, value) for at, value in enumerate(values) if value == value][::-2]
-    return cells[number * max(2, LETTER_SPACING // count) :: LETTER_SPACING] or cells[:1]
+    """Return the places, as (column, value), at which the letter of curve `number` of `count` curves is drawn.
+
+    The letter repeats from the newest value backwards. Each curve has another offset, so that letters do not collide.
+    """
+    points = [(bucket // 2, value) for bucket, value in enumerate(values) if value == value]  # all but NaN
+    newest_first = points[::-2]  # one of the two buckets of each cell
+    offset = number * max(2, LETTER_SPACING // count)
+    places = newest_first[offset::LETTER_SPACING]
+    return places or newest_first[:1]
 
 
 def _label_powers(scale: Scale, rows: int, form: Callable[[float | None], str], base: float) -> list[str]:
-    """The label of each row on a logarithmic scale."""
-    labels = [""] * rows
-    parts = max(1, round(math.log(scale.high / scale.low, base)))
-    while parts > max(1, (rows - 1) // 2):
+    """Return the label of each row on a logarithmic scale: one per power of `base`, or fewer if space is short."""
+    ratio = scale.high / scale.low
+    parts = max(1, round(math.log(ratio, base)))
+    max_parts = max(1, (rows - 1) // 2)
+    while parts > max_parts:
         parts = parts // 2 if parts % 2 == 0 else 1
+
+    labels = [""] * rows
     for part in range(parts + 1):
         share = part / parts
-        value = scale.low * math.pow(scale.high / scale.low, share)
-        labels[braille.row_of(share, rows, 0.0, 1.0)] = form(float(f"{value:.6g}"))
+        value = scale.low * math.pow(ratio, share)
+        rounded = float(f"{value:.6g}")  # 999.9999999 becomes 1000
+        labels[braille.row_of(share, rows, 0.0, 1.0)] = form(rounded)
     return labels

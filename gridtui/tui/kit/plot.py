@@ -14,6 +14,8 @@ from .themes import palette, strip
 
 
 class Plot(Widget):
+    """A widget that shows curves as a `Chart`. It draws them again only if they, its size or the theme have changed."""
+
     ALLOW_SELECT = False
 
     class Clicked(Message):
@@ -37,6 +39,7 @@ class Plot(Widget):
         self._note = ""
         self._strips: list[Strip] = []
         self._key: object = None
+        """The theme, chart and size for which `_strips` were drawn. None if they are outdated."""
 
     @property
     def cells(self) -> int:
@@ -44,7 +47,7 @@ class Plot(Widget):
         return max(0, self.size.width - MARGIN)
 
     def show(self, curves: Sequence[Curve], axis: TimeAxis, note: str = "") -> None:
-        """`note` is shown if there are no values."""
+        """Set the curves and their time axis. `note` is shown if there are no values."""
         if (curves, axis, note) != (self._curves, self._axis, self._note):  # gaps are equal, being the same NaN object
             self._curves = curves
             self._axis = axis
@@ -66,5 +69,11 @@ class Plot(Widget):
         self.post_message(self.Resized())
 
     def on_click(self, event: events.Click) -> None:
-        if self._axis and 0 <= (at := 2 * (event.x - LABEL_WIDTH - 1)) < (window := self._axis.window).length:
-            self.post_message(self.Clicked(window.since + (at + 1) * window.step))
+        """Report the time in the middle of the clicked cell. A cell holds two buckets of time."""
+        if not self._axis:
+            return
+        window = self._axis.window
+        column = event.x - LABEL_WIDTH - 1  # counted from the right of the labels and the vertical axis
+        first_bucket = 2 * column
+        if 0 <= first_bucket < window.length:
+            self.post_message(self.Clicked(window.since + (first_bucket + 1) * window.step))

@@ -1,4 +1,9 @@
-"""How node states are displayed. Each has a glyph and a label, so it is readable without colour."""
+"""How node states are displayed. Each has a glyph and a label, so it is readable without colour.
+
+A node's status has two parts. Its "reach" is the result of the latest attempt to contact it. Its "verdict" is the
+judgement of its health, which takes several samples to change. A layer is a step of the connection, such as icmp, tcp
+or login. A role is the meaning of a text, and decides its colour.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 
-from ...model import MuteKind, State, Status
+from ...model import Layer, MuteKind, State, Status
 
 MUTE_GLYPHS = {
     MuteKind.ACKNOWLEDGED: "✓",
@@ -20,12 +25,13 @@ STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critic
 
 
 def usage_role(percent: float | None) -> str:
-    """The colour of a bar. Busy is not a problem, so it only gets brighter."""
-    return "flow5" if (percent or 0.0) >= 69.5 else "flow2"
+    """Return the role for a bar of usage. Busy is not a problem, so the bar only gets brighter."""
+    is_busy = percent is not None and percent >= 69.5  # what is displayed as 70% or more
+    return "flow5" if is_busy else "flow2"
 
 
 class StateKind(IntEnum):
-    """Ordered worst first, as in the default sort order."""
+    """The states that a node can be displayed in. The worst comes first, as in the default sort order."""
 
     DOWN = 0
     CRITICAL = 1
@@ -73,6 +79,8 @@ STATE_LABELS = {
 
 @dataclass(frozen=True, slots=True)
 class DisplayState:
+    """How a node's state is shown in a list."""
+
     kind: StateKind
     label: str
     """`up`, `down: tcp`, `behind gw1`, ..."""
@@ -97,10 +105,11 @@ _NEEDS_LOGIN = DisplayState(StateKind.UNKNOWN, "needs login", no_data=True)
 _PENDING = DisplayState(StateKind.PENDING, "pending", no_data=True)
 _MAINTENANCE = DisplayState(StateKind.MAINTENANCE, "maintenance")
 _RETURNING = DisplayState(StateKind.WARNING, "returning")
+_BY_STATE = {State.OK: _UP, State.WARNING: _WARNING, State.CRITICAL: _CRITICAL, State.UNKNOWN: _UNKNOWN}
 
 
 def display_state(status: Status) -> DisplayState:
-    """A verdict takes several samples to confirm. Until then, an unreachable node is shown as `failing`."""
+    """Return how to show a node's status."""
     reach = status.reach
     verdict = status.verdict
     if reach.needs_login:
@@ -110,21 +119,32 @@ def display_state(status: Status) -> DisplayState:
             return _PENDING
         kind = StateKind.MAINTENANCE if verdict.maintenance else StateKind.UNKNOWN
         return DisplayState(kind, STATE_LABELS[kind], no_data=True)
-    layer = verdict.layer or reach.failed
-    if layer is not None:
-        if verdict.asleep:
-            return DisplayState(StateKind.MAINTENANCE, "waking" if reach.up else "asleep", no_data=True)
-        if verdict.mute and verdict.mute.kind is MuteKind.REBOOTING:
-            return DisplayState(StateKind.MAINTENANCE, "rebooting", no_data=True)
-        if verdict.maintenance:
-            return DisplayState(StateKind.MAINTENANCE, f"off: {layer}", no_data=True)
-        if verdict.blamed is not None:
-            return DisplayState(StateKind.EXPLAINED, f"behind {verdict.blamed}", no_data=True)
-        if verdict.layer is None:
-            return DisplayState(StateKind.WARNING, f"failing: {layer}")
-        return _RETURNING if reach.up else DisplayState(StateKind.DOWN, f"down: {layer}", no_data=True)
+
+    failed_layer = verdict.layer or reach.failed
+    if failed_layer is not None:
+        return _display_unreachable(status, failed_layer)
+
     if verdict.maintenance:
         return _MAINTENANCE
     if verdict.flapping and verdict.state is not State.CRITICAL:
         return _FLAPPING
-    return (_UP, _WARNING, _CRITICAL, _UNKNOWN)[verdict.state]
+    return _BY_STATE[verdict.state]
+
+
+def _display_unreachable(status: Status, layer: Layer) -> DisplayState:
+    """Return how to show a node whose connection fails at `layer`, or did so until just now."""
+    verdict = status.verdict
+    answers_now = status.reach.up
+    if verdict.asleep:
+        return DisplayState(StateKind.MAINTENANCE, "waking" if answers_now else "asleep", no_data=True)
+    if verdict.mute and verdict.mute.kind is MuteKind.REBOOTING:
+        return DisplayState(StateKind.MAINTENANCE, "rebooting", no_data=True)
+    if verdict.maintenance:
+        return DisplayState(StateKind.MAINTENANCE, f"off: {layer}", no_data=True)
+    if verdict.blamed is not None:
+        return DisplayState(StateKind.EXPLAINED, f"behind {verdict.blamed}", no_data=True)
+    if verdict.layer is None:  # the verdict has not confirmed the failure yet
+        return DisplayState(StateKind.WARNING, f"failing: {layer}")
+    if answers_now:
+        return _RETURNING
+    return DisplayState(StateKind.DOWN, f"down: {layer}", no_data=True)

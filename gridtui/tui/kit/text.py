@@ -1,4 +1,7 @@
-"""Format numbers, names, bars and sparklines as plain text of known width. Missing values are `UNKNOWN`, never zero."""
+"""Format numbers, names, bars and sparklines as plain text of known width.
+
+Widths are in cells of the terminal; a wide character takes two. Missing values are `UNKNOWN`, never zero.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import math
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from itertools import filterfalse
 
 from rich.cells import cell_len, set_cell_size
 
@@ -22,7 +26,12 @@ LOST = "×"
 """A lost ping in a sparkline."""
 
 _ADDRESS = re.compile(r"(^|^down(?: at \w+)?: )[^\s@]+@\S+: ")
+"""`user@host:port: ` at the start of an error, or after a prefix such as `down at tcp: `, which is group 1."""
 _TICKS = "▁▂▃▄▅▆▇"  # no full block, which would touch the row above
+_HIGHEST_TICK = len(_TICKS) - 1
+_TICK_SCALE = 6.999
+"""Turns a share from 0 to 1 into an index of `_TICKS`. It is just below their number, so that 1 is in range."""
+_MAX_CACHED_LENGTH = 31
 
 
 def width(text: str) -> int:
@@ -36,10 +45,13 @@ def total_width(spans: Iterable[Span]) -> int:
 
 def fit(text: str, cells: int, right: bool = False) -> str:
     """Sanitise text, and pad or truncate it to exactly `cells` cells. Wide characters are never split."""
-    return (_fit_cell if len(text) < 32 else _fit)(text, cells, right)
+    if len(text) <= _MAX_CACHED_LENGTH:
+        return _fit_cell(text, cells, right)
+    return _fit(text, cells, right)
 
 
 def _fit(text: str, cells: int, right: bool) -> str:
+    """Do the work of `fit`. `right` aligns the text to the right."""
     if cells <= 0:
         return ""
     text = clean(text)
@@ -51,7 +63,7 @@ def _fit(text: str, cells: int, right: bool) -> str:
 
 
 _fit_cell = lru_cache(4096)(_fit)
-"""Tables repeat the same names and numbers with every sample."""
+"""`_fit` with a cache, because tables repeat the same names and numbers with every sample."""
 
 
 def plain(text: str) -> str:
@@ -65,12 +77,15 @@ def strip_address(error: str) -> str:
 
 
 def percent(value: float | None) -> str:
-    """`7%`, `100%`."""
+    """Format a percentage, such as `7%` or `100%`."""
     return UNKNOWN if _missing(value) else f"{value:.0f}%"
 
 
 def seconds(value: float | None) -> str:
-    """A round-trip time in at most seven cells: `0 ms`, `14 µs`, `0.21 ms`, `240 ms`, `1.2 s`, or `lost` for infinity."""
+    """Format a round-trip time in at most seven cells.
+
+    Examples are `0 ms`, `14 µs`, `0.21 ms`, `240 ms` and `1.2 s`. Infinity is `lost`.
+    """
     if value is None or math.isnan(value):
         return UNKNOWN
     if value == math.inf:
@@ -78,7 +93,9 @@ def seconds(value: float | None) -> str:
     milli = value * 1000
     if milli < 0.1:
         micro = milli * 1000
-        return "0 ms" if micro <= 0 else "<1 µs" if micro < 0.5 else f"{micro:.0f} µs"
+        if micro <= 0:
+            return "0 ms"
+        return "<1 µs" if micro < 0.5 else f"{micro:.0f} µs"
     if milli < 1:
         return f"{milli:.2f} ms"
     if milli < 100:
@@ -115,7 +132,7 @@ def amount(value: float | None) -> str:
 
 
 def degrees(value: float | None) -> str:
-    """`47°`."""
+    """Format a temperature, such as `47°`."""
     return UNKNOWN if _missing(value) else f"{value:.0f}°"
 
 
@@ -123,15 +140,16 @@ def age(value: float | None) -> str:
     """A duration in at most seven cells: `42s`, `3m`, `2h 5m`, `12d 3h`, `400d`."""
     if value is None or math.isnan(value):
         return UNKNOWN
-    left = max(0, int(value))
-    if left < 60:
-        return f"{left}s"
-    if left < 3600:
-        return f"{left // 60}m"
-    if left < 86400:
-        return f"{left // 3600}h {left % 3600 // 60}m"
-    days = left // 86400
-    hours = left % 86400 // 3600
+    total = max(0, int(value))
+    if total < 60:
+        return f"{total}s"
+    minutes = total // 60
+    if minutes < 60:
+        return f"{minutes}m"
+    hours, minutes = divmod(minutes, 60)
+    if hours < 24:
+        return f"{hours}h {minutes}m"
+    days, hours = divmod(hours, 24)
     return f"{days}d {hours}h" if days < 100 else f"{days}d"
 
 
@@ -139,38 +157,58 @@ def bar(value: float | None, width: int) -> tuple[str, str]:
     """A percentage bar as (filled, rest). Line weight makes it readable without colour."""
     if value is None or math.isnan(value):
         return "", " " * width
-    halves = round(max(0.0, min(100.0, value)) / 100 * width * 2)
-    if value > 0 and not halves:
-        halves = 1
-    filled = "━" * (halves // 2) + "╸" * (halves % 2)
+    share = max(0.0, min(100.0, value)) / 100
+    half_cells = round(share * width * 2)
+    if value > 0 and not half_cells:
+        half_cells = 1  # a small value must not look like zero
+    filled = "━" * (half_cells // 2)
+    if half_cells % 2:
+        filled += "╸"
     return filled, "─" * (width - len(filled))
 
 
 def spark(values: Sequence[float], width: int, least: float = 0.0) -> str:
-    """A right-aligned sparkline of the latest values. Infinity is `LOST`, NaN a blank.
+    """Draw the latest values as a right-aligned sparkline. Infinity is `LOST`, and NaN a blank.
 
-    The scale runs from the smallest value to at least twice that value, and spans at least `least`. A steady series therefore stays flat.
+    The scale runs from the smallest value to at least twice that value, and spans at least `least`. A steady series
+    therefore stays flat.
     """
     recent = values[-width:] if width > 0 else ()
-    known = [value for value in recent if -math.inf < value < math.inf]
-    low = min(known, default=0.0)
-    span = max(max(known, default=0.0) - low, low, least, 1e-9)
-    return "".join(
-        [
-            " " if value != value else LOST if value == math.inf else _TICKS[min(6, int((value - low) / span * 6.999))]
-            for value in recent
-        ]
-    ).rjust(width)
+    finite = list(filter(math.isfinite, recent))
+    low = min(finite, default=0.0)
+    high = max(finite, default=0.0)
+    span = max(high - low, low, least, 1e-9)  # never zero
+
+    chars = []
+    for value in recent:
+        if value != value:  # NaN
+            chars.append(" ")
+        elif value == math.inf:
+            chars.append(LOST)
+        else:
+            level = int((value - low) / span * _TICK_SCALE)
+            chars.append(_TICKS[min(_HIGHEST_TICK, level)])
+    return "".join(chars).rjust(width)
 
 
 def ticks(values: Sequence[float], width: int, high: float | None = None, least: float = 1.0) -> str:
-    """A right-aligned sparkline from zero to `high` (default: the largest value), but at least to `least`. NaN is a blank."""
+    """Draw the latest values as a right-aligned sparkline whose scale begins at zero. NaN is a blank.
+
+    The scale ends at `high`, or by default at the largest value. It never ends below `least`.
+    """
     recent = values[-width:] if width > 0 else ()
-    top = high if high is not None else max((value for value in recent if value == value), default=least)
-    top = max(top, least)
-    return "".join(
-        [" " if value != value else _TICKS[min(6, max(0, int(value / top * 6.999)))] for value in recent]
-    ).rjust(width)
+    if high is None:
+        high = max(filterfalse(math.isnan, recent), default=least)
+    high = max(high, least)
+
+    chars = []
+    for value in recent:
+        if value != value:  # NaN
+            chars.append(" ")
+        else:
+            level = int(value / high * _TICK_SCALE)
+            chars.append(_TICKS[min(_HIGHEST_TICK, max(0, level))])
+    return "".join(chars).rjust(width)
 
 
 def _missing(value: float | None) -> bool:
@@ -178,22 +216,26 @@ def _missing(value: float | None) -> bool:
 
 
 def window(text: str, start: int, width: int) -> str:
-    """Up to `cells` cells of sanitised text, from cell `start`. A wide character that is cut at the left becomes a space."""
+    """Cut up to `width` cells out of sanitised text, from the cell `start` on.
+
+    A wide character that is cut at the left becomes a space. One that does not fit at the right is left out.
+    """
     if text.isascii():
         return text[start : start + width]
-    at = used = 0
+    position = 0
+    used = 0
     shown: list[str] = []
     for char in text:
-        needed = cell_len(char)
-        if at >= start:
-            if used + needed > width:
+        char_width = cell_len(char)
+        if position >= start:
+            if used + char_width > width:
                 break
             shown.append(char)
-            used += needed
-        elif at + needed > start:
+            used += char_width
+        elif position + char_width > start:
             shown.append(" ")
             used += 1
-        at += needed
+        position += char_width
     return "".join(shown)
 
 
@@ -202,25 +244,28 @@ def wrap(text: str, cells: int) -> list[str]:
     lines: list[str] = []
     line = ""
     space = cells
-    for piece in re.findall(r"[^ ,]*[ ,]?", text):
+    for piece in re.findall(r"[^ ,]*[ ,]?", text):  # each word, with the space or comma after it
         needed = width(piece)
         if needed > space and line:
             lines.append(line.rstrip())
             line = ""
             space = cells
-        while needed > cells:
+        while needed > cells:  # the word is longer than a whole line
             head = window(piece, 0, cells)
             lines.append(head)
             piece = piece[len(head) :]
             needed = width(piece)
         line += piece
         space -= needed
-    return [*lines, line.rstrip()] if line.strip() or not lines else lines
+
+    if line.strip() or not lines:
+        lines.append(line.rstrip())
+    return lines
 
 
 def plural(count: int, noun: str) -> str:
-    """`1 node`, `3 nodes`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+    """Put a number before a noun in the right form, such as `1 node` or `3 nodes`."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def format_elapsed(duration: float) -> str:

@@ -146,6 +146,7 @@ _RAMPS: Mapping[str, tuple[str, str, float, float]] = {
 _GRAPHIC_ROLES = frozenset({"track", "spark", "second", "bar", *_RAMPS})
 """Roles of graphics, which need less contrast than text. The empty part of a bar (`track`) needs none."""
 _THEME_CONTRAST = {"gridtui-contrast": (7.0, 4.5)}
+"""The themes that need more contrast than `_MIN_CONTRAST`."""
 _MIN_CONTRAST = (4.5, 3.0)
 """The minimum contrast of text and of graphics in any theme (WCAG 2.2: 1.4.3, 1.4.6 and 1.4.11)."""
 TINT = 0.22
@@ -169,7 +170,10 @@ _ANSI = {
 
 
 def initial_theme(name: str, no_colour: bool) -> str:
-    """With NO_COLOR, default to the grey theme: desaturated colours would make critical nodes darker than healthy ones."""
+    """Return the theme to start with. With NO_COLOR, the grey theme replaces the default one.
+
+    The default theme without its colours would make critical nodes darker than healthy ones.
+    """
     return "gridtui-mono" if no_colour and name == DEFAULT else name
 
 
@@ -189,50 +193,62 @@ class Palette:
         return hash(self.name)
 
     def style(self, role: str, surface: str = "base") -> Style:
-        """`role` is a key of `_ROLES` or `_RAMPS`, `surface` one of `_SURFACES` or `_RAMPS`."""
+        """Return the style of a text with this role on this surface.
+
+        `role` is a key of `_ROLES` or `_RAMPS`, and `surface` is one of `_SURFACES` or `_RAMPS`.
+        """
         style = self._styles.get((role, surface))
         if style is None:
-            style = self._styles[role, surface] = self._make(role, surface)
+            style = self._make(role, surface)
+            self._styles[role, surface] = style
         return style
 
     def _make(self, role: str, surface: str) -> Style:
+        """Compute a style: mix its colour from the theme's variables, and make sure that it can be read."""
         if role in _RAMPS:
-            variable, over, share, mix = _RAMPS[role]
+            variable, second_variable, second_share, background_share = _RAMPS[role]
             bold = False
         else:
-            variable, mix, bold = _ROLES[role]
-            over = variable
-            share = 0.0
+            variable, background_share, bold = _ROLES[role]
+            second_variable = variable
+            second_share = 0.0
+
         if self._ansi:
-            # The 16 ANSI colours cannot be blended, so use dim and reverse.
-            return Style(
-                color=_ANSI.get(variable),
-                bold=bold or None,
-                dim=mix > 0.3 or None,
-                reverse=(surface.startswith("cursor") != (role == "match")) or None,
-            )
+            # The 16 ANSI colours cannot be blended, so use dim and reverse. None leaves an attribute unset.
+            is_dim = background_share > 0.3
+            is_reversed = surface.startswith("cursor")
+            if role == "match":
+                is_reversed = not is_reversed
+            return Style(color=_ANSI.get(variable), bold=bold or None, dim=is_dim or None, reverse=is_reversed or None)
+
         background = self._colour("background", Color(0, 0, 0))
         back = self._background(surface, background)
         fore = self._colour(variable, Color(204, 204, 204))
-        if share:
-            fore = fore.blend(self._colour(over, fore), share)
-        fore = fore.blend(back, mix)
-        text, shape = _THEME_CONTRAST.get(self.name, _MIN_CONTRAST)
-        if role in ("banner", "match"):
-            fore, back = background, _ensure_contrast(fore, background, text)
+        if second_share:
+            fore = fore.blend(self._colour(second_variable, fore), second_share)
+        fore = fore.blend(back, background_share)
+
+        text_contrast, graphic_contrast = _THEME_CONTRAST.get(self.name, _MIN_CONTRAST)
+        if role in ("banner", "match"):  # these are inverted: their colour is the background of the text
+            back = _ensure_contrast(fore, background, text_contrast)
+            fore = background
         elif role != "track":
-            fore = _ensure_contrast(fore, back, shape if role in _GRAPHIC_ROLES else text)
+            minimum = graphic_contrast if role in _GRAPHIC_ROLES else text_contrast
+            fore = _ensure_contrast(fore, back, minimum)
         return Style(color=fore.rich_color, bgcolor=back.rich_color, bold=bold or None)
 
     def _background(self, surface: str, background: Color) -> Color:
+        """Return the colour of a surface, which is laid over the theme's `background`."""
         if surface in _RAMPS:
-            variable, other, part, mix = _RAMPS[surface]
-            tint = self._colour(variable, background).blend(self._colour(other, background), part)
-            return background.blend(tint, TINT * (1 - mix / 2))
-        over, share = _SURFACES[surface]
+            variable, second_variable, second_share, background_share = _RAMPS[surface]
+            second_colour = self._colour(second_variable, background)
+            tint = self._colour(variable, background).blend(second_colour, second_share)
+            return background.blend(tint, TINT * (1 - background_share / 2))
+
+        variable, opacity = _SURFACES[surface]
         if surface.startswith("cursor") and background.brightness > 0.5:
-            share /= 2  # on a light background, the full tint would hide coloured text
-        return background.blend(self._colour(over, background), share)
+            opacity /= 2  # on a light background, the full tint would hide coloured text
+        return background.blend(self._colour(variable, background), opacity)
 
     def _colour(self, variable: str, fallback: Color) -> Color:
         try:
@@ -248,20 +264,30 @@ def contrast(color: Color, other: Color) -> float:
 
 
 def _luminance(colour: Color) -> float:
-    red, green, blue = (
-        part / 12.92 if part <= 0.04045 else float(((part + 0.055) / 1.055) ** 2.4)
-        for part in (colour.r / 255, colour.g / 255, colour.b / 255)
-    )
-    return 0.2126 * red + 0.7152 * green + 0.0722 * blue
+    """The relative luminance of a colour, from 0 for black to 1 for white. The numbers are those of WCAG 2.2."""
+    return 0.2126 * _linearise(colour.r) + 0.7152 * _linearise(colour.g) + 0.0722 * _linearise(colour.b)
+
+
+def _linearise(channel: int) -> float:
+    """Convert an sRGB channel (0 to 255) to its share of the full light (0 to 1), as WCAG 2.2 defines it."""
+    share = channel / 255
+    if share <= 0.04045:
+        return share / 12.92
+    return float(((share + 0.055) / 1.055) ** 2.4)
 
 
 def _ensure_contrast(fore: Color, back: Color, minimum: float) -> Color:
-    """Blend a colour towards white or black until it has the minimum contrast."""
-    pole = max((Color(255, 255, 255), Color(0, 0, 0)), key=lambda color: contrast(color, back))
-    return next(
-        (nearer for step in range(50) if contrast(nearer := fore.blend(pole, step / 50), back) >= minimum),
-        pole,
-    )
+    """Blend a colour towards white or black until it has the minimum contrast with `back`."""
+    white = Color(255, 255, 255)
+    black = Color(0, 0, 0)
+    extreme = white if contrast(white, back) >= contrast(black, back) else black
+
+    steps = 50
+    for step in range(steps):
+        blended = fore.blend(extreme, step / steps)
+        if contrast(blended, back) >= minimum:
+            return blended
+    return extreme
 
 
 _palettes: dict[tuple[str, bool], Palette] = {}
@@ -278,16 +304,17 @@ def palette(app: App[Any]) -> Palette:
 def strip(parts: Iterable[Span], palette: Palette, cells: int, surface: str = "base") -> Strip:
     """Render styled text as a line of exactly `cells` cells. Truncated text ends in `…`."""
     segments = []
-    have = 0
+    used = 0
     for text, role in parts:
         segments.append(Segment(text, palette.style(role, surface)))
-        have += width(text)
-    if have < cells:
-        segments.append(Segment(" " * (cells - have), palette.style("text", surface)))
-        have = cells
-    line = Strip(segments, have)
-    if have == cells:
+        used += width(text)
+    if used < cells:
+        segments.append(Segment(" " * (cells - used), palette.style("text", surface)))
+        used = cells
+    line = Strip(segments, used)
+    if used == cells:
         return line
-    if cells < 1 or not line.crop(cells).text.strip():
+
+    if cells < 1 or not line.crop(cells).text.strip():  # there is no room for `…`, or only blanks are cut off
         return line.crop(0, cells)
     return Strip([*line.crop(0, cells - 1), Segment("…", palette.style("dim", surface))], cells)
