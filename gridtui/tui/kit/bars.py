@@ -1,4 +1,8 @@
-"""The status lines at the top of a screen and the key bar at the bottom."""
+"""The status lines at the top of a screen and the key bar at the bottom.
+
+A chunk is a piece of styled text that is shown whole or not at all. A scope is the screen or dialog in which an action
+works. A surface is the name of a background colour.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +20,10 @@ from .text import Span, StyledText, fit, total_width, width
 from .themes import palette, strip
 
 PINNED_ACTIONS = ("menu", "back", "background", "help")
-"""Shown last and dropped last: with "back" and "help", a user can find every other key."""
+"""These are shown last in the key bar, and dropped last: with "back" and "help", a user can find every other key."""
 _PINNED = {name: rank for rank, name in enumerate(PINNED_ACTIONS, 1)}
 _PINNED_AT_HOME = {name: rank for rank, name in enumerate(("history", "command_line", "menu", "quit", "help"), 1)}
+"""The pinned actions of the fleet screen."""
 
 _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "fleet": (
@@ -119,42 +124,52 @@ _KEY_ORDER: dict[Scope, tuple[str, ...]] = {
     "logs": ("filter_lines", "pause_log", "log_source", "wrap_lines", "highlight_words", "save_log"),
     "posture": ("fix", "recheck", "next_node"),
 }
+"""The most important actions of each scope, in the order of the key bar."""
 GAP = 2
 """Cells between chunks."""
+_GAP_SPAN: Span = (" " * GAP, "text")
+_MIN_CUT_WIDTH = 9
+"""A truncated chunk is shown only if it gets at least this many cells."""
 
 
 def key_bar_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Action]:
-    """The actions for a screen's key bar, most important first. `among` limits them to those that currently apply."""
-    known = [
-        action for action in ([*actions_for(scope), *actions_for("app")] if among is None else among) if action.footer
-    ]
-    return sort_actions(scope, known)
+    """Return the actions for a screen's key bar, most important first.
+
+    `among` limits them to those that currently apply. By default, all actions of the scope and of the app count.
+    """
+    if among is None:
+        among = [*actions_for(scope), *actions_for("app")]
+    return sort_actions(scope, [action for action in among if action.footer])
 
 
 def sort_actions(scope: Scope, among: Sequence[Action] | None = None) -> list[Action]:
-    """A screen's actions, most important first."""
-    first = {name: number for number, name in enumerate(_KEY_ORDER.get(scope, ()))}
-    return sorted(
-        actions_for(scope) if among is None else among,
-        key=lambda action: (_get_pinned(scope).get(action.name, 0), first.get(action.name, len(first))),
-    )
+    """Return the actions of a scope, or those in `among`, most important first. The pinned ones come at the end."""
+    if among is None:
+        among = actions_for(scope)
+    pinned = _get_pinned(scope)
+    positions = {name: position for position, name in enumerate(_KEY_ORDER.get(scope, ()))}
+    unlisted = len(positions)
+    return sorted(among, key=lambda action: (pinned.get(action.name, 0), positions.get(action.name, unlisted)))
 
 
 def _get_pinned(scope: str) -> Mapping[str, int]:
+    """Return the names of a scope's pinned actions, each with its rank from 1. The highest rank is dropped last."""
     return _PINNED_AT_HOME if scope == "fleet" else _PINNED
 
 
 def fit_actions(needs: Sequence[tuple[Action, int]], space: int, scope: str = "") -> list[Action]:
-    """The actions that fit, given the width of each. Pinned actions get space first."""
-    chosen: dict[str, Action] = {}
+    """Return the actions that fit into `space` cells, in the given order.
+
+    `needs` has each action with its width. Pinned actions get space first.
+    """
     pinned = _get_pinned(scope)
-    for action, need in sorted(needs, key=lambda item: -pinned.get(item[0].name, 0)):
-        if action.name in pinned and need <= space:
-            chosen[action.name] = action
-            space -= need
-    for action, need in needs:
-        if action.name not in pinned and need <= space:
-            chosen[action.name] = action
+    # The sort is stable, so the actions that are not pinned keep their order.
+    by_priority = sorted(needs, key=lambda pair: -pinned.get(pair[0].name, 0))
+
+    chosen: set[str] = set()
+    for action, need in by_priority:
+        if need <= space:
+            chosen.add(action.name)
             space -= need
     return [action for action, _ in needs if action.name in chosen]
 
@@ -162,7 +177,8 @@ def fit_actions(needs: Sequence[tuple[Action, int]], space: int, scope: str = ""
 class TextLine(Widget):
     """Lines with left-aligned and right-aligned chunks of text.
 
-    If space is short, all but the first right chunk are dropped, then left chunks from the end. `cut` truncates the last one instead.
+    If space is short, all right chunks but the first are dropped, and then left chunks from the end. With `cut`, the
+    first left chunk that does not fit is truncated instead.
     """
 
     ALLOW_SELECT = False
@@ -174,16 +190,17 @@ class TextLine(Widget):
         self._rows: tuple[tuple[Sequence[StyledText], Sequence[StyledText]], ...] = ()
 
     def show(self, *rows: tuple[Sequence[StyledText], Sequence[StyledText]]) -> None:
-        """Set each line as (left chunks, right chunks)."""
-        if rows != self._rows:
-            before = self._rows
-            self._rows = rows
-            if len(before) != len(rows):
-                self.refresh()
-            else:
-                for y, (old, new) in enumerate(zip(before, rows, strict=True)):
-                    if old != new:
-                        self.refresh(Region(0, y, self.size.width, 1))
+        """Set each line as (left chunks, right chunks), and repaint the lines that have changed."""
+        if rows == self._rows:
+            return
+        before = self._rows
+        self._rows = rows
+        if len(before) != len(rows):
+            self.refresh()
+            return
+        for y, (old, new) in enumerate(zip(before, rows, strict=True)):
+            if old != new:
+                self.refresh(Region(0, y, self.size.width, 1))
 
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
@@ -195,43 +212,62 @@ class TextLine(Widget):
 
 
 def _pack(left: Sequence[StyledText], right: Sequence[StyledText], width: int, cut: bool) -> StyledText:
-    space = width - 2
-    end = fit_right(right, space, sum(total_width(chunk) + GAP for chunk in left))
-    space -= total_width(end)
+    """Lay out one line of `width` cells: the left chunks that fit, padding, and the right chunks that fit."""
+    inner_width = width - 2  # each end has one blank cell
+    wanted_by_left = sum(total_width(chunk) + GAP for chunk in left)
+    right_spans = fit_right(right, inner_width, wanted_by_left)
+    right_width = total_width(right_spans)
+
+    space = inner_width - right_width
     if right and space > 0:
         space -= GAP
-    out: list[Span] = [(" ", "text")]
-    first = True
-    for chunk in left:
-        need = total_width(chunk) + (0 if first else GAP)
+    left_spans = _fit_left(left, space, cut)
+
+    padding = " " * max(0, inner_width - total_width(left_spans) - right_width)
+    return ((" ", "text"), *left_spans, (padding, "text"), *right_spans, (" ", "text"))
+
+
+def _fit_left(left: Sequence[StyledText], space: int, cut: bool) -> list[Span]:
+    """Join the first chunks that fit into `space` cells. With `cut`, the next one is truncated to fill the rest."""
+    spans: list[Span] = []
+    for index, chunk in enumerate(left):
+        gap: StyledText = ()
+        if index > 0:
+            gap = (_GAP_SPAN,)
+            space -= GAP
+
+        need = total_width(chunk)
         if need > space:
-            space -= 0 if first else GAP
-            if cut and space > 8:
-                out += [] if first else [(" " * GAP, "text")]
-                out.append((fit("".join(text for text, _ in chunk), space), chunk[0][1]))
+            if cut and space >= _MIN_CUT_WIDTH:
+                content = "".join(text for text, _ in chunk)
+                _, first_role = chunk[0]
+                spans += [*gap, (fit(content, space), first_role)]
             break
-        if not first:
-            out.append((" " * GAP, "text"))
-        out += chunk
+        spans += [*gap, *chunk]
         space -= need
-        first = False
-    used = total_width(out) + total_width(end) + 1
-    return (*out, (" " * max(0, width - used), "text"), *end, (" ", "text"))
+    return spans
 
 
 def fit_right(right: Sequence[StyledText], space: int, wanted: int) -> list[Span]:
-    """The right-aligned chunks that fit. Only the first may use the `wanted` cells of the left side."""
-    end: list[Span] = []
+    """Join the right-aligned chunks that fit into `space` cells.
+
+    The left side of the line would like to have `wanted` of these cells. Only the first chunk shown may take them.
+    """
+    spans: list[Span] = []
     for chunk in right:
-        need = total_width(chunk) + (GAP if end else 0)
-        if need <= space - (wanted if end else 0):
-            end += [*([(" " * GAP, "text")] if end else []), *chunk]
-            space -= need
-    return end
+        need = total_width(chunk)
+        if not spans:
+            if need <= space:
+                spans += chunk
+                space -= need
+        elif GAP + need <= space - wanted:
+            spans += [_GAP_SPAN, *chunk]
+            space -= GAP + need
+    return spans
 
 
 class KeyBar(Widget):
-    """The clickable keys of a screen. On a page, only those that currently work."""
+    """The line of clickable keys at the bottom of a screen. On a page, it shows only the keys that currently work."""
 
     ALLOW_SELECT = False
 
@@ -246,28 +282,41 @@ class KeyBar(Widget):
         self.refresh()
 
     def _list_offered(self) -> list[Action]:
-        return list(filter(getattr(self.screen, "offers", None), self._actions))
+        """Return the actions that work now. Only a page can tell; on a dialog, all of them count."""
+        offers = getattr(self.screen, "offers", None)
+        if offers is None:
+            return list(self._actions)
+        return [action for action in self._actions if offers(action)]
 
     def update_keys(self) -> None:
+        """Repaint the bar if other actions are offered than at the last repaint."""
         if self._list_offered() != self._shown:
             self.refresh()
 
+    def _format_first_key(self, action: Action) -> str:
+        keys = self._keys.get(action.name, action.key).split(",")
+        return format_key(keys[0])
+
     def render_line(self, y: int) -> Strip:
+        """Draw the key and the label of each action that fits. A click on either runs the action."""
         colours = palette(self.app)
+        dim = colours.style("dim", "raised")
         cells = self.size.width
-        segments = [Segment(" ", colours.style("dim", "raised"))]
-        space = cells - 1
-        actions = self._shown = self._list_offered()
-        keys = {action.name: format_key(self._keys.get(action.name, action.key).split(",")[0]) for action in actions}
-        needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in actions]
+        space = cells - 1  # the line begins with a blank
+
+        self._shown = self._list_offered()
+        keys = {action.name: self._format_first_key(action) for action in self._shown}
+        needs = [(action, width(keys[action.name]) + 1 + width(action.text) + GAP) for action in self._shown]
         scope = getattr(self.screen, "scope", "")
+
+        segments = [Segment(" ", dim)]
         for action in fit_actions(needs, space + GAP - 1, scope):  # the last one needs only one trailing space
             key = keys[action.name]
             space -= width(key) + 1 + width(action.text) + GAP
-            target = f"app.{action.name}" if "app" in action.scopes else f"screen.{action.name}"
-            meta = Style.from_meta({"@click": target})
-            segments.append(Segment(key, colours.style("key", "raised") + meta))
-            segments.append(Segment(f" {action.text}", colours.style("dim", "raised") + meta))
-            segments.append(Segment(" " * GAP, colours.style("dim", "raised")))
-        segments.append(Segment(" " * max(0, space), colours.style("dim", "raised")))
-        return Strip(segments).adjust_cell_length(cells, colours.style("dim", "raised"))
+            namespace = "app" if "app" in action.scopes else "screen"
+            on_click = Style.from_meta({"@click": f"{namespace}.{action.name}"})
+            segments.append(Segment(key, colours.style("key", "raised") + on_click))
+            segments.append(Segment(f" {action.text}", dim + on_click))
+            segments.append(Segment(" " * GAP, dim))
+        segments.append(Segment(" " * max(0, space), dim))
+        return Strip(segments).adjust_cell_length(cells, dim)

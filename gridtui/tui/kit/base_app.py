@@ -1,7 +1,11 @@
 """Textual's app, adapted to fast typists and slow terminals.
 
-Textual rewrites whole lines and blocks when the terminal is behind, which also blocks keys, timers and connections. This app passes its
-frames to `TerminalPainter` instead. That needs private parts, so versions that were not tested get Textual's own driver.
+Textual rewrites whole lines and blocks when the terminal is behind, which also blocks keys, timers and connections.
+This app passes its frames to `TerminalPainter` instead. That needs private parts of Textual, so versions of Textual
+that were not tested get Textual's own driver.
+
+An input event has "settled" when all its effects are complete, for example when the prompt that it opens has the focus.
+Later input waits in a queue until then. A "field" is a text input, and a "question" is a dialog that asks the user.
 """
 
 from __future__ import annotations
@@ -51,9 +55,13 @@ POLL_INTERVAL = 0.05
 """Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
 """The longest time in seconds that a key waits for the previous one to take effect."""
+_LINE_CONTINUATION = re.compile(r"\\(\r\n?|\n)")
+"""A backslash at the end of a line, with which a shell command continues on the next line."""
 
 
 class _Workers(WorkerManager):
+    """Textual's list of workers, extended to close the coroutine of each worker that it removes."""
+
     def _remove_worker(self, worker: Worker[Any]) -> None:
         super()._remove_worker(worker)
         if inspect.iscoroutine(worker._work):
@@ -61,22 +69,27 @@ class _Workers(WorkerManager):
 
 
 class BaseApp(App[int]):
-    """Handles keys strictly in order.
+    """A Textual app that handles keys strictly in order.
 
-    Textual sends a key to the focused widget and checks the bindings only when it bubbles back. By then it has sent the next key, so text
-    typed right after opening a prompt would run shortcuts. Here each key waits until the previous one has taken effect.
+    Textual sends a key to the focused widget and checks the bindings only when it bubbles back. By then it has sent the
+    next key, so text typed right after opening a prompt would run shortcuts. Here each key waits until the previous one
+    has taken effect.
     """
 
     guard: ExitGuard | None = None
     """Terminates the program if the event loop hangs."""
 
     def __init__(self, keys: Mapping[str, str], custom: tuple[object, ...] = ()) -> None:
-        """`keys` maps action names to the user's keys, and `custom` has those of custom commands. Raises SettingsError."""
+        """Create the app. Raises SettingsError if the user's keys are invalid.
+
+        `keys` maps action names to the user's keys, and `custom` has the keys of custom commands.
+        """
         self.keys = build_keymap(keys, custom)
-        self.cursor_keys = {
-            key for action in actions_for("list") for key in self.keys.get(action.name, action.key).split(",")
-        }
+        self.cursor_keys: set[str] = set()
         """Keys that only move a cursor."""
+        for action in actions_for("list"):
+            self.cursor_keys.update(self.keys.get(action.name, action.key).split(","))
+
         self.in_browser = in_browser()
         self._is_tested = is_tested("textual")
         self._has_own_driver = self._is_tested and not self.in_browser
@@ -85,13 +98,17 @@ class BaseApp(App[int]):
             self._workers = _Workers(self)
         for theme in themes.THEMES:
             self.register_theme(theme)
+
         self._queued: deque[Event] = deque()
         """Pending keys, clicks and pastes."""
         self._settling: asyncio.Task[None] | None = None
+        """The task that waits until the last event has taken effect, if there is one."""
         self.prompting = False
         """Whether the current action is expected to open a prompt."""
         self._last_key = -TYPING_PAUSE
+        """When the last key arrived, on the monotonic clock."""
         self._dropping = False
+        """Whether typed text is ignored until the next pause."""
         self._is_line_finished = True
         """Whether the last input was one that nothing has to follow: Enter, a click or an answer."""
         self._field: Input | None = None
@@ -99,7 +116,8 @@ class BaseApp(App[int]):
 
     def key(self, name: str) -> str:
         """The first key of an action, formatted for display."""
-        return format_key(self.keys.get(name, BY_NAME[name].key).split(",")[0])
+        keys = self.keys.get(name, BY_NAME[name].key).split(",")
+        return format_key(keys[0])
 
     def refresh_css(self, animate: bool = True) -> None:
         if self.screen_stack:
@@ -130,19 +148,27 @@ class BaseApp(App[int]):
         return False
 
     def take_line(self, pasted: str) -> str:
-        """Return pasted text as one line. Refuse several lines, because a part of a script can do harm."""
-        lines = [line for line in re.sub(r"\\(\r\n?|\n)", "", pasted).splitlines() if line.strip()]
+        """Return pasted text as one line.
+
+        If it has several lines, warn and return an empty string, because a part of a script can do harm.
+        """
+        joined = _LINE_CONTINUATION.sub("", pasted)
+        lines = [line for line in joined.splitlines() if line.strip()]
+        if not lines:
+            return ""
         if len(lines) > 1:
             self.warn(f"dropped all {len(lines)} pasted lines: this input takes one; join commands with `&&`")
             return ""
-        return lines[0].replace("\t", " ") if lines else ""
+        return lines[0].replace("\t", " ")
 
     # ---- terminal ----
 
     @property
     def terminal_driver(self) -> TerminalDriver | None:
-        """Our driver, unless Textual's own is in use."""
-        return cast("TerminalDriver | None", self._driver) if self._has_own_driver and not self.is_headless else None
+        """Our terminal driver; None if one of Textual's drivers is in use."""
+        if not self._has_own_driver or self.is_headless:
+            return None
+        return cast("TerminalDriver | None", self._driver)
 
     @property
     def suspended(self) -> bool:
@@ -166,33 +192,39 @@ class BaseApp(App[int]):
         return self.terminal_driver.painter if self.terminal_driver else None
 
     def _display(self, screen: Screen[object], renderable: RenderableType | None) -> None:
+        """Replace Textual's output of a frame by the painter's, if there is a painter."""
         if self._painter is None or not self._painter.is_frame(renderable):
             super()._display(screen, renderable)
         elif self.is_running and not self._batch_count:
-            self._painter.show(renderable, screen.outer_size.clamp_offset(self.cursor_position), self._sync_available)
+            cursor = screen.outer_size.clamp_offset(self.cursor_position)
+            self._painter.show(renderable, cursor, self._sync_available)
 
     def action_redraw(self) -> None:
         if self._painter is not None:
             self._painter.redraw()
 
     def _register_child(self, parent: DOMNode, child: Widget, before: int | None, after: int | None) -> None:
+        """Textual calls this for each new widget. For a screen, work around two problems with its size."""
         if isinstance(child, Screen) and self._is_tested:
-            # A layout makes a screen post its own size. With two sizes pending, as when a window is dragged, it would alternate between
-            # them forever and block the event loop.
+            # A layout makes a screen post its own size. With two sizes pending, as when a window is dragged, it would
+            # alternate between them forever and block the event loop.
             lay_out = partial(type(child)._screen_resized, child)
             child._screen_resized = partial(self._resized, child, lay_out)  # type: ignore[method-assign]
+
             # Textual sets the size classes after the first paint, and then styles and paints the screen again.
-            for width, steps in zip(self.size, (child.HORIZONTAL_BREAKPOINTS, child.VERTICAL_BREAKPOINTS), strict=True):
-                child.add_class(*[name for least, name in sorted(steps or ()) if width >= least][-1:], update=False)
+            _add_size_class(child, self.size.width, child.HORIZONTAL_BREAKPOINTS)
+            _add_size_class(child, self.size.height, child.VERTICAL_BREAKPOINTS)
         super()._register_child(parent, child, before, after)
 
     def _resized(self, screen: Screen[object], lay_out: Callable[[Size], None], size: Size) -> None:
+        """Lay out a screen for a new size, but only if the terminal still has that size."""
         if size == self.size:
             lay_out(size)
         else:  # outdated, but it has set size classes; post the current size to correct them
             screen.post_message(Resize(self.size, self.size))
 
     def bell(self) -> None:
+        """Ring the terminal's bell, unless the terminal is behind with its output."""
         if not (self.terminal_driver and self.terminal_driver.behind):
             super().bell()
 
@@ -204,6 +236,7 @@ class BaseApp(App[int]):
 
     @property
     def _is_editing(self) -> bool:
+        """Whether the user is in the middle of a line in a field."""
         return self._field is not None and self._field is self.focused
 
     @property
@@ -212,15 +245,17 @@ class BaseApp(App[int]):
         if self._queued or self._settling is not None or self._is_editing:
             return True
         has_paused = time.monotonic() - self._last_key >= TYPING_PAUSE
-        return not has_paused and (self._dropping or not self._is_line_finished)
+        if has_paused:
+            return False
+        return self._dropping or not self._is_line_finished
 
     async def wait_for_end_of_typing(self) -> None:
         """Wait until a question can open without taking keys from something else. If a field holds it up, say so."""
-        has_told = False
+        has_notified = False
         while self._is_typing:
-            if self._is_editing and not has_told:
+            if self._is_editing and not has_notified:
                 self.notify("a question is waiting: it opens when you finish or leave this line")
-                has_told = True
+                has_notified = True
             await asyncio.sleep(POLL_INTERVAL)
 
     def finish_line(self) -> None:
@@ -233,7 +268,10 @@ class BaseApp(App[int]):
         return "".join(key.character or "" for key in keys if isinstance(key, Key))
 
     def drop_typing(self, drop: bool = True) -> None:
-        """Ignore typing until the next pause, because its prompt did not open or has closed."""
+        """Ignore typing until the next pause, because its prompt did not open or has closed.
+
+        With `drop=False`, accept typing again.
+        """
         if drop:
             self._queued = deque(event for event in self._queued if not _is_text(event))
             self._last_key = time.monotonic()
@@ -242,6 +280,7 @@ class BaseApp(App[int]):
         self._dropping = drop
 
     def _should_drop(self, event: Event) -> bool:
+        """Note the time of a key or paste, and return whether it is text that has to be ignored."""
         now = time.monotonic()
         pause = now - self._last_key
         self._last_key = now
@@ -257,15 +296,22 @@ class BaseApp(App[int]):
         return self._field is not None and self.app_focus and not isinstance(self.focused, Input)
 
     def _note_field(self) -> None:
+        """Remember the focused field while the user's line in it is unfinished."""
         focused = self.focused
-        self._field = focused if isinstance(focused, Input) and not self._is_line_finished else None
+        if isinstance(focused, Input) and not self._is_line_finished:
+            self._field = focused
+        else:
+            self._field = None
 
     async def on_event(self, event: Event) -> None:
+        """Deliver, queue or drop the user's input. All other events go straight to Textual."""
         if isinstance(event, Resize):
             self.action_redraw()  # also for the same size: the window may have been smaller meanwhile
         elif self._painter is not None and isinstance(event, Key | Paste | MouseUp | MouseScrollDown | MouseScrollUp):
             self._painter.note_input()
-        if not isinstance(event, Key | Paste | MouseDown | MouseUp) or event.is_forwarded:
+
+        is_new_input = isinstance(event, Key | Paste | MouseDown | MouseUp) and not event.is_forwarded
+        if not is_new_input:
             if isinstance(event, Key):
                 await self._wait_for_mount()
             await super().on_event(event)
@@ -277,33 +323,46 @@ class BaseApp(App[int]):
             await self._deliver(event)
 
     async def _wait_for_mount(self) -> None:
+        """Wait until the current screen has its widgets."""
         if self._is_tested:
             await cast("Any", self.screen)._mounted_event.wait()
 
     async def _deliver(self, event: Event) -> None:
+        """Pass a key, click or paste to Textual. If it may move the focus, later input waits until it has settled."""
         await self._wait_for_mount()
-        if isinstance(event, MouseDown):
-            # A removed widget, such as a clicked toast, stays in the layout until the next frame. Textual fails to select its text.
-            widget, _ = self.screen.get_widget_and_offset_at(event.x, event.y)
-            if widget is not None and not widget.is_attached:
-                return
+        if isinstance(event, MouseDown) and self._hits_removed_widget(event):
+            return
         self._is_line_finished = _finishes_line(event)
         self._note_field()
+
         target = self.focused or self.screen
         if isinstance(target, Input):
-            if isinstance(event, Key) and event.key == "ctrl+c" and target.value and not self.is_busy:
+            is_ctrl_c = isinstance(event, Key) and event.key == "ctrl+c"
+            if is_ctrl_c and target.value and not self.is_busy:
                 target.clear()
                 return
             if isinstance(event, Paste):
                 event.text = self.take_line(event.text)
+
         await super().on_event(event)
-        if not self._is_tested:
-            if not _is_text(event):
-                self._field = None
-            return
+        if self._is_tested:
+            self._start_settling(event, target)
+        elif not _is_text(event):
+            self._field = None
+
+    def _hits_removed_widget(self, event: MouseDown) -> bool:
+        """Whether a click is on a widget that is already removed. Textual would fail to select its text.
+
+        A removed widget, such as a clicked toast, stays in the layout until the next frame.
+        """
+        widget, _ = self.screen.get_widget_and_offset_at(event.x, event.y)
+        return widget is not None and not widget.is_attached
+
+    def _start_settling(self, event: Event, target: Widget) -> None:
+        """Make later input wait for the effects of a key or a click. `target` had the focus before the event."""
         if isinstance(event, Key):
-            moves = event.key in self.cursor_keys and not isinstance(target, Input)
-            if event.is_forwarded and (moves or target.check_consume_key(event.key, event.character)):
+            moves_cursor = event.key in self.cursor_keys and not isinstance(target, Input)
+            if event.is_forwarded and (moves_cursor or target.check_consume_key(event.key, event.character)):
                 return  # cursor keys and typed characters do not change where the next key goes
         elif isinstance(event, MouseUp):
             target = self._mouse_down_widget or target
@@ -317,17 +376,26 @@ class BaseApp(App[int]):
         with contextlib.suppress(TimeoutError, ScreenStackError):
             async with time_limit(SETTLE_TIMEOUT):
                 await _drain_ancestors(target)
-                before: object = None
-                while before != (now := (self.screen, self.focused)) and not self._exit:
-                    before = now
-                    await self._wait_for_mount()
-                    await _drain_ancestors(self.focused or self.screen)
-            if self.prompting and not isinstance(self.focused, Input) and not isinstance(self.screen, ModalScreen):
+                await self._wait_for_steady_focus()
+            if self.prompting and not self._has_open_prompt():
                 self.drop_typing()
             self._note_field()
         self.prompting = False
         self._settling = None
         self.call_later(self._deliver_queued)
+
+    async def _wait_for_steady_focus(self) -> None:
+        """Let the focused widget handle its messages, and repeat that until the screen and the focus stay the same."""
+        before: object = None
+        now = (self.screen, self.focused)
+        while now != before and not self._exit:
+            before = now
+            await self._wait_for_mount()
+            await _drain_ancestors(self.focused or self.screen)
+            now = (self.screen, self.focused)
+
+    def _has_open_prompt(self) -> bool:
+        return isinstance(self.focused, Input) or isinstance(self.screen, ModalScreen)
 
     async def _deliver_queued(self) -> None:
         while self._queued and self._settling is None:
@@ -339,17 +407,23 @@ class BaseApp(App[int]):
         default_namespace: DOMNode | None = None,
         namespaces: Mapping[str, DOMNode] | None = None,
     ) -> bool:
-        # Keys typed after quitting would reach screens whose widgets are being removed.
-        return self._exit or await super().run_action(action, default_namespace, namespaces)
+        """Run an action, and return whether it was handled."""
+        if self._exit:
+            return True  # keys typed after quitting would reach screens whose widgets are being removed
+        return await super().run_action(action, default_namespace, namespaces)
 
     def _handle_exception(self, error: Exception) -> None:
-        # Messages and workers can outlive their screen, or arrive during shutdown. Ignore their failed lookups of widgets and screens.
-        ending = self._exit or not self.is_running
+        """End the app because of an error, unless the error only means that a widget or screen has gone.
+
+        Messages and workers can outlive their screen, or arrive during shutdown. Their lookups then fail.
+        """
+        is_ending = self._exit or not self.is_running
         cause = error.error if isinstance(error, WorkerFailed) else error
-        if isinstance(cause, (NoMatches, IndexError, ScreenStackError)) and (
-            ending or (self._is_tested and any(map(_is_closing, _find_owners(cause))))
-        ):
-            return
+        if isinstance(cause, (NoMatches, IndexError, ScreenStackError)):
+            if is_ending:
+                return
+            if self._is_tested and any(map(_is_closing, _find_owners(cause))):
+                return
         super()._handle_exception(error)
 
 
@@ -359,13 +433,21 @@ def _load_driver() -> type[TerminalDriver]:
     return TerminalDriver
 
 
+def _add_size_class(screen: Screen[object], cells: int, breakpoints: list[tuple[int, str]] | None) -> None:
+    """Add the CSS class of the largest breakpoint that a width or height reaches. A breakpoint is (cells, class)."""
+    reached = [name for minimum, name in sorted(breakpoints or ()) if cells >= minimum]
+    screen.add_class(*reached[-1:], update=False)
+
+
 def _is_text(event: Event) -> bool:
-    return isinstance(event, Paste) or (
-        isinstance(event, Key) and (event.is_printable or event.key in ("enter", "backspace", "tab"))
-    )
+    """Whether an event is a part of typing a line, as opposed to a click or a key such as Escape."""
+    if isinstance(event, Key):
+        return event.is_printable or event.key in ("enter", "backspace", "tab")
+    return isinstance(event, Paste)
 
 
 def _finishes_line(event: Event) -> bool:
+    """Whether no more typing has to follow an event. That is so after Enter and after a click."""
     if isinstance(event, Key):
         return event.key == "enter"
     return not isinstance(event, Paste)
@@ -378,16 +460,25 @@ async def _drain_ancestors(widget: Widget) -> None:
 
 
 async def _drain(pump: MessagePump) -> None:
+    """Wait until a widget, a screen or the app has handled the messages that are in its queue now."""
     handled = asyncio.Event()
-    if pump.call_later(handled.set):
-        waiting = asyncio.ensure_future(handled.wait())
-        # A pump that closes meanwhile never runs the callback.
-        await asyncio.wait([waiting, *([pump._task] if pump._task else [])], return_when=asyncio.FIRST_COMPLETED)
-        waiting.cancel()
+    is_scheduled = pump.call_later(handled.set)
+    if not is_scheduled:
+        return
+
+    waiting = asyncio.ensure_future(handled.wait())
+    tasks: list[asyncio.Task[Any]] = [waiting]
+    if pump._task:
+        tasks.append(pump._task)  # a pump that closes meanwhile never runs the callback
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    waiting.cancel()
 
 
 def _find_owners(error: BaseException) -> Iterator[object]:
-    """The active widget and the `self` of each frame: after-refresh callbacks are run by the top screen, which may not be their owner."""
+    """Yield the objects whose code may have raised an error: the active widget, and `self` of each stack frame.
+
+    The active widget is not enough. After-refresh callbacks are run by the top screen, which may not be their owner.
+    """
     from textual._context import active_message_pump
 
     yield active_message_pump.get(None)
@@ -398,9 +489,12 @@ def _find_owners(error: BaseException) -> Iterator[object]:
 
 
 def _is_closing(pump: object) -> bool:
-    return isinstance(pump, Widget) and (
-        not pump.is_attached or any(node._pruning or node._closing for node in pump.ancestors_with_self)
-    )
+    """Whether an object is a widget that is removed, or that is being removed alone or with an ancestor."""
+    if not isinstance(pump, Widget):
+        return False
+    if not pump.is_attached:
+        return True
+    return any(node._pruning or node._closing for node in pump.ancestors_with_self)
 
 
 def supports_title_stack() -> bool:

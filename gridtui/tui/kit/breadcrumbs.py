@@ -11,30 +11,38 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from .bars import fit_right
-from .text import StyledText, fit, plain, total_width, width
-from .themes import palette
+from .text import Span, StyledText, fit, plain, total_width, width
+from .themes import Palette, palette
 
 SEPARATOR = " › "
 ELLIPSIS = "…"
 MAX_LABEL_WIDTH = 40
 MAX_FORWARD_STEPS = 8
 """Limited because a page in the forward history keeps its widgets."""
+_ELLIPSIS_INDEX = -1
 
 
 def fit_path(parts: Sequence[str], cells: int) -> list[tuple[int, str]]:
-    """The (index, label) pairs that fit.
+    """Shorten a path to `cells` cells. Return the labels that remain, each as (index in `parts`, label).
 
-    The last label always stays, and the first as long as possible. Index -1 is the ellipsis.
+    An ellipsis with the index -1 replaces the labels in the middle. The last label always stays, and the first as long
+    as possible.
     """
     gap = width(SEPARATOR)
-    shown = every = [(at, _truncate(part)) for at, part in enumerate(parts)]
-    for left in range(len(every) - 1, 0, -1):
+    whole_path = [(index, _truncate(part)) for index, part in enumerate(parts)]
+
+    shown = whole_path
+    for kept_at_end in reversed(range(len(whole_path) - 1)):
         if _path_width(shown, gap) <= cells:
             break
-        shown = [every[0], (-1, ELLIPSIS), *every[-(left - 1) :]] if left > 1 else every[-1:]
+        if kept_at_end:
+            shown = [whole_path[0], (_ELLIPSIS_INDEX, ELLIPSIS), *whole_path[-kept_at_end:]]
+        else:
+            shown = whole_path[-1:]
+
     if _path_width(shown, gap) > cells:
-        at, last = shown[-1]
-        shown = [(at, fit(last, max(1, cells)).rstrip())]
+        index, label = shown[-1]
+        shown = [(index, fit(label, max(1, cells)).rstrip())]
     return shown
 
 
@@ -48,7 +56,7 @@ def _path_width(parts: Sequence[tuple[int, str]], gap: int) -> int:
 
 
 class Breadcrumbs(Widget):
-    """`fleet › @web › render01`."""
+    """The line that shows the path to the current page, such as `fleet › @web › render01`, and a status at its end."""
 
     ALLOW_SELECT = False
 
@@ -69,23 +77,40 @@ class Breadcrumbs(Widget):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
+        """Draw the status at the right end, and as much of the path as fits before it. Further lines are empty."""
         colours = palette(self.app)
+        dim = colours.style("dim", "raised")
         cells = self.size.width
+        space = cells - 2  # each end has one blank cell
+
+        status: list[Span] = []
+        path: list[tuple[int, str]] = []
+        if y == 0:
+            whole_path = [(index, _truncate(part)) for index, part in enumerate(self._parts)]
+            status = fit_right(self._status, space, _path_width(whole_path, width(SEPARATOR)))
+            space -= total_width(status)
+            if self._parts:
+                path = fit_path(self._parts, max(1, space))
+
+        line = Strip(self._draw_path(path, colours)).adjust_cell_length(1 + max(0, space), dim)
+        status_segments = [Segment(text, colours.style(role, "raised")) for text, role in status]
+        return Strip([*line, *status_segments]).adjust_cell_length(cells, dim)
+
+    def _draw_path(self, path: Sequence[tuple[int, str]], colours: Palette) -> list[Segment]:
+        """Style the result of `fit_path`. The labels of earlier pages are clickable."""
+        current_index = len(self._parts) - 1
         segments = [Segment(" ", colours.style("dim", "raised"))]
-        here = len(self._parts) - 1
-        wanted = _path_width([(0, _truncate(part)) for part in self._parts], width(SEPARATOR))
-        end = fit_right(self._status, cells - 2, wanted) if y == 0 else []
-        space = cells - 2 - total_width(end)
-        path = fit_path(self._parts, max(1, space)) if y == 0 and self._parts else []
-        for number, (at, part) in enumerate(path):
-            if number:
+        for position, (index, label) in enumerate(path):
+            if position > 0:
                 segments.append(Segment(SEPARATOR, colours.style("faint", "raised")))
-            role = "strong" if at == here else "faint" if at < 0 else "accent"
-            click = Style.from_meta({"@click": f"app.go_to({at})"}) if at >= 0 and at != here else Style.null()
-            segments.append(Segment(part, colours.style(role, "raised") + click))
-        line = Strip(segments).adjust_cell_length(1 + max(0, space), colours.style("dim", "raised"))
-        status_segments = [Segment(text, colours.style(role, "raised")) for text, role in end]
-        return Strip([*line, *status_segments]).adjust_cell_length(cells, colours.style("dim", "raised"))
+            if index == current_index:
+                style = colours.style("strong", "raised")
+            elif index == _ELLIPSIS_INDEX:
+                style = colours.style("faint", "raised")
+            else:
+                style = colours.style("accent", "raised") + Style.from_meta({"@click": f"app.go_to({index})"})
+            segments.append(Segment(label, style))
+        return segments
 
 
 def _do_nothing() -> None:
@@ -110,6 +135,7 @@ class ForwardHistory:
         self._reopening = False
 
     def push(self, step: ForwardStep) -> None:
+        """Add a step. If there are too many, discard the oldest."""
         self.ahead.append(step)
         if len(self.ahead) > MAX_FORWARD_STEPS:
             self.ahead.pop(0).discard()

@@ -14,14 +14,21 @@ from .tmux import TMUX_TIMEOUT, in_tmux
 MAX_BYTES = 512 << 10
 """Terminals silently drop long sequences; tmux accepts 1 MiB after base64."""
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
-"""These could end a bracketed paste or disguise the pasted text."""
+"""Control characters except tab and newline, changes of the writing direction, and surrogates.
+
+These could end a bracketed paste or disguise the pasted text.
+"""
 
 
 async def copy(app: BaseApp, label: str, content: str) -> None:
-    """Terminals do not confirm a copy, so the notice only says that the text was sent."""
+    """Send text to the clipboard, and tell the user. `label` says what the text is, such as "row".
+
+    Terminals do not confirm a copy, so the notice only says that the text was sent.
+    """
     if len(content) > MAX_BYTES or len(content.encode(errors="replace")) > MAX_BYTES:
-        app.warn(f"cannot copy the {label}: larger than {MAX_BYTES >> 10} KiB")
+        app.warn(f"cannot copy the {label}: larger than {MAX_BYTES // 1024} KiB")
         return
+
     content = _CONTROLS.sub("", content)
     app.copy_to_clipboard(content)
     if in_tmux() and not app.is_headless:  # by default, tmux ignores OSC 52 from its panes (set-clipboard in tmux(1))
@@ -30,4 +37,6 @@ async def copy(app: BaseApp, label: str, content: str) -> None:
             await asyncio.to_thread(
                 subprocess.run, command, input=content.encode(), capture_output=True, timeout=TMUX_TIMEOUT
             )
-    app.notify(f"{label} sent to the clipboard ({text.plural(len(content), 'character')})", timeout=2)
+
+    length = text.plural(len(content), "character")
+    app.notify(f"{label} sent to the clipboard ({length})", timeout=2)

@@ -7,8 +7,16 @@ import os
 import unicodedata
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 
 MAX_COMPLETIONS = 40
+
+# The ranks of a match, best first.
+_EXACT = 0
+_PREFIX = 1
+_PREFIX_OF_PART = 2
+_SUBSTRING = 3
+_SUBSEQUENCE = 4
 
 Word = tuple[str, str]
 """A word and its description."""
@@ -16,7 +24,10 @@ Word = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Completion:
-    """`text` is the whole line after accepting the completion. `word` and `help` are displayed."""
+    """One way to complete a typed line.
+
+    `text` is the whole line after accepting the completion. `word` and `help` are displayed.
+    """
 
     text: str
     word: str
@@ -42,25 +53,31 @@ def has_words(text: str, words: Iterable[str]) -> bool:
 
 
 def rank(typed: str, word: str) -> int | None:
-    """Rank a match, ignoring case: 0 exact, 1 prefix, 2 prefix of a part (`mem.free`), 3 substring, 4 subsequence, None no match."""
+    """Return how well typed text matches a word, ignoring case: from 0 (best) to 4, or None if it does not match.
+
+    For the word `mem.free`, the ranks are: 0 `mem.free`, 1 `mem` or no text, 2 `free`, 3 `ree`, and 4 `mfr`.
+    """
     if not typed:
-        return 1
-    lower = word.lower()
-    want = typed.lower()
-    if lower == want:
-        return 0
-    if lower.startswith(want):
-        return 1
-    at = lower.find(want)
-    if at > 0:
-        return 3 if lower[at - 1].isalnum() else 2
-    if len(want) < 2:
+        return _PREFIX
+    word = word.lower()
+    typed = typed.lower()
+    if word == typed:
+        return _EXACT
+    if word.startswith(typed):
+        return _PREFIX
+
+    position = word.find(typed)
+    if position > 0:
+        return _SUBSTRING if word[position - 1].isalnum() else _PREFIX_OF_PART
+    if len(typed) < 2:
         return None
-    for letter in want:
-        at = lower.find(letter, at + 1)
-        if at < 0:
+
+    position = -1
+    for letter in typed:
+        position = word.find(letter, position + 1)
+        if position < 0:
             return None
-    return 4
+    return _SUBSEQUENCE
 
 
 def suggest(word: str, known: Collection[str], otherwise: str = "") -> str:
@@ -68,22 +85,26 @@ def suggest(word: str, known: Collection[str], otherwise: str = "") -> str:
     close = difflib.get_close_matches(word, known, 1)
     if close:
         return f"did you mean `{close[0]}`?"
-    return otherwise or "use one of " + ", ".join(filter(None, known))
+    if otherwise:
+        return otherwise
+    return "use one of " + ", ".join(choice for choice in known if choice)
 
 
 def best_matches(typed: str, words: Iterable[Word], limit: int = MAX_COMPLETIONS) -> list[Word]:
-    """The matching words, best first. Ties keep their order."""
-    ranks: tuple[list[Word], ...] = ([], [], [], [], [])
-    for word in words:
-        word_rank = rank(typed, word[0])
-        if word_rank is not None:
-            ranks[word_rank].append(word)
-            if word_rank <= 1 and len(ranks[1]) >= limit:
-                break
-    return [word for same in ranks for word in same][:limit]
+    """Return at most `limit` matching words, best first. Ties keep their order."""
+    by_rank: tuple[list[Word], ...] = ([], [], [], [], [])
+    for word, description in words:
+        word_rank = rank(typed, word)
+        if word_rank is None:
+            continue
+        by_rank[word_rank].append((word, description))
+        if word_rank <= _PREFIX and len(by_rank[_PREFIX]) >= limit:
+            break  # there are enough good matches
+    return list(chain(*by_rank))[:limit]
 
 
 def add_prefix(completions: Sequence[Completion], before: str) -> list[Completion]:
+    """Put the start of a line before completions that were made for its end."""
     return [replace(completion, text=before + completion.text) for completion in completions]
 
 
@@ -91,27 +112,31 @@ def inline_suggestion(typed: str, completions: Sequence[Completion]) -> str:
     """The first completion that extends the typed text, shown dimmed after the cursor. Empty if there is none."""
     if not typed:
         return ""
-    return next(
-        (
-            completion.text
-            for completion in completions
-            if completion.text != typed and completion.text.startswith(typed)
-        ),
-        "",
-    )
+    for completion in completions:
+        if completion.text != typed and completion.text.startswith(typed):
+            return completion.text
+    return ""
 
 
 def complete_path(typed: str) -> list[Completion]:
-    """The local paths that start with the typed one. Directories end in `/`. Blocks on slow file systems."""
-    head = typed[: typed.rfind("/") + 1]
-    start = typed[len(head) :]
+    """Return the local paths that start with the typed one. Directories end in `/`. Blocks on slow file systems."""
+    parent, slash, start = typed.rpartition("/")
+    folder = parent + slash
     try:
-        with os.scandir(os.path.expanduser(head or ".")) as entries:
-            names = [
-                entry.name + "/" * entry.is_dir()
-                for entry in entries
-                if entry.name.startswith(start) and (start or entry.name[0] != ".") and entry.name.isprintable()
-            ]
+        names = _list_names(os.path.expanduser(folder or "."), start)
     except (OSError, ValueError):
         return []
-    return [Completion(head + name, name, final=not name.endswith("/")) for name in sorted(names)]
+    return [Completion(folder + name, name, final=not name.endswith("/")) for name in sorted(names)]
+
+
+def _list_names(folder: str, start: str) -> list[str]:
+    """Return the printable names in a folder that begin with `start`. An empty `start` leaves out hidden files."""
+    names = []
+    with os.scandir(folder) as entries:
+        for entry in entries:
+            if not entry.name.startswith(start) or not entry.name.isprintable():
+                continue
+            if not start and entry.name.startswith("."):
+                continue
+            names.append(f"{entry.name}/" if entry.is_dir() else entry.name)
+    return names

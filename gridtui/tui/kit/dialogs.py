@@ -1,4 +1,7 @@
-"""Modal dialogs for secrets and confirmations. Secrets are never stored, logged or echoed."""
+"""Modal dialogs for secrets and confirmations. Secrets are never stored, logged or echoed.
+
+A typing pause is the time without a key after which the user is assumed to have stopped typing. See `base_app`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ MAX_WRAPPED_LINES = 8
 ANSWER_ACTIONS = frozenset({"yes", "no", "accept_ticked", "close_checklist"})
 ANSWER_WORDS = ("yes", "no")
 REACTION = 0.4
-"""The share of a typing pause within which the next letter of a word arrives, and within which nobody has read a question."""
+"""A share of the typing pause. Within this time, the next letter of a word arrives, and nobody has read a question."""
 
 
 class Dialog(ModalScreen[AnswerT]):
@@ -38,11 +41,12 @@ class Dialog(ModalScreen[AnswerT]):
         super().__init__()
         self._withdrawn = False
         self._answers: list[AnswerT | None] = []
+        """The result with which the dialog has to close; empty until there is one. The result itself may be None."""
         self.opens_by_itself = False
         """Whether the dialog comes from a background task, so that the user may be busy with something else."""
 
     def answer(self, result: AnswerT) -> None:
-        """Close as soon as this dialog is on top."""
+        """Close with a result as soon as this dialog is on top."""
         self._answers = [result]
         self._leave()
 
@@ -57,6 +61,7 @@ class Dialog(ModalScreen[AnswerT]):
         self._leave()
 
     def _leave(self) -> None:
+        """Close the dialog if it has a result and is on top."""
         if self._answers and self.is_active:
             if self._withdrawn:
                 cast("BaseApp", self.app).drop_typing()
@@ -79,6 +84,7 @@ class Question(Dialog[AnswerT]):
         return cast("BaseApp", self.app)
 
     async def on_key(self, event: Key) -> None:
+        """Stop letters and Enter before they reach the bindings, if they belong to text and are no answer."""
         if not event.is_printable and event.key != "enter":
             return
         if self._is_amid_text():
@@ -88,6 +94,7 @@ class Question(Dialog[AnswerT]):
             event.stop()
 
     def _is_amid_text(self) -> bool:
+        """Whether other text was typed so recently that the next key probably continues it."""
         pauses = SLOW_TYPING if self.opens_by_itself else 1
         return time.monotonic() - self._last_text < pauses * self._base_app.typing_pause
 
@@ -101,12 +108,15 @@ class Question(Dialog[AnswerT]):
             return True
         if not self.takes_answers:
             return False
+
+        # Wait, and see whether more letters follow.
         app = self._base_app
         await asyncio.sleep(self._word_gap * app.typing_pause)
         rest = app.peek_typing()
         word = f"{event.character}{rest}".rstrip("\r")
         is_one_letter = len(set(word)) == 1  # also if an impatient user has repeated it
-        if not is_one_letter and not any(answer.startswith(word) for answer in ANSWER_WORDS):
+        begins_answer = any(answer.startswith(word) for answer in ANSWER_WORDS)
+        if not is_one_letter and not begins_answer:
             self._ignore_text()
             return False
         if rest:
@@ -130,7 +140,7 @@ class SecretInput(Input):
 
 
 class SecretScreen(Dialog[str | None]):
-    """Returns the secret, or None if the user cancels."""
+    """A dialog that asks for a password or another secret. Its result is None if the user cancels or enters nothing."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("secret")]
 
@@ -165,6 +175,8 @@ class SecretScreen(Dialog[str | None]):
 
 
 class ConfirmScreen(Question[bool | None]):
+    """A dialog that asks a yes/no question. Its result is True for yes, False for no, and None if it was withdrawn."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("confirm")]
 
     def __init__(self, title: str, lines: Sequence[Span], yes: str, no: str) -> None:
@@ -179,9 +191,10 @@ class ConfirmScreen(Question[bool | None]):
             yield Panel(self._title, id="words")
 
     def on_mount(self) -> None:
+        """Show the question. If it opens by itself, it takes no answer until the user has had time to see it."""
         reaction_time = REACTION * self._base_app.typing_pause
         if self.opens_by_itself and reaction_time:
-            self._word_gap = 1.0  # beside an upgrade or a reboot, that delay is nothing
+            self._word_gap = 1.0  # a whole pause, which is nothing compared with an upgrade or a reboot
             self.takes_answers = False
             self.set_timer(reaction_time, self._offer_answers)
         self._show()
@@ -193,11 +206,13 @@ class ConfirmScreen(Question[bool | None]):
     def _show(self) -> None:
         keys = self._keys if self.takes_answers else ()
 
-        def page(width: int) -> list[StyledText]:
-            lines = [line for content, role in self._lines for line in wrap_styled(text.plain(content), width, role)]
+        def build_lines(width: int) -> list[StyledText]:
+            lines: list[StyledText] = []
+            for content, role in self._lines:
+                lines += wrap_styled(text.plain(content), width, role)
             return [*lines, (), keys]
 
-        self.query_one("#words", Panel).show(page)
+        self.query_one("#words", Panel).show(build_lines)
 
     def action_yes(self) -> None:
         if self.is_active:
@@ -212,7 +227,8 @@ def wrap_styled(content: str, width: int, role: str = "text") -> list[StyledText
     """Wrap sanitised text, and truncate it after `MAX_WRAPPED_LINES`."""
     lines = text.wrap(content, max(8, width))
     if len(lines) > MAX_WRAPPED_LINES:
-        lines = [*lines[: MAX_WRAPPED_LINES - 1], text.fit(lines[MAX_WRAPPED_LINES - 1] + " …" * width, width)]
+        lines = lines[:MAX_WRAPPED_LINES]
+        lines[-1] = text.fit(lines[-1] + " …" * width, width)  # dots fill the rest of the line
     return [((line, role),) for line in lines]
 
 
@@ -228,16 +244,20 @@ class SecretPrompter:
         return await self.ask(partial(SecretScreen, question))
 
     async def confirm(self, title: str, lines: Sequence[Span]) -> bool:
-        """Ask a yes/no question."""
-        return bool(await self.ask(partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))))
+        """Ask a yes/no question. Return whether the answer is yes."""
+        create = partial(ConfirmScreen, title, lines, self._app.key("yes"), self._app.key("no"))
+        return bool(await self.ask(create))
 
     async def ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
-        """Return the result of any dialog."""
+        """Open the dialog that `create` makes, once the user has stopped typing, and return its result.
+
+        If the caller is cancelled, the dialog is withdrawn.
+        """
         async with self._lock:
             await self._app.wait_for_end_of_typing()
             answer: asyncio.Future[AnswerT | None] = asyncio.get_running_loop().create_future()
 
-            def answered(value: AnswerT | None) -> None:
+            def on_answer(value: AnswerT | None) -> None:
                 if not answer.done():
                     answer.set_result(value)
 
@@ -245,7 +265,7 @@ class SecretPrompter:
             screen.opens_by_itself = True
 
             def show() -> None:
-                self._app.push_screen(screen, answered)
+                self._app.push_screen(screen, on_answer)
 
             # Use the app's queue: the caller is a connection task outside Textual's context.
             self._app.call_later(show)
@@ -265,7 +285,10 @@ def confirm(
 ) -> None:
     """Ask a yes/no question over the current screen."""
 
-    def answered(answer: bool | None) -> None:
-        (on_yes if answer else on_no)()
+    def on_answer(answer: bool | None) -> None:
+        if answer:
+            on_yes()
+        else:
+            on_no()
 
-    app.push_screen(ConfirmScreen(title, lines, app.key("yes"), app.key("no")), answered)
+    app.push_screen(ConfirmScreen(title, lines, app.key("yes"), app.key("no")), on_answer)

@@ -30,10 +30,15 @@ if TYPE_CHECKING:
     from .base_app import BaseApp
 
 FormValues = Mapping[str, str]
+"""The text of each field, by its name."""
+_MAX_FIELD_LABEL_WIDTH = 24
+_MAX_MENU_LABEL_WIDTH = 40
 
 
 @dataclass(frozen=True, slots=True)
 class FormField:
+    """The definition of one input of a form."""
+
     name: str
     """The label, and the key of the value."""
     value: str = ""
@@ -42,11 +47,11 @@ class FormField:
     choices: Sequence[str] = ()
     """The only valid values, if any."""
     complete: Callable[[str], Sequence[Completion]] | None = None
-    """Runs in a thread."""
+    """Returns the completions for the typed text. It runs in a thread."""
 
 
 class FieldInput(PrintableInput):
-    """In a field with choices, the left and right keys cycle through them."""
+    """The input widget for a `FormField`. In a field with choices, the left and right keys cycle through them."""
 
     def __init__(self, field: FormField) -> None:
         super().__init__(field.value, plain(field.hint), select_on_focus=bool(field.choices))
@@ -54,13 +59,19 @@ class FieldInput(PrintableInput):
 
     def on_key(self, event: events.Key) -> None:
         choices = self.field.choices
-        if choices and event.key in ("left", "right"):
-            event.stop()
+        if not choices or event.key not in ("left", "right"):
+            return
+        event.stop()
+        if self.value in choices:
             step = 1 if event.key == "right" else -1
-            self.value = choices[(choices.index(self.value) + step) % len(choices) if self.value in choices else 0]
-            self.select_all()
+            index = (choices.index(self.value) + step) % len(choices)
+        else:
+            index = 0
+        self.value = choices[index]
+        self.select_all()
 
     async def list_completions(self) -> list[Completion]:
+        """Return the choices and completions that begin with the typed text."""
         typed = self.value
         field = self.field
         completions = [Completion(choice, choice) for choice in field.choices]
@@ -69,11 +80,22 @@ class FieldInput(PrintableInput):
         return [completion for completion in completions if completion.text.startswith(typed)]
 
 
-class FormScreen(Dialog[FormValues | None]):
-    """Returns the stripped values by field name, or None if cancelled.
+async def _describe_choices(box: FieldInput) -> list[Span]:
+    """Return a line with the choices or the completions of a field, or no line if it has none."""
+    if box.field.choices:
+        return [("← → " + "  ".join(box.field.choices), "accent")]
+    completions = await box.list_completions()
+    words = [completion.word for completion in completions if completion.text != box.value]
+    if not words:
+        return []
+    return [(fit("  ".join(words), max(20, box.size.width)), "accent")]
 
-    Enter awaits `submit`; if it raises GridtuiError, the form stays open and shows the error. `submit` must not wait for another dialog.
-    `preview` describes the effect after every edit, and may raise GridtuiError too.
+
+class FormScreen(Dialog[FormValues | None]):
+    """A dialog with labelled inputs. Its result has the stripped values by field name, or is None if it was cancelled.
+
+    Enter awaits `submit`. If that raises GridtuiError, the form stays open and shows the error. `submit` must not wait
+    for another dialog. `preview` describes the effect after every edit, and may raise GridtuiError too.
     """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("form")]
@@ -97,14 +119,16 @@ class FormScreen(Dialog[FormValues | None]):
         return {box.field.name: box.value.strip() for box in self.query(FieldInput)}
 
     def compose(self) -> ComposeResult:
-        cells = min(24, max(width(field.name) for field in self._fields))
+        longest_label = max(width(field.name) for field in self._fields)
+        cells = min(_MAX_FIELD_LABEL_WIDTH, longest_label)
         with Vertical(id="box") as box:
             box.border_title = Content(plain(self._title))
             with Vertical(id="fields"):
                 for field in self._fields:
                     yield Horizontal(Static(fit(field.name, cells), markup=False), FieldInput(field))
                 yield Panel("", id="note")
-            yield KeyBar(actions_for("form")[1:], cast("BaseApp", self.app).keys, id="keys")
+            shown_actions = actions_for("form")[1:]  # all but "previous"
+            yield KeyBar(shown_actions, cast("BaseApp", self.app).keys, id="keys")
 
     def on_mount(self) -> None:
         self.set_focus(self.query(FieldInput).first())
@@ -116,33 +140,38 @@ class FormScreen(Dialog[FormValues | None]):
             self.run_worker(self._describe, group="form", exclusive=True)  # type: ignore[arg-type]
 
     async def _describe(self) -> None:
+        """Below the fields, show what the focused field accepts, and the preview."""
         lines: list[Span] = []
         box = self.focused
         if isinstance(box, FieldInput):
-            if box.field.choices:
-                lines.append(("← → " + "  ".join(box.field.choices), "accent"))
-            elif words := [
-                completion.word for completion in await box.list_completions() if completion.text != box.value
-            ]:
-                lines.append((fit("  ".join(words), max(20, box.size.width)), "accent"))
-        try:
-            lines += await self._preview(self.values) if self._preview else ()
-        except GridtuiError as error:
-            lines.append((str(error), "dim"))
+            lines += await _describe_choices(box)
+        if self._preview:
+            try:
+                lines += await self._preview(self.values)
+            except GridtuiError as error:
+                lines.append((str(error), "dim"))
         self._show_note(*lines)
 
     def _show_note(self, *lines: Span) -> None:
-        self.query_one(Panel).show(
-            lambda width: [line for content, role in lines for line in wrap_styled(plain(content), width, role)] or [()]
-        )
+        """Replace the text below the fields."""
+
+        def wrap_lines(width: int) -> list[StyledText]:
+            wrapped: list[StyledText] = []
+            for content, role in lines:
+                wrapped += wrap_styled(plain(content), width, role)
+            return wrapped or [()]  # an empty line keeps the panel visible
+
+        self.query_one(Panel).show(wrap_lines)
 
     async def action_complete_field(self) -> None:
         """Complete the text as far as it is unambiguous. If that adds nothing, go to the next field."""
         box = self.focused
         if isinstance(box, FieldInput) and box.value:
-            common = commonprefix([completion.text for completion in await box.list_completions()])  # noqa: RUF071 - by character
+            texts = [completion.text for completion in await box.list_completions()]
+            common = commonprefix(texts)  # noqa: RUF071 - by character
             if len(common) > len(box.value):
-                box.value, box.cursor_position = common, len(common)
+                box.value = common
+                box.cursor_position = len(common)
                 return
         self.focus_next()
 
@@ -158,13 +187,17 @@ class FormScreen(Dialog[FormValues | None]):
             self._submitting = True
             self.run_worker(self._finish(self.values), group="form", exclusive=True)
 
+    def _check_choices(self, values: FormValues) -> None:
+        """Raise UsageError if a field with choices has any other value."""
+        for field in self._fields:
+            if field.choices and values[field.name] not in field.choices:
+                hint = "use one of " + ", ".join(field.choices)
+                raise UsageError(f"invalid {field.name} `{values[field.name]}`", hint=hint)
+
     async def _finish(self, values: FormValues) -> None:
+        """Submit the values and close the form. After an error, show it and stay open."""
         try:
-            for field in self._fields:
-                if field.choices and values[field.name] not in field.choices:
-                    raise UsageError(
-                        f"invalid {field.name} `{values[field.name]}`", hint="use one of " + ", ".join(field.choices)
-                    )
+            self._check_choices(values)
             if self._submit is not None:
                 self._show_note(("working…", "dim"))
                 await self._submit(values)
@@ -181,6 +214,8 @@ class FormScreen(Dialog[FormValues | None]):
 
 @dataclass(frozen=True, slots=True)
 class MenuEntry:
+    """One line of a menu, and what happens when it is chosen."""
+
     label: str
     run: Callable[[], object]
     """Called after the menu has closed; may be asynchronous."""
@@ -190,11 +225,15 @@ class MenuEntry:
 
 
 class MenuLines(Lines):
+    """The list in a menu. Each line has the key, the label and the detail of an entry."""
+
     def __init__(self, entries: Sequence[MenuEntry]) -> None:
         super().__init__()
         self._entries = entries
-        self._key_width = max((width(format_key(entry.key)) + 2 for entry in entries if entry.key), default=0)
-        self._label_width = min(40, max((width(entry.label) for entry in entries), default=0))
+        key_widths = [width(format_key(entry.key)) + 2 for entry in entries if entry.key]
+        self._key_width = max(key_widths, default=0)
+        longest_label = max((width(entry.label) for entry in entries), default=0)
+        self._label_width = min(_MAX_MENU_LABEL_WIDTH, longest_label)
 
     def on_mount(self) -> None:
         self.reload_lines(len(self._entries))
@@ -208,6 +247,7 @@ class MenuLines(Lines):
         )
 
     def clicked(self, event: events.Click) -> None:
+        """Choose the clicked entry at once. Other lists need a second click."""
         index = event.y + self.scroll_offset.y
         if index < self.count:
             self.move_cursor(index)
@@ -215,7 +255,7 @@ class MenuLines(Lines):
 
 
 class MenuScreen(Dialog[None]):
-    """Runs the entry that is chosen with Enter, its key or a click."""
+    """A dialog with a menu. It runs the entry that is chosen with Enter, with its key or with a click."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("menu")]
 
@@ -227,7 +267,7 @@ class MenuScreen(Dialog[None]):
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:
             box.border_title = Content(plain(self._title))
-            box.styles.height = len(self.entries) + 3
+            box.styles.height = len(self.entries) + 3  # the key bar and two borders
             yield MenuLines(self.entries)
             yield KeyBar(actions_for("menu"), cast("BaseApp", self.app).keys, id="keys")
 
@@ -235,14 +275,17 @@ class MenuScreen(Dialog[None]):
         self.set_focus(self.query_one(MenuLines))
 
     def on_key(self, event: events.Key) -> None:
-        if event.key not in self.active_bindings and (
-            entries := [entry for entry in self.entries if entry.key == event.key]
-        ):
-            event.stop()
-            self._choose(entries[0])
+        """Choose the first entry that has this key, unless the menu itself uses the key."""
+        if event.key in self.active_bindings:
+            return
+        for entry in self.entries:
+            if entry.key == event.key:
+                event.stop()
+                self._choose(entry)
+                return
 
     def on_click(self, event: events.Click) -> None:
-        if event.widget is self:
+        if event.widget is self:  # the click was beside the menu's box
             self.action_close_menu()
 
     @on(Lines.Chosen)

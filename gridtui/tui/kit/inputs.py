@@ -25,6 +25,8 @@ SCREEN_FRACTION = 3
 """The list covers at most this fraction (1/n) of the screen."""
 NOTE_GAP = 2
 """Cells between the text and the note."""
+_MIN_WORD_WIDTH = 8
+_MAX_WORD_WIDTH = 44
 
 
 class Candidates(Widget):
@@ -44,6 +46,7 @@ class Candidates(Widget):
         self._completions: Sequence[Completion] = ()
         self._chosen: int | None = None
         self._first = 0
+        """The index of the completion in the first visible line."""
         self._error: StyledText = ()
         self.owner: Widget | None = None
         """The input that the list belongs to."""
@@ -55,6 +58,7 @@ class Candidates(Widget):
     def show(
         self, owner: Widget, completions: Sequence[Completion], chosen: int | None = None, error: StyledText = ()
     ) -> None:
+        """Show the completions and the error of the input `owner`. `chosen` is the index of the highlighted one."""
         self.owner = owner
         self._completions = completions
         self._chosen = chosen
@@ -72,20 +76,28 @@ class Candidates(Widget):
             self._error = ()
             self.display = False
 
+    @property
+    def _error_lines(self) -> int:
+        return 1 if self._error else 0
+
     def _place(self) -> None:
+        """Size the list, put it right above its input, and scroll the chosen completion into view."""
         if self.owner is None or not self.is_attached:
             return
-        rows = min(len(self._completions), self._max_rows()) + bool(self._error)
+        visible = min(len(self._completions), self._max_rows())
+        rows = visible + self._error_lines
         self.display = rows > 0
         if not rows:
             return
+
         self.styles.height = rows
-        below = self.screen.size.height - self.owner.region.y if self.owner.region.height else 1
-        self.styles.offset = (0, -max(1, below))
-        space = rows - bool(self._error)
-        at = self._chosen or 0
-        self._first = max(0, min(self._first, at, len(self._completions) - space))
-        self._first = max(self._first, at - space + 1)
+        lines_below = self.screen.size.height - self.owner.region.y if self.owner.region.height else 1
+        self.styles.offset = (0, -max(1, lines_below))
+
+        chosen = self._chosen or 0
+        last_start = len(self._completions) - visible
+        self._first = max(0, min(self._first, chosen, last_start))
+        self._first = max(self._first, chosen - visible + 1)
         self.refresh()
 
     def _max_rows(self) -> int:
@@ -98,29 +110,40 @@ class Candidates(Widget):
             if y == 0:
                 return strip(((" ", "text"), *self._error), colours, cells, "raised")
             y -= 1
-        at = self._first + y
-        if at >= len(self._completions):
+        index = self._first + y
+        if index >= len(self._completions):
             return strip((), colours, cells, "raised")
-        completion, selected = self._completions[at], at == self._chosen
-        longest = max(
-            width(plain(completion.word))
-            for completion in self._completions[self._first : self._first + self.size.height]
-        )
-        space = max(8, min(longest, cells // 2, 44))
-        count = f" {at + 1}/{len(self._completions)} " if selected else " "
-        about = fit(completion.help, max(0, cells - 4 - space - len(count)))
-        parts: StyledText = (
-            ("▌ " if selected else "  ", "primary" if selected else "text"),
-            (fit(completion.word, space), "strong" if selected else "key"),
+        surface = "cursor" if index == self._chosen else "raised"
+        return strip(self._format_completion(index, cells), colours, cells, surface)
+
+    def _format_completion(self, index: int, cells: int) -> StyledText:
+        """Format one line of the list: the word and its description. The chosen one also has a cursor and a count."""
+        if index == self._chosen:
+            cursor = ("▌ ", "primary")
+            word_role = "strong"
+            count = f" {index + 1}/{len(self._completions)} "
+        else:
+            cursor = ("  ", "text")
+            word_role = "key"
+            count = " "
+
+        visible = self._completions[self._first : self._first + self.size.height]
+        longest = max(width(plain(completion.word)) for completion in visible)
+        word_width = max(_MIN_WORD_WIDTH, min(longest, cells // 2, _MAX_WORD_WIDTH))
+        help_width = max(0, cells - 4 - word_width - len(count))  # the cursor and the gap take four cells
+
+        completion = self._completions[index]
+        return (
+            cursor,
+            (fit(completion.word, word_width), word_role),
             ("  ", "text"),
-            (about, "dim"),
+            (fit(completion.help, help_width), "dim"),
             (count, "faint"),
         )
-        return strip(parts, colours, cells, "cursor" if selected else "raised")
 
     def on_click(self, event: events.Click) -> None:
         event.stop()
-        index = self._first + event.y - bool(self._error)
+        index = self._first + event.y - self._error_lines
         if self.owner is not None and 0 <= index < len(self._completions):
             self.owner.post_message(self.Picked(index))
 
@@ -133,13 +156,14 @@ class Candidates(Widget):
         self._scroll(-1)
 
     def _scroll(self, step: int) -> None:
-        space = self.size.height - bool(self._error)
-        self._first = max(0, min(len(self._completions) - space, self._first + step))
+        visible = self.size.height - self._error_lines
+        last_start = len(self._completions) - visible
+        self._first = max(0, min(last_start, self._first + step))
         self.refresh()
 
 
 class PrintableInput(Input):
-    """Removes invisible characters from pasted text, which would otherwise be executed."""
+    """An input that removes invisible characters from pasted text, which would otherwise be executed."""
 
     def validate_value(self, value: str) -> str:
         return "".join(filter(str.isprintable, value))
@@ -176,6 +200,7 @@ class CompletingInput(PrintableInput):
         self._draft = ""
         """The text before a completion was selected."""
         self._writing = False
+        """Whether this class, and not the user, is changing the text."""
         self._error: StyledText = ()
         self._note = ""
 
@@ -191,6 +216,7 @@ class CompletingInput(PrintableInput):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
+        """Draw the input, with the note at its right end if there is room."""
         line = super().render_line(y)
         space = self.scrollable_content_region.width - width(self._note)
         if y or not self._note or self.content_width + NOTE_GAP > space:
@@ -216,19 +242,24 @@ class CompletingInput(PrintableInput):
         self._show()
 
     def watch_value(self, before: str, value: str) -> None:
+        """After the user has changed the text, stop browsing the history and update the completions."""
         if not self._writing and self.has_focus:
             self.history.reset()
             self._error = ()
-            self._update_completions(self.cursor_position >= len(before))  # the cursor has not moved yet
+            typed_at_the_end = self.cursor_position >= len(before)  # the cursor has not moved yet
+            self._update_completions(typed_at_the_end)
 
     def _update_completions(self, at_the_end: bool = True) -> None:
-        self._chosen, self._draft = None, self.value
+        """Show the completions of the current text. There are none unless the user types `at_the_end` of it."""
+        self._chosen = None
+        self._draft = self.value
         self._completions = self._complete(self.value) if at_the_end else []
         if len(self._completions) == 1 and self._completions[0].text == self.value:
             self._completions = []  # already complete
         self._show()
 
     def _show(self) -> None:
+        """Update the suggestion behind the cursor and the list above the input."""
         self._suggestion = inline_suggestion(self.value, self._completions) if self._chosen is None else ""
         try:
             candidates = self.screen.query_one(Candidates)
@@ -249,14 +280,19 @@ class CompletingInput(PrintableInput):
         self._update_completions()
 
     def on_blur(self) -> None:
+        """Hide the completions. If the focus has gone to something that is no input, submit the text."""
         for candidates in self.screen.query(Candidates).results(Candidates):
             candidates.hide(self)
         focused = self.screen.focused
-        if self._submits_when_left and self.display and focused is not None and not isinstance(focused, Input):
+        has_left_inputs = focused is not None and not isinstance(focused, Input)
+        if self._submits_when_left and self.display and has_left_inputs:
             self._close()
 
     def _close(self) -> None:
-        """Keep the text if it is valid. An input that stayed visible would invite text whose letters are shortcuts."""
+        """Submit the text. If the input stays visible, because the text is invalid, cancel it.
+
+        A visible input without the focus would invite typing, but the letters would run shortcuts.
+        """
         self._submit(self.value)
         if self.display:
             self._cancel()
@@ -264,17 +300,22 @@ class CompletingInput(PrintableInput):
     # ---- keys ----
 
     def _choose(self, step: int) -> None:
+        """Go to the next (1) or previous (-1) completion. If there is only one, accept it."""
         if not self._completions:
             return
         self._error = ()
         if len(self._completions) == 1:
             self._accept(self._completions[0])
             return
-        count = len(self._completions) + 1  # including the typed text
-        at = (0 if self._chosen is None else self._chosen + 1) + step
-        at %= count
-        self._chosen = at - 1 if at else None
-        self._write(self._completions[at - 1].text if at else self._draft)
+
+        # The choices form a ring, in which None stands for the typed text.
+        ring = [None, *range(len(self._completions))]
+        position = (ring.index(self._chosen) + step) % len(ring)
+        self._chosen = ring[position]
+        if self._chosen is None:
+            self._write(self._draft)
+        else:
+            self._write(self._completions[self._chosen].text)
         self._show()
 
     def _accept(self, completion: Completion) -> None:
@@ -294,18 +335,25 @@ class CompletingInput(PrintableInput):
         self._choose(-1)
 
     def action_older(self) -> None:
+        """Go to the previous completion if one is chosen, otherwise to the previous line of the history."""
         if self._chosen is not None:
             self._choose(-1)
-        elif (line := self.history.older(self.value)) is not None:
+            return
+        line = self.history.older(self.value)
+        if line is not None:
             self._recall(line)
 
     def action_newer(self) -> None:
-        if self._chosen is None and (line := self.history.newer()) is not None:
-            self._recall(line)
-        else:
-            self._choose(1)
+        """Go to the next line of the history while the user browses it, otherwise to the next completion."""
+        if self._chosen is None:
+            line = self.history.newer()
+            if line is not None:
+                self._recall(line)
+                return
+        self._choose(1)
 
     def _recall(self, line: str) -> None:
+        """Show a line of the history, without completions."""
         self._write(line)
         self._completions = []
         self._chosen = None
@@ -327,6 +375,7 @@ class Prompt(PrintableInput):
         super().__init__(placeholder=placeholder, select_on_focus=False, id=id)
         self._history: list[str] = []
         self._at = 0
+        """The index of the shown line in the history. One past the end stands for the typed text, `_draft`."""
         self._draft = ""
 
     def load_history(self, lines: Sequence[str]) -> None:
@@ -349,6 +398,7 @@ class Prompt(PrintableInput):
         self._at = len(self._history)
 
     def _browse(self, step: int) -> None:
+        """Show the previous (-1) or next (1) line of the history. After the newest comes the text that was typed."""
         if self._at == len(self._history):
             self._draft = self.value
         self._at = max(0, min(len(self._history), self._at + step))

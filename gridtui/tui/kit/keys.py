@@ -1,4 +1,8 @@
-"""Validate the user's key bindings, and convert between Textual's key names and their display form."""
+"""Validate the user's key bindings, and convert between Textual's key names and their display form.
+
+A scope is the screen, dialog or kind of widget in which an action works. An action can have several keys, which are
+written with commas between them. An "added" action came after the first release, and must not take a user's key.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +33,13 @@ _DISPLAY_NAMES = {
 }
 _MODIFIERS = ("ctrl", "shift", "alt", "super", "hyper", "meta")
 _NAMED = frozenset(key.value for key in Keys if re.fullmatch(r"[a-z]+|f\d+", key.value))
+"""The keys that have a name, such as `enter` and `f5`."""
 _CHARACTERS = {
     re.sub(r"[^a-z0-9]+", "_", unicodedata.name(chr(code)).lower()): chr(code)
     for code in range(0x21, 0x7F)
     if not chr(code).isalnum()
 }
+"""The ASCII punctuation by its Unicode name, such as `question_mark`."""
 # Textual's names for these are shorter than Unicode's.
 _CHARACTERS |= {"slash": "/", "minus": "-", "plus": "+", "underscore": "_", "at": "@", "backslash": "\\"}
 _TEXTUAL = {
@@ -44,6 +50,7 @@ _TEXTUAL = {
     "commercial_at": "at",
     "reverse_solidus": "backslash",
 }
+"""Textual's name for each Unicode name that it shortens."""
 _DOCS_HINT = "see docs/REFERENCE.md"
 _SCREENS = frozenset(get_args(Scope)) - {
     "app",
@@ -63,50 +70,73 @@ _SCREENS = frozenset(get_args(Scope)) - {
 
 
 def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> dict[str, str]:
-    """Convert `dashboard.keys` for `App.set_keymap`. Raises SettingsError for unknown actions, invalid keys and conflicts.
+    """Convert the setting `dashboard.keys` for `App.set_keymap`. `custom` has the keys of custom commands.
 
-    `custom` has the keys of custom commands.
+    The result has the keys of each action that does not use its default keys. Raises SettingsError for unknown
+    actions, invalid keys and conflicts.
     """
-    checked: dict[str, str] = {}
-    for name, key in keys.items():
-        where = f"dashboard.keys.{name}"
-        if name not in BY_NAME:
-            raise SettingsError(
-                f"{where}: unknown action `{name}`", hint=suggest(name, BY_NAME.keys() - RENAMED, _DOCS_HINT)
-            )
-        parts = [part.strip() for part in (key.split(",") if key != "," else ["comma"])]
-        checked[RENAMED.get(name, name)] = ",".join(_parse_key(part, where) for part in parts)
-    keymap = dict(checked)
+    user_keys = _parse_user_keys(keys)
     custom_keys = {_name_key(key) for key in custom if isinstance(key, str)}
-    taken: dict[tuple[Scope, str], str] = {}
-    for action in sorted(REGISTRY, key=lambda action: action.name not in checked):
-        name = action.name
+
+    keymap = dict(user_keys)
+    owners: dict[tuple[Scope, str], str] = {}  # the action that has each key on each screen
+    user_bound_first = sorted(REGISTRY, key=lambda action: action.name not in user_keys)
+    for action in user_bound_first:
         screens = sorted(_active_screens(action))
-        wanted = checked.get(name, action.key).split(",")
-        if action.is_added and name not in checked:
-            free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
+        wanted = user_keys.get(action.name, action.key).split(",")
+
+        # An added action gives up those of its default keys that the user has taken.
+        if action.is_added and action.name not in user_keys:
+            free = [key for key in wanted if not _is_bound_by_user(key, screens, owners, user_keys)]
             if action.added is Added.AFTER_CUSTOM:
                 free = [key for key in free if key not in custom_keys]
             if free != wanted:
-                keymap[name] = ",".join(free) or _NO_KEY
+                keymap[action.name] = ",".join(free) or _NO_KEY
                 wanted = free
+
         for key, scope in product(wanted, screens):
-            first = taken.setdefault((scope, key), name)
-            if (
-                first != name
-                and not _take_turns(first, name)
-                and not (first in checked and _did_not_meet(first, name, scope))
-            ):
+            owner = owners.setdefault((scope, key), action.name)
+            if not _may_share_key(owner, action.name, scope, user_keys):
                 raise SettingsError(
-                    f"dashboard.keys.{first}: the key {format_key(key)} is already bound to `{name}`",
-                    hint=f"bind `{name}` to another key",
+                    f"dashboard.keys.{owner}: the key {format_key(key)} is already bound to `{action.name}`",
+                    hint=f"bind `{action.name}` to another key",
                 )
     return keymap
 
 
+def _parse_user_keys(keys: Mapping[str, str]) -> dict[str, str]:
+    """Return `dashboard.keys` with the current names of actions and Textual's names of keys. Raises SettingsError."""
+    parsed = {}
+    for name, value in keys.items():
+        where = f"dashboard.keys.{name}"
+        if name not in BY_NAME:
+            hint = suggest(name, BY_NAME.keys() - RENAMED, _DOCS_HINT)
+            raise SettingsError(f"{where}: unknown action `{name}`", hint=hint)
+        parts = ["comma"] if value == "," else value.split(",")
+        current_name = RENAMED.get(name, name)
+        parsed[current_name] = ",".join(_parse_key(part.strip(), where) for part in parts)
+    return parsed
+
+
+def _is_bound_by_user(
+    key: str, screens: Collection[Scope], owners: Mapping[tuple[Scope, str], str], user_keys: Mapping[str, str]
+) -> bool:
+    """Whether, on one of these screens, a key belongs to an action whose keys the user has set."""
+    return any(owners.get((scope, key)) in user_keys for scope in screens)
+
+
+def _may_share_key(owner: str, other: str, scope: Scope, user_keys: Mapping[str, str]) -> bool:
+    """Whether the action `other` may have a key on a screen on which the action `owner` already has it."""
+    if owner == other or _take_turns(owner, other):
+        return True
+    return owner in user_keys and _did_not_meet(owner, other, scope)
+
+
 def _take_turns(*names: str) -> bool:
     """Whether one action works only in a replay, and the other only outside."""
-    return not TIME_NAMES.isdisjoint(names) and any("replay" in BY_NAME[name].scopes for name in names)
+    has_time_action = any(name in TIME_NAMES for name in names)  # these yield their keys to a replay
+    has_replay_action = any("replay" in BY_NAME[name].scopes for name in names)
+    return has_time_action and has_replay_action
 
 
 def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
@@ -118,10 +148,14 @@ def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
 
 
 def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[Scope, ...]) -> str:
-    """Textual's name of a key that no action uses on these screens. Raises SettingsError."""
+    """Return Textual's name of a key. Raises SettingsError if it is invalid, or already used on one of these screens.
+
+    `where` names the setting for the error message, and `keys` is the result of `build_keymap`.
+    """
     key = _parse_key(key, where)
     for action in REGISTRY:
-        if key in keys.get(action.name, action.key).split(",") and _active_screens(action).intersection(scopes):
+        action_keys = keys.get(action.name, action.key).split(",")
+        if key in action_keys and _active_screens(action).intersection(scopes):
             raise SettingsError(
                 f"{where}: the key {format_key(key)} is already bound to `{action.name}`",
                 hint=f"choose another key, or set dashboard.keys.{action.name}",
@@ -132,23 +166,30 @@ def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[
 
 
 def format_key(key: str) -> str:
-    """`?`, `Enter`, `Ctrl+P`."""
-    *modifiers, last = key.split("+") if key != "+" else [key]
+    """Convert Textual's name of a key to the form that users see, such as `?`, `Enter` or `Ctrl+P`."""
+    if key == "+":
+        return key
+    *modifiers, last = key.split("+")
     if last in _DISPLAY_NAMES:
         last = _DISPLAY_NAMES[last]
     elif len(last) > 1:
         last = _CHARACTERS.get(last) or last.capitalize()
     elif modifiers:
         last = last.upper()
-    return "+".join([*(modifier.capitalize() for modifier in modifiers), last])
+    shown_modifiers = [modifier.capitalize() for modifier in modifiers]
+    return "+".join([*shown_modifiers, last])
 
 
 def _name_key(key: str) -> str:
-    return next((_TEXTUAL.get(name, name) for name, char in _CHARACTERS.items() if char == key), key)
+    """Return Textual's name for a punctuation character, such as `slash` for `/`. Any other key stays as it is."""
+    for name, char in _CHARACTERS.items():
+        if char == key:
+            return _TEXTUAL.get(name, name)
+    return key
 
 
 def _parse_key(key: str, where: str) -> str:
-    """Textual's name of a key: `slash` for `/`. Raises SettingsError."""
+    """Check a key from the setting `where`, and return Textual's name for it. Raises SettingsError."""
     if len(key) == 1 and key.isprintable() and not key.isspace():
         return _name_key(key)
     *modifiers, last = key.split("+")
@@ -164,14 +205,14 @@ def _parse_key(key: str, where: str) -> str:
 
 def _active_screens(action: Action) -> set[Scope]:
     """The screens on which an action's key is active."""
-    reach: set[Scope] = set()
+    screens: set[Scope] = set()
     for scope in action.scopes:
         if scope in ("app", "list"):
-            reach |= _SCREENS
+            screens |= _SCREENS
         elif scope == "map":
-            reach.add("fleet")
+            screens.add("fleet")
         elif scope == "replay":
-            reach |= {"fleet", "node", "events", "alerts", "compare", "help"}
+            screens |= {"fleet", "node", "events", "alerts", "compare", "help"}
         else:
-            reach.add(scope)
-    return reach
+            screens.add(scope)
+    return screens

@@ -1,7 +1,10 @@
 """A scrolling list with a cursor that builds only visible lines and repaints only changed ones.
 
-Textual's tables repaint every visible row when one cell changes. This list uses the line API, and caches each line until its text, the
-width, the cursor or the theme changes.
+Textual's tables repaint every visible row when one cell changes. This list uses the line API, and caches each line
+until its text, the width, the cursor or the theme changes.
+
+Each line has a "line key", such as a node's name, that identifies it when the list is reordered. A line is "displaced"
+if an update has just moved it away from under the cursor. A surface is the name of a background colour.
 """
 
 from __future__ import annotations
@@ -26,7 +29,10 @@ from .themes import Palette, palette, strip
 REACTION_TIME = 0.3
 """Seconds for which keys still apply to the previous line after another one has moved under the cursor."""
 IDLE_TIMEOUT = 60.0
-"""Idle seconds after which the cursor returns to the top instead of following its line out of view, so that the worst nodes stay visible."""
+"""Seconds without input after which the cursor returns to the top instead of following its line out of view.
+
+This keeps the worst nodes visible.
+"""
 FRAME_INTERVAL = 0.04
 """Seconds between frames of a background repaint."""
 MARK = "*"
@@ -66,14 +72,17 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self._cursor = 0
         self._cursor_key: Hashable = None
         self._displaced: tuple[Hashable, float] = (None, 0.0)
-        """The key of the line that an update moved away from the cursor, and the time until which input still applies to it."""
+        """The key of the displaced line, or None, and the time until which input still applies to that line."""
         self._last_input: float | None = None
         """The time of the last key or deliberate cursor move."""
         self._saved_top: int | None = None
         """The scroll position before the widget shrank."""
         self._line_cache: dict[int, StyledText] = {}
+        """The text of the visible lines, by index."""
         self._strips: dict[int, tuple[tuple[object, ...], Strip]] = {}
+        """For each row of the widget, all that its look depends on, and the drawn row."""
         self._unpainted: dict[int, None] = {}
+        """The indices of the lines that wait for a repaint, as an ordered set."""
         self._painting = False
         self._placeholder: StyledText = ()
 
@@ -97,17 +106,21 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         """The (title, value) pairs of a line, for the clipboard. By default, the visible text split at its gaps."""
-        return [("", value) for value in re.split(r" {2,}", "".join(span for span, _ in self.parts(index)).strip())]
+        text = "".join(content for content, _ in self.parts(index))
+        return [("", value) for value in re.split(r" {2,}", text.strip())]
 
     def line_key(self, index: int) -> Hashable:
         """The identity of a line, such as a node name, or None. The cursor follows it when lines are reordered."""
         return index
 
     def find(self, key: Hashable) -> int | None:
-        """The index of the line with this key."""
+        """Return the index of the line with this key, or None if there is no such line."""
         if self._cursor < self._count and self.line_key(self._cursor) == key:
             return self._cursor
-        return next((index for index in range(self._count) if self.line_key(index) == key), None)
+        for index in range(self._count):
+            if self.line_key(index) == key:
+                return index
+        return None
 
     def top(self) -> int:
         """The initial position of the cursor."""
@@ -146,44 +159,51 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         `at_once` repaints in a single frame, for changes that the user is waiting for.
         """
         before = self._cursor
-        visible = self._in_view(self._cursor)
+        was_visible = self._in_view(self._cursor)
         if count != self._count:
             if not self._count:
                 self.post_message(self.Filled())
             self._count = count
             self.virtual_size = Size(self.size.width, count + self.HEADER_LINES)
+
         wanted = self._follow_cursor() if cursor is None else cursor
         self._cursor = self._nearest_stop(max(0, min(count - 1, wanted)), 1)
         self._track_cursor(automatic=cursor is None)
         if self._cursor != before:
-            if visible or cursor is not None:
+            if was_visible or cursor is not None:
                 self._show_cursor()
             self.post_message(self.Moved())
+
         self.update_lines()
         if at_once and self._unpainted:
             self.refresh()
 
     def _follow_cursor(self) -> int:
-        """The new position of the cursor's line, or the top if the user has not used the list yet."""
+        """Return where the cursor belongs after the content changed. Usually that is the new position of its line."""
         if self._last_input is None:
-            return self.top()
-        if self._cursor_key is None or (index := self.find(self._cursor_key)) is None:
+            return self.top()  # the user has not used the list yet
+        index = None if self._cursor_key is None else self.find(self._cursor_key)
+        if index is None:
             return self._cursor
-        idle = self.scroll_offset.y == 0 and time.monotonic() - self._last_input >= IDLE_TIMEOUT
-        return self.top() if idle and not self._in_view(index) else index
+
+        is_idle_at_top = self.scroll_offset.y == 0 and time.monotonic() - self._last_input >= IDLE_TIMEOUT
+        if is_idle_at_top and not self._in_view(index):
+            return self.top()
+        return index
 
     def _in_view(self, index: int) -> bool:
         first, last = self._visible()
         return first <= index < last
 
     def _track_cursor(self, automatic: bool = False) -> None:
-        """Record which line is now under the cursor."""
+        """Record which line is now under the cursor. `automatic` means that an update, not the user, put it there."""
         key = self.line_key(self._cursor) if self._cursor < self._count else None
-        if key != self._cursor_key:
-            before = self._cursor_key
-            self._cursor_key = key
-            moved = automatic and before is not None and self.find(before) != self._cursor
-            self._note_displaced(before if moved else None)
+        if key == self._cursor_key:
+            return
+        previous_key = self._cursor_key
+        self._cursor_key = key
+        is_displaced = automatic and previous_key is not None and self.find(previous_key) != self._cursor
+        self._note_displaced(previous_key if is_displaced else None)
 
     def _note_displaced(self, key: Hashable) -> None:
         self._displaced = key, time.monotonic() + REACTION_TIME
@@ -197,13 +217,19 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def removed_key(self) -> Hashable:
         """The key of the selected line if it was removed within the user's reaction time, otherwise None."""
         key, until = self._displaced
-        return key if key is not None and time.monotonic() < until and self.find(key) is None else None
+        is_recent = key is not None and time.monotonic() < until
+        if is_recent and self.find(key) is None:
+            return key
+        return None
 
     def on_key(self) -> None:
-        """Apply the key to the line that the user last saw under the cursor."""
+        """Before a key takes effect, move the cursor back to the line that the user last saw under it."""
         self._last_input = time.monotonic()
-        key, until = self._displaced
-        if key is not None and self._last_input < until and (index := self.find(key)) is not None:
+        displaced_key, until = self._displaced
+        if displaced_key is None or self._last_input >= until:
+            return
+        index = self.find(displaced_key)
+        if index is not None:
             self.move_cursor(index)
 
     def update_lines(self) -> None:
@@ -213,9 +239,9 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         first, last = self._visible()
         fresh = {index: self.parts(index) for index in range(first, last)}
         changed = [index for index, parts in fresh.items() if self._line_cache.get(index) != parts]
-        gone = any(index >= self._count for index in self._line_cache)
+        has_lost_lines = any(index >= self._count for index in self._line_cache)
         self._line_cache = fresh
-        if gone:
+        if has_lost_lines:
             self.refresh()
         else:
             self.repaint(changed)
@@ -227,6 +253,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             self._paint()
 
     def _paint(self) -> None:
+        """Repaint the next batch of waiting lines, and set a timer for the rest."""
         batch = list(self._unpainted)[: self.LINES_PER_FRAME]
         for index in batch:
             del self._unpainted[index]
@@ -236,38 +263,54 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             self.set_timer(FRAME_INTERVAL, self._paint)
 
     def _visible(self) -> tuple[int, int]:
+        """Return the index of the first visible line, and the index after the last one."""
         first = max(0, self.scroll_offset.y)
-        return first, max(first, min(self._count, first + self.size.height - self.HEADER_LINES))
+        end = min(self._count, first + self.size.height - self.HEADER_LINES)
+        return first, max(first, end)
 
     def repaint_line(self, index: int) -> None:
         self.refresh_line(index + self.HEADER_LINES)
 
     def render_line(self, y: int) -> Strip:
+        """Draw row `y` of the widget, or take it from the cache if nothing about it has changed."""
         colours = palette(self.app)
         index = y - self.HEADER_LINES + self.scroll_offset.y
         width = self.scrollable_content_region.width
         if y < self.HEADER_LINES:
             return strip(self.heading(y), colours, width, "raised")
         if index >= self._count:
-            return strip((("  ", "text"), *self.placeholder) if not self._count and not index else (), colours, width)
+            is_placeholder_row = self._count == 0 and index == 0
+            content = (("  ", "text"), *self.placeholder) if is_placeholder_row else ()
+            return strip(content, colours, width)
+
         parts = self._line_cache.get(index)
         if parts is None:
-            parts = self._line_cache[index] = self.parts(index)
+            parts = self.parts(index)
+            self._line_cache[index] = parts
         selected = index == self._cursor
-        surface = ("cursor" if self.has_focus else "cursor-blurred") if selected else self.surface(index)
+        if not selected:
+            surface = self.surface(index)
+        elif self.has_focus:
+            surface = "cursor"
+        else:
+            surface = "cursor-blurred"
         marker = self.marker(index)
-        key = (parts, surface, width, colours, marker)
-        cached = self._strips.get(y)
-        if cached is not None and cached[0] == key:
-            return cached[1]
+
+        look = (parts, surface, width, colours, marker)
+        if y in self._strips:
+            cached_look, cached_line = self._strips[y]
+            if cached_look == look:
+                return cached_line
         line = self._draw(parts, colours, width, surface, selected, marker)
-        self._strips[y] = key, line
+        self._strips[y] = (look, line)
         return line
 
     def _draw(
         self, parts: StyledText, colours: Palette, cells: int, surface: str, selected: bool, marker: str
     ) -> Strip:
-        return strip((("▌" if selected else " ", "primary"), (marker, "accent"), *parts), colours, cells, surface)
+        """Draw one line: the cursor, the marker and the text."""
+        cursor = "▌" if selected else " "
+        return strip(((cursor, "primary"), (marker, "accent"), *parts), colours, cells, surface)
 
     # ---- cursor ----
 
@@ -280,7 +323,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         index = self._nearest_stop(max(0, min(self._count - 1, index)), direction)
         if index == self._cursor:
             if index <= 1:
-                self.scroll_to(y=0, animate=False)  # a group's header above the first node
+                self.scroll_to(y=0, animate=False)  # reveal a group's header above the first node
             return
         before = self._cursor
         self._cursor = index
@@ -291,27 +334,34 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self.post_message(self.Moved())
 
     def _nearest_stop(self, index: int, direction: int) -> int:
+        """Return the first line from `index` on where the cursor may stop.
+
+        Search in `direction` (1 or -1), and then the other way. If there is no such line, return `index`.
+        """
         for step in (direction, -direction):
-            at = index
-            while 0 <= at < self._count:
-                if self.can_stop(at):
-                    return at
-                at += step
+            candidate = index
+            while 0 <= candidate < self._count:
+                if self.can_stop(candidate):
+                    return candidate
+                candidate += step
         return max(0, index)
 
     def _show_cursor(self) -> None:
+        """Scroll as little as possible to bring the cursor into view."""
         first = self.scroll_offset.y
         height = self.size.height - self.HEADER_LINES
         if height <= 0:
             return
-        # A header right above the cursor stays in view.
-        top = self._cursor - 1 if self._cursor and not self.can_stop(self._cursor - 1) else self._cursor
+        top = self._cursor
+        if top > 0 and not self.can_stop(top - 1):
+            top -= 1  # a header right above the cursor stays in view
         if top < first:
             self.scroll_to(y=top, animate=False)
         elif self._cursor >= first + height:
             self.scroll_to(y=self._cursor - height + 1, animate=False)
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
+        """After scrolling, forget the text of the lines that are no longer visible."""
         super().watch_scroll_y(old_value, new_value)
         if old_value <= self.max_scroll_y:  # otherwise a resize caused the scrolling
             self._saved_top = None
@@ -345,14 +395,15 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
     def clicked(self, event: events.Click) -> None:
         """A click selects a line, a second click opens it, and a click with a modifier marks it."""
         index = event.y - self.HEADER_LINES + self.scroll_offset.y
-        if event.y >= self.HEADER_LINES and index < self._count and self.can_stop(index):
-            if event.shift or event.ctrl or event.meta:
-                self.move_cursor(index)
-                self.post_message(self.Marked(event.shift))
-            elif index == self._cursor:
-                self.post_message(self.Chosen())
-            else:
-                self.move_cursor(index)
+        if event.y < self.HEADER_LINES or index >= self._count or not self.can_stop(index):
+            return
+        if event.shift or event.ctrl or event.meta:
+            self.move_cursor(index)
+            self.post_message(self.Marked(event.shift))
+        elif index == self._cursor:
+            self.post_message(self.Chosen())
+        else:
+            self.move_cursor(index)
 
     def action_up(self) -> None:
         self.move_cursor(self._cursor - 1)
@@ -385,6 +436,7 @@ class NodeLines(Lines):
         self.marked: Callable[[Iterable[str]], bool] = lambda names: False
 
     def nodes(self, index: int) -> Collection[str]:
+        """The names of the nodes that a line represents."""
         raise NotImplementedError
 
     @property
@@ -424,4 +476,5 @@ class ColumnTitles(Widget):
 
     def render_line(self, y: int) -> Strip:
         width = self.size.width
-        return strip((("  ", "header"), *self._titles(width - 3)), palette(self.app), width, "raised")
+        titles = self._titles(width - 3)  # the cursor, the marker and the scrollbar take one cell each
+        return strip((("  ", "header"), *titles), palette(self.app), width, "raised")

@@ -8,7 +8,7 @@ from .text import plain
 
 
 class Marks:
-    """`nodes` lists all nodes in inventory order."""
+    """The set of nodes that the user has marked. `nodes` lists all nodes in inventory order."""
 
     def __init__(self, nodes: Collection[str] = ()) -> None:
         self._nodes = nodes
@@ -26,16 +26,18 @@ class Marks:
         return len(self._names)
 
     def all(self, names: Iterable[str]) -> bool:
-        """Whether all of these are marked."""
+        """Whether all of these nodes are marked. False if no node is marked at all."""
         return bool(self._names) and self._names.issuperset(names)
 
     @property
     def names(self) -> list[str]:
         """The marked nodes, in the inventory's order."""
-        return [name for name in self._nodes if name in self._names] if self._names else []
+        if not self._names:
+            return []  # without going through a large fleet
+        return [name for name in self._nodes if name in self._names]
 
     def toggle(self, name: str) -> bool:
-        """Toggle a mark and return the new state."""
+        """Mark or unmark a node. Return whether it is marked now."""
         if name in self._names:
             self._names.discard(name)
         elif name in self._nodes:
@@ -43,6 +45,7 @@ class Marks:
         return name in self._names
 
     def set(self, names: Iterable[str]) -> None:
+        """Mark exactly these nodes. Names that are not in the inventory are ignored."""
         self._names = {name for name in names if name in self._nodes}
 
     def add(self, names: Iterable[str]) -> None:
@@ -50,7 +53,10 @@ class Marks:
 
     def toggle_all(self, names: Sequence[str]) -> None:
         """Mark these nodes, or unmark them if all are already marked."""
-        self.set(self._names.difference(names) if self._names.issuperset(names) else self._names.union(names))
+        if self._names.issuperset(names):
+            self.set(self._names.difference(names))
+        else:
+            self.set(self._names.union(names))
 
     def invert(self, names: Sequence[str]) -> None:
         self.set(self._names.symmetric_difference(names))
@@ -63,9 +69,11 @@ class Marks:
         return self.names or list(selected)
 
     def describe(self, names: Sequence[str]) -> str:
-        """`web07`, `12 nodes`, `3 marked nodes` or `all 40 nodes`."""
+        """Name some nodes in a few words, such as `web07`, `12 nodes`, `3 marked nodes` or `all 40 nodes`."""
         if len(names) == 1:
             return plain(names[0])
         if names and len(names) == len(self._nodes):
             return f"all {len(names)} nodes"
-        return f"{len(names)} {'marked ' if names and list(names) == self.names else ''}nodes"
+        if names and list(names) == self.names:
+            return f"{len(names)} marked nodes"
+        return f"{len(names)} nodes"

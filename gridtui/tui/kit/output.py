@@ -1,6 +1,7 @@
 """Display and search the output of commands, playbooks and jobs.
 
-Output is untrusted: it may contain control characters, markup, wide characters and megabyte-long lines. Lines are sanitised on display.
+Output is untrusted: it may contain control characters, markup, wide characters and megabyte-long lines. Lines are
+sanitised on display. A role is the meaning of a text, such as "warning", and decides its colour.
 """
 
 from __future__ import annotations
@@ -26,41 +27,49 @@ MAX_TAIL_BYTES = 8 << 20
 
 
 class OutputText:
-    """Lines of output, stored as runs that share a role."""
+    """Lines of output, stored as runs. A run is a role and the consecutive lines that have it."""
 
     def __init__(self, runs: Sequence[tuple[str, Sequence[Line]]]) -> None:
         self._runs = [(role, lines) for role, lines in runs if lines]
         self._starts: list[int] = []
+        """The index of the first line of each run."""
         self.count = 0
         for _, lines in self._runs:
             self._starts.append(self.count)
             self.count += len(lines)
 
     def _at(self, index: int) -> tuple[str, Line]:
+        """Return the role and the raw content of a line."""
         run = bisect_right(self._starts, index) - 1
         role, lines = self._runs[run]
         return role, lines[index - self._starts[run]]
 
     def line(self, index: int) -> str:
         """A whole line, sanitised, with its tabs."""
-        line = self._at(index)[1]
-        return sanitise_line(line if isinstance(line, bytes) else line.encode(errors="replace"))
+        _, line = self._at(index)
+        data = line if isinstance(line, bytes) else line.encode(errors="replace")
+        return sanitise_line(data)
 
     def to_text(self) -> str:
         return "\n".join(map(self.line, range(self.count)))
 
     def heading(self, start: int, step: int) -> int | None:
-        """The next section start in direction `step`: the first line of a run that is neither indented nor a diff."""
-        places = [
-            place
-            for place, (role, lines) in zip(self._starts, self._runs, strict=True)
-            if role != "diff" and not lines[0][:1].isspace()
-        ]
-        found = [place for place in places if (place - start) * step > 0]
-        return (found[0] if step > 0 else found[-1]) if found else None
+        """Return the nearest heading after (`step` 1) or before (-1) the line `start`, or None if there is none.
+
+        A heading is the first line of a run that is neither indented nor a diff.
+        """
+        headings = []
+        for index, (role, lines) in zip(self._starts, self._runs, strict=True):
+            is_indented = lines[0][:1].isspace()
+            if role != "diff" and not is_indented:
+                headings.append(index)
+
+        if step > 0:
+            return min((index for index in headings if index > start), default=None)
+        return max((index for index in headings if index < start), default=None)
 
     def parts(self, index: int, start: int, width: int, needle: str = "") -> StyledText:
-        """The cells from `start` to `start + cells` of a line, with search matches highlighted."""
+        """Return `width` cells of a line, from the cell `start` on, with the matches of `needle` highlighted."""
         role, line = self._at(index)
         if role == "diff":
             role = _DIFF_ROLES.get(str(line[:1]), "text")
@@ -73,38 +82,49 @@ class OutputText:
         return tuple(_highlight(shown, needle, role))
 
     def find(self, needle: str, start: int, step: int, including: bool = False) -> int | None:
-        """The next line in direction `step` that contains `needle`. Does not wrap around."""
-        fold = needle.islower() or not any(map(str.isalpha, needle))
+        """Return the next line below (`step` 1) or above (-1) `start` that contains `needle`, or None.
+
+        `including` also searches the line `start`. Case is ignored unless `needle` has a capital letter. The search
+        does not wrap around.
+        """
+        ignores_case = needle.islower() or not any(map(str.isalpha, needle))
         index = start if including else start + step
         while 0 <= index < self.count:
             _, line = self._at(index)
             content = line.decode("utf-8", "replace") if isinstance(line, bytes) else line
-            if needle in (content.lower() if fold else content):
+            if ignores_case:
+                content = content.lower()
+            if needle in content:
                 return index
             index += step
         return None
 
 
 def _sanitise(line: Line, limit: int) -> str:
+    """Return the first `limit` bytes or characters of a line, without control characters and tabs."""
     content = sanitise_line(line[:limit]) if isinstance(line, bytes) else text.plain(line[:limit])
     return content.expandtabs(TAB)
 
 
 def _highlight(shown: str, needle: str, role: str) -> Iterable[Span]:
+    """Split a text into spans. The matches of `needle` get the role "match", and the rest gets `role`."""
     searched = shown.lower() if needle.islower() else shown
     if len(searched) != len(shown):
         searched = shown  # lower-casing changed the offsets
-    at = 0
-    while (start := searched.find(needle, at)) >= 0:
-        if start > at:
-            yield shown[at:start], role
-        at = start + len(needle)
-        yield shown[start:at], "match"
-    if at < len(shown):
-        yield shown[at:], role
+
+    done = 0
+    start = searched.find(needle)
+    while start >= 0:
+        if start > done:
+            yield shown[done:start], role
+        done = start + len(needle)
+        yield shown[start:done], "match"
+        start = searched.find(needle, done)
+    if done < len(shown):
+        yield shown[done:], role
 
 
-def _split(output: bytes) -> list[bytes]:
+def _split_lines(output: bytes) -> list[bytes]:
     lines = output.split(b"\n")
     if not lines[-1]:
         lines.pop()
@@ -113,9 +133,9 @@ def _split(output: bytes) -> list[bytes]:
 
 def from_result(outcome: ExecResult) -> OutputText:
     """The standard output, standard error and warnings of a command."""
-    runs: list[tuple[str, Sequence[Line]]] = [("text", _split(outcome.stdout))]
+    runs: list[tuple[str, Sequence[Line]]] = [("text", _split_lines(outcome.stdout))]
     if outcome.stderr:
-        runs += [("dim", ["── standard error ──"]), ("warning", _split(outcome.stderr))]
+        runs += [("dim", ["── standard error ──"]), ("warning", _split_lines(outcome.stderr))]
     notes = [summary.describe_failure(outcome)] if outcome.error else []
     if outcome.truncated:
         notes.append("output truncated")
@@ -130,24 +150,27 @@ def from_result(outcome: ExecResult) -> OutputText:
 def from_diff(common: OutputGroup, other: OutputGroup) -> OutputText:
     """A diff of one group's output against the most common output."""
     lines = list(compare(common, other))
-    return OutputText([("diff", lines) if lines else ("faint", ["the output is the same; only the status differs"])])
+    if not lines:
+        return OutputText([("faint", ["the output is the same; only the status differs"])])
+    return OutputText([("diff", lines)])
 
 
 def from_running(running: Mapping[str, bytes]) -> OutputText:
-    """The latest line of each running node."""
-    width = min(24, max(map(text.width, map(text.plain, running)), default=0))
-    return OutputText(
-        [("text", [f"{text.fit(name, width)}  {sanitise_line(line[:1000])}" for name, line in running.items()])]
-    )
+    """A line for each running node, with its name and the latest line of its output."""
+    longest_name = max((text.width(text.plain(name)) for name in running), default=0)
+    name_width = min(24, longest_name)
+    lines = [text.fit(name, name_width) + "  " + sanitise_line(line[:1000]) for name, line in running.items()]
+    return OutputText([("text", lines)])
 
 
 class OutputLines(Lines):
-    """Displays an `OutputText`."""
+    """A scrolling list that displays an `OutputText`."""
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self.page = OutputText([])
         self.needle = ""
+        """The search text, whose matches are highlighted."""
         self._start = 0
 
     def set_output(self, page: OutputText, rewind: bool) -> None:
@@ -168,7 +191,7 @@ class OutputLines(Lines):
         self._redraw()
 
     def parts(self, index: int) -> StyledText:
-        width = max(1, self.scrollable_content_region.width - 2)
+        width = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the marker
         return self.page.parts(index, self._start, width, self.needle)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
@@ -185,7 +208,10 @@ class OutputLines(Lines):
 
 
 class OutputTail:
-    """The bounded end of a job's growing output. `note` is a message from gridtui below it, such as a read error."""
+    """The end of a job's growing output, limited in lines and bytes.
+
+    `note` is a message from gridtui that is shown below the output, such as a read error.
+    """
 
     def __init__(self) -> None:
         self._lines: list[bytes] = []
@@ -199,6 +225,7 @@ class OutputTail:
         """Incremented on every change."""
 
     def restart(self) -> None:
+        """Forget the output, so that it can be read again from its start."""
         self._lines = []
         self._partial = b""
         self._size = 0
@@ -210,28 +237,34 @@ class OutputTail:
         self.changes += 1
 
     def feed(self, data: bytes) -> None:
+        """Append more output. It may begin and end in the middle of a line."""
         self.changes += 1
         self.note = ""
-        *whole, rest = data.split(b"\n")
-        if whole:
-            whole[0] = self._partial + whole[0]
-            fresh = [_final_text(line) for line in whole]
-            self._lines += fresh
-            self._size += sum(map(len, fresh))
+
+        *finished, rest = data.split(b"\n")
+        if finished:
+            finished[0] = self._partial + finished[0]
+            new_lines = [_final_text(line) for line in finished]
+            self._lines += new_lines
+            self._size += sum(map(len, new_lines))
             self._partial = rest[:MAX_LINE_BYTES]
         else:
-            self._partial += rest[: max(0, MAX_LINE_BYTES - len(self._partial))]
-        if b"\r" in self._partial:
-            self._partial = self._partial[
-                self._partial.rfind(b"\r", 0, -1) + 1 :
-            ]  # a progress bar that overwrites its line
-        if (
-            len(self._lines) > MAX_TAIL_LINES + MAX_TAIL_LINES // 10
-            or self._size > MAX_TAIL_BYTES + MAX_TAIL_BYTES // 10
-        ):
+            room = max(0, MAX_LINE_BYTES - len(self._partial))
+            self._partial += rest[:room]
+
+        # A progress bar overwrites its line after a carriage return. One at the very end has overwritten nothing yet.
+        last_return = self._partial.rfind(b"\r", 0, -1)
+        if last_return >= 0:
+            self._partial = self._partial[last_return + 1 :]
+
+        # The limits may be exceeded by a tenth, so that not every call has to trim.
+        has_too_many_lines = len(self._lines) > MAX_TAIL_LINES + MAX_TAIL_LINES // 10
+        has_too_many_bytes = self._size > MAX_TAIL_BYTES + MAX_TAIL_BYTES // 10
+        if has_too_many_lines or has_too_many_bytes:
             self._trim()
 
     def _trim(self) -> None:
+        """Drop the oldest lines until both limits are kept."""
         drop = max(0, len(self._lines) - MAX_TAIL_LINES)
         size = self._size - sum(map(len, self._lines[:drop]))
         while drop < len(self._lines) and size > MAX_TAIL_BYTES:
@@ -242,10 +275,12 @@ class OutputTail:
         self.dropped += drop
 
     def end(self) -> None:
+        """Note that no more output will come."""
         self._ended = True
         self.changes += 1
 
     def page(self) -> OutputText:
+        """Return the text to display: the number of dropped lines, the output, and the note."""
         before = [f"{self.dropped:,} earlier lines not shown"] if self.dropped else []
         lines = [*self._lines, _final_text(self._partial)] if self._partial else self._lines
         note = [self.note] if self.note else []
@@ -255,6 +290,6 @@ class OutputTail:
 
 
 def _final_text(line: bytes) -> bytes:
-    """The text after the last carriage return, limited in length."""
-    line = line[:-1] if line.endswith(b"\r") else line
-    return line[line.rfind(b"\r") + 1 :][:MAX_LINE_BYTES]
+    """Return what remains of a line that overwrites itself: the text after its last carriage return, up to a limit."""
+    _, _, last_part = line.removesuffix(b"\r").rpartition(b"\r")
+    return last_part[:MAX_LINE_BYTES]

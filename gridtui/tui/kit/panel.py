@@ -23,6 +23,8 @@ MAX_STEADY_CHANGES = 3
 """Panels keep their columns unless more than this many change their height at once, as the plots do after a resize."""
 MIN_AIRY_HEIGHT = 30
 """In a lower terminal, panels have no lines between them."""
+_ASSUMED_WIDTH = 40
+"""The width of a panel's text before the first layout."""
 
 
 class Panel(Widget):
@@ -41,7 +43,8 @@ class Panel(Widget):
         """Replace the text. An empty panel is hidden."""
         self._make = make
         before = self._lines
-        self._lines = list(make(max(1, self._width - 1))) if self._width else list(make(40))
+        text_width = max(1, self._width - 1) if self._width else _ASSUMED_WIDTH
+        self._lines = list(make(text_width))
         self.display = bool(self._lines)
         if len(before) != len(self._lines):
             # Invalidate Textual's cached height, which is stale if an earlier layout has not been reported yet.
@@ -50,9 +53,10 @@ class Panel(Widget):
             return
         for y, (old, new) in enumerate(zip(before, self._lines, strict=True)):
             if old != new:
-                self.refresh(Region(0, y + 1, self.size.width, 1))
+                self.refresh(Region(0, y + 1, self.size.width, 1))  # row 0 is the title
 
     def get_content_height(self, container: Size, viewport: Size, width: int) -> int:
+        """Rebuild the text if the width has changed. Return its height, with the title and an empty line below it."""
         if width != self._width and width:
             self._width = width
             self._lines = list(self._make(max(1, width - 1)))
@@ -69,6 +73,7 @@ class Panel(Widget):
 
 
 def count_columns(width: int) -> int:
+    """Return how many columns of panels fit into a width."""
     return max(1, min(MAX_COLUMNS, (width + GAP) // (MIN_COLUMN_WIDTH + GAP)))
 
 
@@ -79,55 +84,63 @@ def place_panels(
 
     `before` keeps panels in their previous columns, so that they do not jump when heights change.
     """
-    ends = [0] * count
+    free_lines = [0] * count  # the first free line of each column
     places: list[tuple[int, int]] = []
-    for index, (height, span) in enumerate(zip(heights, spans, strict=True)):
-        if span:
-            line = max(ends)
+    for index, (height, spans_all) in enumerate(zip(heights, spans, strict=True)):
+        if spans_all:
+            line = max(free_lines)
             places.append((0, line))
             if height:
-                ends = [line + height + gap] * count
+                free_lines = [line + height + gap] * count
             continue
-        column = before[index] if before else ends.index(min(ends))
-        places.append((column, ends[column]))
+        shortest_column = free_lines.index(min(free_lines))
+        column = before[index] if before else shortest_column
+        places.append((column, free_lines[column]))
         if height:
-            ends[column] += height + gap
+            free_lines[column] += height + gap
     return places
 
 
 class _Masonry(Layout):
+    """The layout of `Masonry`. It remembers its last result, to keep the panels in their columns."""
+
     name: ClassVar[str] = "masonry"
 
     def __init__(self) -> None:
         self._key: tuple[object, ...] = ()
+        """The number of columns and the visible panels in the last layout."""
         self._columns: list[int] = []
         self._heights: list[int] = []
 
     def arrange(self, parent: Widget, children: list[Widget], size: Size, greedy: bool = True) -> ArrangeResult:
+        """Measure each panel at the width that it will get, and place it."""
         parent.pre_layout(self)
         count = count_columns(size.width)
-        cells = (size.width + GAP) // count - GAP
+        column_width = (size.width + GAP) // count - GAP
         viewport = parent.app.viewport_size
-        heights: list[int] = []
+
         spans = [child.has_class("-span") or count == 1 for child in children]
-        for child, span in zip(children, spans, strict=True):
-            width = size.width if span else cells
+        widths = [size.width if spans_all else column_width for spans_all in spans]
+        heights: list[int] = []
+        for child, width in zip(children, widths, strict=True):
             box = child._get_box_model(Size(width, size.height), viewport, Fraction(width), Fraction(size.height))
             heights.append(int(box.height))
-        key = (count, *(child for child, height in zip(children, heights, strict=True) if height))
+
+        visible = [child for child, height in zip(children, heights, strict=True) if height]
+        key = (count, *visible)
+        changed_heights = sum(map(operator.ne, heights, self._heights))
+        is_steady = key == self._key and changed_heights <= MAX_STEADY_CHANGES
         gap = GAP if viewport.height >= MIN_AIRY_HEIGHT else 0
-        is_steady = key == self._key and sum(map(operator.ne, heights, self._heights)) <= MAX_STEADY_CHANGES
         places = place_panels(heights, spans, count, self._columns if is_steady else None, gap)
-        self._key, self._columns, self._heights = key, [column for column, _ in places], heights
-        return [
-            WidgetPlacement(
-                Region(column * (cells + GAP), line, size.width if span else cells, height),
-                NULL_OFFSET,
-                NULL_SPACING,
-                child,
-            )
-            for child, height, span, (column, line) in zip(children, heights, spans, places, strict=True)
-        ]
+        self._key = key
+        self._columns = [column for column, _ in places]
+        self._heights = heights
+
+        placements = []
+        for child, width, height, (column, line) in zip(children, widths, heights, places, strict=True):
+            region = Region(column * (column_width + GAP), line, width, height)
+            placements.append(WidgetPlacement(region, NULL_OFFSET, NULL_SPACING, child))
+        return placements
 
 
 class Masonry(Widget):

@@ -1,4 +1,7 @@
-"""Run long computations in short slices, so that they do not delay keys. A computation is a generator that yields where it can pause."""
+"""Run long computations in short slices, so that they do not delay keys.
+
+A computation is a generator that yields wherever it can pause, and returns its result.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,13 @@ BATCH_SIZE = 100
 
 
 def batches(items: Sequence[Item]) -> Generator[Sequence[Item]]:
-    for at in range(0, len(items), BATCH_SIZE):
-        yield items[at : at + BATCH_SIZE]
+    """Split items into groups of the size that a computation should handle between two yields."""
+    for start in range(0, len(items), BATCH_SIZE):
+        yield items[start : start + BATCH_SIZE]
 
 
 def run_now(work: Work[Result]) -> Result:
+    """Run a computation without pauses, and return its result."""
     return SlicedWork(work).run_all()
 
 
@@ -35,6 +40,7 @@ class SlicedWork(Generic[Result]):
     def __init__(self, work: Work[Result]) -> None:
         self._work = work
         self._result: list[Result] = []
+        """Empty until the work is complete, and then its result, which may be None."""
         self.elapsed = 0.0
         """Seconds of work so far, excluding pauses."""
 
@@ -44,14 +50,16 @@ class SlicedWork(Generic[Result]):
 
     def run_slice(self) -> bool:
         """Run one slice. Return whether the work is complete."""
-        return self._do(SLICE_SECONDS)
+        return self._run_for(SLICE_SECONDS)
 
     def run_all(self) -> Result:
-        self._do(math.inf)
+        self._run_for(math.inf)
         return self.result
 
-    def _do(self, seconds: float) -> bool:
-        began = now = time.perf_counter()
+    def _run_for(self, seconds: float) -> bool:
+        """Work for about this many seconds. Return whether the work is complete."""
+        began = time.perf_counter()
+        now = began
         try:
             while now - began < seconds:
                 next(self._work)
@@ -62,7 +70,10 @@ class SlicedWork(Generic[Result]):
         return bool(self._result)
 
     async def finish(self, wanted: Callable[[], bool] = lambda: True) -> bool:
-        """Run the remaining slices while `wanted` returns true. Return whether the work is complete and still wanted."""
+        """Run the remaining slices, with pauses, while `wanted` returns true.
+
+        Return whether the work is complete and still wanted.
+        """
         while wanted():
             done = self.run_slice()
             await asyncio.sleep(PAUSE_SECONDS)

@@ -1,6 +1,7 @@
-"""Saved views, columns and input history, stored as JSON (mode 0600) in `dashboard/` in the state directory. Never secrets.
+"""Store the dashboard's saved views, columns and input history, but never secrets.
 
-Damaged files and files of other users count as empty. Errors are reported once per document and never stop the dashboard.
+Each document is a JSON file (mode 0600) in `dashboard/` in the state directory. Damaged files and files of other users
+count as empty. Errors are reported once per document and never stop the dashboard.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from ...errors import GridtuiError, StateError
 
 MAX_FILE_BYTES = 1 << 20
 _NAME = re.compile(r"[a-z]+(-[a-z]+)*")
+"""A valid name of a document: lower-case words with hyphens between them."""
 MAX_HISTORY = 200
 MAX_LINE_LENGTH = 2000
 
@@ -25,7 +27,7 @@ class DashboardStorage:
     """Small named documents. Each is read once; a thread writes the latest version."""
 
     def __init__(self, on_error: Callable[[GridtuiError], None] = lambda error: None, persistent: bool = True) -> None:
-        """Unless `persistent`, changes stay in memory."""
+        """`on_error` is called if a document cannot be read or written. Without `persistent`, nothing is written."""
         self._on_error = on_error
         self._persistent = persistent
         self._documents: dict[str, dict[str, Any]] = {}
@@ -36,12 +38,15 @@ class DashboardStorage:
 
     def history(self, kind: str) -> InputHistory:
         """The input history of one kind of prompt, including earlier sessions."""
+
+        def save(lines: list[str]) -> None:
+            document = self.get("typed")
+            document[kind] = lines
+            self.put("typed", document)
+
         if kind not in self._histories:
             stored = self.get("typed").get(kind)
-            self._histories[kind] = InputHistory(
-                stored if isinstance(stored, list) else (),
-                lambda lines: self.put("typed", {**self.get("typed"), kind: lines}),
-            )
+            self._histories[kind] = InputHistory(stored if isinstance(stored, list) else (), save)
         return self._histories[kind]
 
     def get(self, name: str) -> dict[str, Any]:
@@ -64,6 +69,7 @@ class DashboardStorage:
             await self._writing
 
     async def _write(self) -> None:
+        """Write the changed documents to their files, one after the other."""
         while self._dirty:
             name = self._dirty.pop()
             document = {"schema": 1, **self._documents[name]}
@@ -73,6 +79,7 @@ class DashboardStorage:
                 self.report_error(name, error)
 
     def _read(self, name: str) -> dict[str, Any]:
+        """Read a document from its file. It is empty if the file is missing or cannot be read."""
         try:
             path = _path(name)
             if path.exists() and path.stat().st_size > MAX_FILE_BYTES:
@@ -83,7 +90,9 @@ class DashboardStorage:
             return {}
         except OSError:
             return {}  # deleted in the meantime
-        return {key: value for key, value in document.items() if key != "schema"} if isinstance(document, dict) else {}
+        if not isinstance(document, dict):
+            return {}
+        return {key: value for key, value in document.items() if key != "schema"}
 
     def report_error(self, name: str, error: GridtuiError) -> None:
         """Report an error, once per document."""
@@ -107,16 +116,25 @@ def _write(name: str, document: dict[str, Any]) -> None:
     files.write_json(path, document)
 
 
+def _is_valid_line(line: str) -> bool:
+    return bool(line.strip()) and line.isprintable() and len(line) <= MAX_LINE_LENGTH
+
+
 class InputHistory:
-    """The unique lines entered in one kind of prompt, oldest first. `save` receives the lines to store for later sessions."""
+    """The unique lines that were entered in one kind of prompt, oldest first.
+
+    `kept` has the lines of earlier sessions. `save` receives the lines to store for later sessions.
+    """
 
     def __init__(self, kept: Iterable[object] = (), save: Callable[[list[str]], None] | None = None) -> None:
         self._lines: dict[str, bool] = {}
+        """Each line, and whether it may be stored on disk."""
         self._save = save
         self._draft = ""
         self._at: int | None = None
+        """The index of the line that is shown while browsing, otherwise None."""
         for line in kept:
-            if isinstance(line, str) and line.strip() and line.isprintable() and len(line) <= MAX_LINE_LENGTH:
+            if isinstance(line, str) and _is_valid_line(line):
                 self._lines[line] = True
         self._trim()
 
@@ -128,12 +146,12 @@ class InputHistory:
         """Add a line. Lines that are not `kept` stay in memory only."""
         self.reset()
         line = line.strip()
-        if not line or len(line) > MAX_LINE_LENGTH or not line.isprintable():
+        if not _is_valid_line(line):
             return
-        before = self._lines.pop(line, None)
+        was_stored = self._lines.pop(line, False)
         self._lines[line] = kept
         self._trim()
-        if self._save is not None and (kept or before):
+        if self._save is not None and (kept or was_stored):
             self._save([line for line, stored in self._lines.items() if stored])
 
     def reset(self) -> None:
@@ -144,7 +162,8 @@ class InputHistory:
     def older(self, typed: str) -> str | None:
         """The previous line that starts with the text typed before browsing, or None."""
         if self._at is None:
-            self._draft, self._at = typed, len(self._lines)
+            self._draft = typed
+            self._at = len(self._lines)
         return self._browse(-1)
 
     def newer(self) -> str | None:
@@ -152,14 +171,19 @@ class InputHistory:
         return None if self._at is None else self._browse(1)
 
     def _browse(self, step: int) -> str | None:
+        """Return the next older (-1) or newer (1) line that continues the typed text.
+
+        If there is no older one, return None. If there is no newer one, end browsing and return the typed text.
+        """
         assert self._at is not None
         lines = list(self._lines)
-        at = self._at + step
-        while 0 <= at < len(lines):
-            if lines[at].startswith(self._draft) and lines[at] != self._draft:
-                self._at = at
-                return lines[at]
-            at += step
+        index = self._at + step
+        while 0 <= index < len(lines):
+            if lines[index].startswith(self._draft) and lines[index] != self._draft:
+                self._at = index
+                return lines[index]
+            index += step
+
         if step > 0:
             draft = self._draft
             self.reset()
@@ -167,5 +191,6 @@ class InputHistory:
         return None
 
     def _trim(self) -> None:
-        for line in list(self._lines)[: max(0, len(self._lines) - MAX_HISTORY)]:
+        excess = max(0, len(self._lines) - MAX_HISTORY)
+        for line in list(self._lines)[:excess]:
             del self._lines[line]

@@ -11,12 +11,15 @@ from .text import Span, StyledText, fit, plain, width
 
 RowT = TypeVar("RowT")
 GAP = 2
+"""Cells between columns."""
 MEASURED_ROWS = 200
 """Besides the visible rows, this many are measured, so that the cost does not depend on the length of the list."""
 
 
 @dataclass(frozen=True, slots=True)
 class TableColumn(Generic[RowT]):
+    """The definition of one column of a `Table`."""
+
     title: str
     cell: Callable[[RowT], Span]
     """The full text and its role. The table sanitises and truncates it."""
@@ -28,25 +31,36 @@ class TableColumn(Generic[RowT]):
 
 
 def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], width: int) -> list[int]:
-    """The width of each column, 0 if it is dropped. The widest columns are truncated first."""
+    """Share `width` cells among columns that want `wanted` cells each. Return each width, 0 for a dropped column.
+
+    The widest columns are truncated first.
+    """
     widths = [min(need, column.min_width) for column, need in zip(columns, wanted, strict=True)]
 
-    def free() -> int:
-        return width + GAP - sum(other + GAP for other in widths if other)
+    def count_free_cells() -> int:
+        used = sum(cells + GAP for cells in widths if cells) - GAP  # no gap follows the last column
+        return width - used
 
-    for at in reversed(range(len(columns))):
-        if columns[at].optional and free() < 0:
-            widths[at] = 0
-    for _ in range(free()):
-        short = [at for at, other in enumerate(widths) if 0 < other < wanted[at]]
-        if not short:
+    # Drop optional columns from the right until the minimum widths fit.
+    for index in reversed(range(len(columns))):
+        if columns[index].optional and count_free_cells() < 0:
+            widths[index] = 0
+
+    # Give each free cell to the narrowest column that is still truncated.
+    for _ in range(count_free_cells()):
+        truncated = [index for index, cells in enumerate(widths) if 0 < cells < wanted[index]]
+        if not truncated:
             break
-        widths[min(short, key=widths.__getitem__)] += 1
+        narrowest = min(truncated, key=widths.__getitem__)
+        widths[narrowest] += 1
     return widths
 
 
 class Table(Lines, Generic[RowT]):
-    """`key` identifies a row, so that the cursor can follow it. Columns only grow, so that updates do not make them jump."""
+    """A scrolling list of rows with titled columns.
+
+    `key` identifies a row, so that the cursor can follow it. Columns only grow, so that updates do not make them jump.
+    """
 
     HEADER_LINES = 1
 
@@ -60,12 +74,13 @@ class Table(Lines, Generic[RowT]):
         self.set_columns(columns)
 
     def set_columns(self, columns: Sequence[TableColumn[RowT]]) -> None:
-        """Takes effect with the next `set_rows`, which also measures the columns anew."""
+        """Replace the columns. This takes effect with the next `set_rows`, which also measures them anew."""
         self.columns = columns
         self._wanted = [width(column.title) for column in columns]
         self._widths: list[int] = []
 
     def set_rows(self, rows: Sequence[RowT], cursor: int | None = None) -> None:
+        """Replace the rows. The cursor follows its row, unless `cursor` gives it a new index."""
         self.rows = rows
         self._measure(rows[:MEASURED_ROWS])
         self.reload_lines(len(rows), cursor)
@@ -77,11 +92,15 @@ class Table(Lines, Generic[RowT]):
         return self.rows[self.cursor] if self.cursor < len(self.rows) else None
 
     def _measure(self, more: Sequence[RowT] = ()) -> None:
-        rows = [*more, *self.rows[slice(*self._visible())]]
-        self._wanted = [
-            max([before, *(width(column.cell(row)[0]) for row in rows)])
-            for column, before in zip(self.columns, self._wanted, strict=True)
-        ]
+        """Widen the columns for the visible rows and for `more` rows. Repaint if the widths change."""
+        first, last = self._visible()
+        rows = [*more, *self.rows[first:last]]
+        wanted = []
+        for column, wanted_before in zip(self.columns, self._wanted, strict=True):
+            content_widths = [width(content) for content, _ in map(column.cell, rows)]
+            wanted.append(max([wanted_before, *content_widths]))
+        self._wanted = wanted
+
         widths = fit_columns(self.columns, self._wanted, self.size.width - 3)  # cursor, marker and scrollbar
         if widths != self._widths:
             self._widths = widths
@@ -96,11 +115,13 @@ class Table(Lines, Generic[RowT]):
         self._measure()
 
     def _join(self, cell: Callable[[TableColumn[RowT]], Span]) -> StyledText:
+        """Build one line of the table. `cell` returns the text and the role for a column."""
         spans: list[Span] = []
         for column, column_width in zip(self.columns, self._widths, strict=False):
             if column_width:
                 content, role = cell(column)
-                spans.append((" " * (GAP if spans else 0) + fit(content, column_width, column.right), role))
+                gap = " " * GAP if spans else ""
+                spans.append((gap + fit(content, column_width, column.right), role))
         return tuple(spans)
 
     def heading(self, y: int) -> StyledText:
@@ -110,7 +131,11 @@ class Table(Lines, Generic[RowT]):
         return self._join(lambda column: column.cell(self.rows[index]))
 
     def cells(self, index: int) -> list[tuple[str, str]]:
-        return [(column.title, plain(column.cell(self.rows[index])[0]).strip()) for column in self.columns]
+        cells = []
+        for column in self.columns:
+            content, _ = column.cell(self.rows[index])
+            cells.append((column.title, plain(content).strip()))
+        return cells
 
     def line_key(self, index: int) -> Hashable:
         return self._key(self.rows[index])
