@@ -1,4 +1,8 @@
-"""The table of all actions. Key bindings, key bar, help and command palette are generated from it."""
+"""The table of all actions. Key bindings, key bar, help and command palette are generated from it.
+
+An action is something that the user can do with a key. Its scopes are the screens, dialogs or kinds of widget in which
+it works.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,10 @@ class Effect(Enum):
 
 
 class Added(Enum):
-    """When an action came, if after the first release. It must not take a key or `:` abbreviation that users have."""
+    """When an action was added, if that was after the first release.
+
+    Such an action must not take a key or a `:` abbreviation that users already have.
+    """
 
     BEFORE_CUSTOM = auto()
     """No later than custom commands. Its default key yields to `dashboard.keys`."""
@@ -110,7 +117,10 @@ AFTER_CUSTOM = Added.AFTER_CUSTOM
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """`name` is used in `dashboard.keys` and as a `:` command. Each scope implements it in a method `action_<name>`."""
+    """Something that the user can do with a key, a menu entry or a `:` command.
+
+    `name` is used in `dashboard.keys` and as the `:` command. Each scope implements it in a method `action_<name>`.
+    """
 
     name: str
     key: str
@@ -126,7 +136,9 @@ class Action:
     terminal: bool = False
     """Hands the terminal to another program, so a browser refuses it."""
     footer: bool = False
+    """Shown in the key bar."""
     palette: bool = True
+    """Offered in the command palette, in the action menu and as a `:` command."""
     priority: bool = False
     """Handled before the focused widget gets the key."""
     prompt: bool = False
@@ -165,7 +177,7 @@ TIME_ACTIONS = (
     Action("next_mark", "right_parenthesis", "next mark", "Go to the next reboot, alert or job",
            _PLOTS, LOOKS, added=AFTER_CUSTOM),
 )
-"""They share their keys with the replay, and yield to it."""
+"""The actions that move the plots through time. They share their keys with the replay, and yield to it."""
 TIME_NAMES = frozenset(action.name for action in TIME_ACTIONS)
 
 REGISTRY: tuple[Action, ...] = (
@@ -630,6 +642,7 @@ class Handlers:
         self.commands: dict[str, Callable[[str], object]] = {}
         for owner in owners:
             for method in dir(type(owner)):
-                if method.startswith(("action_", "command_")):
-                    kind, _, name = method.partition("_")
-                    (self.actions if kind == "action" else self.commands).setdefault(name, getattr(owner, method))
+                if method.startswith("action_"):
+                    self.actions.setdefault(method.removeprefix("action_"), getattr(owner, method))
+                elif method.startswith("command_"):
+                    self.commands.setdefault(method.removeprefix("command_"), getattr(owner, method))

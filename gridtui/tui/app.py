@@ -1,4 +1,8 @@
-"""The dashboard app: creates the context and the controllers, routes actions to them, and starts and stops the fleet."""
+"""The dashboard app: creates the context and the controllers, routes actions to them, and starts and stops the fleet.
+
+A page is a full screen, as opposed to a dialog. A controller is an object that is no widget, but implements actions
+and `:` commands. The feed brings the fleet's data. A guest is the user of a read-only browser.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,10 @@ if TYPE_CHECKING:
     from .replay import Replay
 
 TICK_INTERVAL = 1.0
-"""Seconds between updates of a page when no event arrives. The fleet table waits for a second tick, and only shows the time."""
+"""Seconds between updates of a page when no event arrives.
+
+At the first such tick, the fleet table only updates its clock. It waits for a second tick before it updates its rows.
+"""
 TICK_DELAY = 0.15
 """Seconds after a tick of the monitor, by which the samples of a small fleet have arrived."""
 BLURRED_INTERVAL = 6.0
@@ -70,6 +77,16 @@ def _palette_provider() -> type[Provider]:
     return NodeAndCommandProvider
 
 
+def _get_action_name(action: str | ActionParseResult) -> str:
+    """Return the bare name of one of Textual's actions, such as `go_to` for `app.go_to(2)`."""
+    if not isinstance(action, str):
+        _, name, _ = action
+        return name
+    _, _, call = action.rpartition(".")
+    name, _, _ = call.partition("(")
+    return name
+
+
 class Dashboard(BaseApp):
     """The dashboard for one fleet. A fixed `clock` makes screenshots repeatable."""
 
@@ -81,15 +98,15 @@ class Dashboard(BaseApp):
     def __init__(self, fleet: FleetSource, banner: str = "", clock: Callable[[], float] = time.time) -> None:
         settings = fleet.settings.dashboard
         validate_columns(settings.columns)
-        custom_keys = tuple(
-            command.get("key") for command in settings.commands.values() if isinstance(command, Mapping)
-        )
+        custom_commands = [command for command in settings.commands.values() if isinstance(command, Mapping)]
+        custom_keys = tuple(command.get("key") for command in custom_commands)
         super().__init__(settings.keys, custom_keys)
         if settings.theme not in self.available_themes:
             raise SettingsError(
                 f"dashboard.theme: unknown theme `{settings.theme}`",
                 hint="use one of " + ", ".join((*themes.CYCLE, "nord", "gruvbox", "dracula", "...")),
             )
+
         self.failure: BaseException | None = None
         self.initial_replay: Replay | None = None
         """Set by `gridtui replay`, which shows a recording without a live fleet."""
@@ -101,20 +118,39 @@ class Dashboard(BaseApp):
         """Whether to offer the hosts of ssh_config and new host keys unasked."""
         self._is_started = False
         self._updated_at = 0.0
-        self.context = context = DashboardContext(self, fleet, banner, clock)
-        # The last choice holds until the user changes the setting or NO_COLOR.
+        """When the top page was last updated, on the wall clock."""
+
+        self.context = DashboardContext(self, fleet, banner, clock)
         self._default_theme = themes.initial_theme(settings.theme, no_colour=self.no_color)
-        stored = context.storage.get("theme")
-        restore = stored.get("default") == self._default_theme and stored.get("name") in self.theme_names
-        self.theme = stored["name"] if restore else self._default_theme
+        self._restore_theme()
+        self._create_controllers()
+
+        fleet.access.on_warning = self.warn
+        if fleet.access.ask is None:
+            fleet.access.ask = self.context.prompter.ask_secret
+        if not self.context.is_guest:
+            fleet.access.ask_sudo = self.context.ask_sudo
+
+    def _restore_theme(self) -> None:
+        """Use the theme that the user chose last. That choice holds until the user changes the setting or NO_COLOR."""
+        stored = self.context.storage.get("theme")
+        is_valid = stored.get("default") == self._default_theme and stored.get("name") in self.theme_names
+        self.theme = stored["name"] if is_valid else self._default_theme
+
+    def _create_controllers(self) -> None:
+        """Create the fleet screen and the controllers, and give the context those that the screens need."""
+        context = self.context
         self.fleet_screen = FleetScreen(context)
         self.mutes = MuteControls(context)
         self.history = ReplayControls(context, self.fleet_screen)
-        self.navigator = context.navigator = Navigator(context, self.fleet_screen)
+        self.navigator = Navigator(context, self.fleet_screen)
+        context.navigator = self.navigator
+
         self.inventory = InventoryControls(context, self.navigator)
         self._first_start = FirstStart(context, self.inventory.reload)
         context.offer_host_key = self._first_start.ask_again
-        self.commands = context.commands = CommandRunner(
+
+        self.commands = CommandRunner(
             context,
             self.navigator,
             self.mutes,
@@ -124,11 +160,7 @@ class Dashboard(BaseApp):
             CustomControls(context),
             self,
         )
-        fleet.access.on_warning = self.warn
-        if fleet.access.ask is None:
-            fleet.access.ask = context.prompter.ask_secret
-        if not context.is_guest:
-            fleet.access.ask_sudo = context.ask_sudo
+        context.commands = self.commands
 
     @property
     def read_only(self) -> bool:
@@ -147,6 +179,7 @@ class Dashboard(BaseApp):
         self.set_timer(TICK_INTERVAL, lambda: self.fleet_screen.call_later(self._start))
 
     def _start(self) -> None:
+        """Start the feed and the other background work, once."""
         # The paint may come after an early quit has cancelled the workers. Nothing would cancel new ones.
         if self._is_started or self.exiting:
             return
@@ -158,13 +191,19 @@ class Dashboard(BaseApp):
         self.run_worker(self._follow_ticks(), group="ticks")
 
     async def _follow_ticks(self) -> None:
+        """Keep the top page current while no events arrive."""
         while True:
             await wait_for_tick(TICK_INTERVAL, TICK_DELAY)
-            age = abs(time.time() - self._updated_at) / TICK_INTERVAL
-            if age > 1.5 or (age > 0.5 and self.app_focus and not self._update_clock()):
+            ticks_since_update = abs(time.time() - self._updated_at) / TICK_INTERVAL
+            if ticks_since_update > 1.5:
                 self.post_message(DataChanged())
+            elif ticks_since_update > 0.5 and self.app_focus:
+                is_clock_enough = self._update_clock()
+                if not is_clock_enough:
+                    self.post_message(DataChanged())
 
     def _update_clock(self) -> bool:
+        """Update only the clock of the fleet screen. Return False if the top page needs a whole update instead."""
         return self.screen is self.fleet_screen and not self.suspended and self.fleet_screen.update_clock()
 
     async def _run_feed(self) -> None:
@@ -175,6 +214,7 @@ class Dashboard(BaseApp):
             self.exit(1)
 
     def _after_fleet_start(self) -> None:
+        """Begin the replay or the work that needs a live fleet, and then the dispatching of jobs."""
         if self.initial_replay is not None:
             self.history.begin_replay(self.initial_replay)
         else:
@@ -190,22 +230,41 @@ class Dashboard(BaseApp):
             self.context.dispatcher.start()
 
     def on_data_changed(self) -> None:
-        """Update the top page, also behind a dialog. The others catch up when they are resumed."""
+        """Take the feed's new data: record the free CPUs, notify the user of alerts, and update the top page."""
         context = self.context
-        feed = self.context.feed
+        feed = context.feed
         self.history.show_playhead()
-        if feed.replay is None and context.queue.usage.due(now := context.clock()):
-            context.queue.usage.record_free(now, free_cpus(map(feed.status, feed.fleet.nodes)))
+        if feed.replay is None:
+            self._record_free_cpus()
         if self.suspended:
             return
+
         changed = feed.take_changed()
         if changed and self.initial_replay is None:
             self._first_start.changed.set()
             context.notifier.update(map(feed.live_status, feed.fleet.nodes), controller=feed.fleet.live.controller)
-        page = next((screen for screen in reversed(self.screen_stack) if isinstance(screen, Page)), None)
+        self._update_top_page(changed)
+
+    def _record_free_cpus(self) -> None:
+        """Add the number of free CPUs to the history of the job queue's usage, if a new value is due."""
+        feed = self.context.feed
+        usage = self.context.queue.usage
+        now = self.context.clock()
+        if usage.due(now):
+            usage.record_free(now, free_cpus(map(feed.status, feed.fleet.nodes)))
+
+    def _update_top_page(self, changed: bool) -> None:
+        """Update the top page, also behind a dialog. The others catch up when they are resumed.
+
+        `changed` is true if more than numbers changed. Numbers alone can wait while the terminal has no focus.
+        """
+        pages = [screen for screen in self.screen_stack if isinstance(screen, Page)]
+        page = pages[-1] if pages else None
         is_urgent = changed or self.app_focus or (page is not None and page.is_outdated)
-        if not is_urgent and abs(time.time() - self._updated_at) < BLURRED_INTERVAL - 0.5:
+        is_due = abs(time.time() - self._updated_at) >= BLURRED_INTERVAL - 0.5  # a tick may come a little early
+        if not is_urgent and not is_due:
             return
+
         self._updated_at = time.time()
         if page is not None and page.is_mounted and self.is_running:
             with self.batch_update():
@@ -224,20 +283,25 @@ class Dashboard(BaseApp):
         self.history.seek(event.time)
 
     def push_screen(self, screen: Any, *arguments: Any, **options: Any) -> Any:
+        """Open a screen. As in a browser, a new page ends the history for going forward."""
         if isinstance(screen, Page):
             self.navigator.forward.clear()
         return super().push_screen(screen, *arguments, **options)
 
     def pop_screen(self) -> AwaitComplete:
+        """Close the top screen. A page is kept, so that the user can go forward to it again."""
         page = self.navigator.page
         if page is not None and page is not self.fleet_screen and not self.exiting:
             self.navigator.retain(page)
         return super().pop_screen()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
+        """Tell Textual whether the key of a global action is active now."""
         if action in REPLAY_KEYS:
             return self.history.replay is not None
-        return action != "command_line" or self.navigator.page is not None
+        if action == "command_line":
+            return self.navigator.page is not None
+        return True
 
     async def run_action(
         self,
@@ -245,30 +309,44 @@ class Dashboard(BaseApp):
         default_namespace: DOMNode | None = None,
         namespaces: Mapping[str, DOMNode] | None = None,
     ) -> bool:
-        """Every key, click, palette entry and command passes here, so read-only mode is enforced here (and again by the core)."""
-        name = action.rpartition(".")[2].partition("(")[0] if isinstance(action, str) else action[1]
+        """Run an action unless it is refused, and return whether it was handled.
+
+        Every key, click, palette entry and command passes here, so read-only mode is enforced here (and again by the
+        core).
+        """
+        name = _get_action_name(action)
         if isinstance(default_namespace, Input):
             name = ""  # a text field's actions only edit text, even if named like ours (`submit`, `copy`)
-        if (
-            name in ("back", "clear")
-            and (page := self.navigator.page)
-            and page.plots
-            and page.plots.resume(name == "clear")
-        ):
+
+        # If the plots show the past, these keys first return them to the present.
+        page = self.navigator.page if name in ("back", "clear") else None
+        if page and page.plots and page.plots.resume(always=name == "clear"):
             return True
-        self.prompting = self.prompting or (name in BY_NAME and BY_NAME[name].prompt)
-        handled = self.context.refuses(name) or await super().run_action(action, default_namespace, namespaces)
+
+        if name in BY_NAME and BY_NAME[name].prompt:
+            self.prompting = True
+        if self.context.refuses(name):
+            handled = True
+        else:
+            handled = await super().run_action(action, default_namespace, namespaces)
         self.navigator.show_breadcrumbs()
         return handled
 
     async def _dispatch_action(self, namespace: DOMNode, action_name: str, params: Any) -> bool:
-        """Textual only calls methods of widgets, screens and the app. Try the controllers after those."""
+        """Call the method that implements an action. Return whether there is one.
+
+        Textual only calls methods of widgets, screens and the app. Try the controllers after those.
+        """
         if await super()._dispatch_action(namespace, action_name, params):
             return True
-        local = namespace.handlers.actions if isinstance(namespace, Page) else {}
-        handler = local.get(action_name) or self.commands.handlers.actions.get(action_name)
-        if handler is None or isinstance(getattr(handler, "__self__", None), DOMNode):
+
+        page_actions = namespace.handlers.actions if isinstance(namespace, Page) else {}
+        handler = page_actions.get(action_name) or self.commands.handlers.actions.get(action_name)
+        if handler is None:
             return False
+        owner = getattr(handler, "__self__", None)
+        if isinstance(owner, DOMNode):
+            return False  # Textual calls the methods of screens and of the app itself
         handler(*params)
         return True
 
@@ -281,11 +359,14 @@ class Dashboard(BaseApp):
             self.push_screen(HelpScreen(self.screen))
 
     def action_next_theme(self) -> None:
-        at = themes.CYCLE.index(self.theme) if self.theme in themes.CYCLE else -1
-        self.command_theme(themes.CYCLE[(at + 1) % len(themes.CYCLE)])
+        index = 0
+        if self.theme in themes.CYCLE:
+            index = (themes.CYCLE.index(self.theme) + 1) % len(themes.CYCLE)
+        self.command_theme(themes.CYCLE[index])
         self.notify(f"theme {self.theme}", timeout=2)
 
     async def action_suspend(self) -> None:
+        """Suspend the process, as Ctrl-Z does in other programs. The dispatching of jobs pauses meanwhile."""
         if self.context.dispatch_disabled:
             self.action_suspend_process()
             return
@@ -302,6 +383,7 @@ class Dashboard(BaseApp):
         return isinstance(screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP
 
     def action_interrupt(self) -> None:
+        """Stop the operation of the current screen. If none is running, quit."""
         from .runs.run_screen import RunScreen
 
         if self.is_busy and isinstance(self.screen, RunScreen):
@@ -320,20 +402,10 @@ class Dashboard(BaseApp):
         self.context.storage.put("theme", {"name": name, "default": self._default_theme})
 
     async def action_quit(self) -> None:
-        running = self.navigator.running().items()
+        """Quit, after confirmation if an operation is still running."""
+        running = self.navigator.running()
         if running:
-            lines = [
-                (
-                    f"{name} is still running on {plural(count, 'node')}"
-                    + (
-                        ". A node that has begun goes on by itself, but no further one starts."
-                        if name in ("upgrade", "reboot")
-                        else " and will be aborted."
-                    ),
-                    "text",
-                )
-                for name, count in running
-            ]
+            lines = [(_describe_running(name, count), "text") for name, count in running.items()]
             confirm(self, "Quit the dashboard?", lines, self._offer_handover)
         else:
             self._offer_handover()
@@ -345,37 +417,123 @@ class Dashboard(BaseApp):
             self.hands_over = True
             self.exit(0)
 
-        waiting = 0
-        if self.hands_over is not None and not self.context.dispatch_disabled:
-            with contextlib.suppress(StateError):
-                holder = self.context.fleet.jobs.dispatcher_info()
-                waiting = self.context.fleet.jobs.count_waiting() if holder and holder.pid == os.getpid() else 0
-        if waiting:
-            question = f"{waiting:,} waiting job{'s' * (waiting > 1)} would not start without the dashboard."
-            lines = [(question, "text"), ("The nodes can start most jobs by themselves. Either answer quits.", "dim")]
-            confirm(self, "Hand the jobs over to the nodes?", lines, hand_over, lambda: self.exit(0))
-        else:
+        waiting = self._count_jobs_to_hand_over()
+        if not waiting:
             self.exit(0)
+            return
+
+        noun = "jobs" if waiting > 1 else "job"
+        lines = [
+            (f"{waiting:,} waiting {noun} would not start without the dashboard.", "text"),
+            ("The nodes can start most jobs by themselves. Either answer quits.", "dim"),
+        ]
+        confirm(self, "Hand the jobs over to the nodes?", lines, hand_over, lambda: self.exit(0))
+
+    def _count_jobs_to_hand_over(self) -> int:
+        """Count the waiting jobs, if this process is their dispatcher and may offer a handover. Otherwise return 0."""
+        if self.hands_over is None or self.context.dispatch_disabled:
+            return 0
+        with contextlib.suppress(StateError):
+            jobs = self.context.fleet.jobs
+            dispatcher = jobs.dispatcher_info()
+            if dispatcher and dispatcher.pid == os.getpid():
+                return jobs.count_waiting()
+        return 0
 
     def get_system_commands(self, screen: Screen[Any]) -> Iterable[SystemCommand]:
-        """The palette's entries: the actions of this screen, the global actions and the themes."""
-        local = (screen.handlers if isinstance(screen, Page) else Handlers(screen)).actions
+        """The palette's entries: the actions of this screen, the global actions, custom commands and the themes."""
+        screen_handlers = screen.handlers if isinstance(screen, Page) else Handlers(screen)
         for action in REGISTRY:
-            if action.palette and (action.name in local or action.name in self.commands.handlers.actions):
-                target = f"{'screen' if action.name in local else 'app'}.{action.name}"
-                yield SystemCommand(
-                    action.help, f"key {self.key(action.name)}", partial(self.call_later, self.run_action, target)
-                )
+            if not action.palette:
+                continue
+            if action.name in screen_handlers.actions:
+                target = f"screen.{action.name}"
+            elif action.name in self.commands.handlers.actions:
+                target = f"app.{action.name}"
+            else:
+                continue
+            key = self.key(action.name)
+            yield SystemCommand(action.help, f"key {key}", partial(self.call_later, self.run_action, target))
+
         for command in self.context.custom.all():
             run = partial(self.call_later, self.run_action, command.action)
-            yield SystemCommand(f"Command: {command.name}", command.summary.replace("[", "\\["), run)
+            summary = command.summary.replace("[", "\\[")  # the palette would read it as markup
+            yield SystemCommand(f"Command: {command.name}", summary, run)
+
         for name in self.theme_names:
             yield SystemCommand(f"Theme: {name}", "Use this theme", partial(self.command_theme, name))
 
     def _fatal_error(self) -> None:
-        # Textual would print a traceback with local variables. Instead, `serve` raises the error after the terminal is restored.
+        """End the app after an exception, which `serve` raises once the terminal is restored.
+
+        Textual would print a traceback with local variables.
+        """
         self.failure = self._exception
         self._close_messages_no_wait()
+
+
+def _describe_running(operation: str, node_count: int) -> str:
+    """Tell the user what quitting means for an operation that is still running."""
+    nodes = plural(node_count, "node")
+    fact = f"{operation} is still running on {nodes}"
+    if operation in ("upgrade", "reboot"):
+        return f"{fact}. A node that has begun goes on by itself, but no further one starts."
+    return f"{fact} and will be aborted."
+
+
+class _Shutdown:
+    """Ends a running dashboard when a signal arrives or its terminal disconnects.
+
+    Its `guard` terminates the process if that shutdown hangs.
+    """
+
+    _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
+
+    def __init__(self, app: Dashboard) -> None:
+        self._app = app
+        self._loop = asyncio.get_running_loop()
+        self.caught_signals: list[int] = []
+        self.guard = ExitGuard(self._get_exit_status, self._on_hang_up, self._abandon)
+
+    def install_signal_handlers(self) -> None:
+        """Give each signal two handlers: one on the event loop, and one that also runs while the loop is blocked."""
+        for number in self._SIGNALS:
+            self._loop.add_signal_handler(number, self._exit_app, number)
+            signal.signal(number, self._note_signal)  # the loop is still notified (signal.set_wakeup_fd)
+            signal.siginterrupt(number, False)
+
+    def remove_signal_handlers(self) -> None:
+        for number in self._SIGNALS:
+            self._loop.remove_signal_handler(number)
+
+    def _note_signal(self, number: int, frame: object = None) -> None:
+        self.caught_signals.append(number)
+        self.guard.request_exit(128 + number)
+
+    def _exit_app(self, signal_number: int) -> None:
+        self._app.context.shells.hang_up()
+        self._app.exit(128 + signal_number)
+
+    def _get_exit_status(self) -> int | None:
+        """Return the status with which the app is exiting, or None if it is not."""
+        if self._app.failure is not None:
+            return 1
+        if not self._app.exiting:
+            return None
+        return self._app.return_value or 0
+
+    def _on_hang_up(self) -> None:
+        """Treat a disconnected terminal like SIGHUP."""
+        if self._app.terminal_driver:
+            self._app.terminal_driver.hung_up()
+        self._note_signal(signal.SIGHUP)
+        self._exit_app(signal.SIGHUP)
+
+    def _abandon(self, message: str) -> None:
+        """End the shells, restore the terminal and print a message, just before the guard terminates the process."""
+        self._app.context.shells.hang_up()
+        if self._app.terminal_driver:
+            self._app.terminal_driver.abandon(message)
 
 
 async def serve(app: Dashboard) -> int:
@@ -384,58 +542,30 @@ async def serve(app: Dashboard) -> int:
     Raises UsageError without a terminal that can move its cursor.
     """
     require_terminal()
-    loop = asyncio.get_running_loop()
-    caught: list[int] = []
-
-    def note_signal(number: int, frame: object = None) -> None:
-        caught.append(number)
-        guard.request_exit(128 + number)
-
-    def shut_down(number: int) -> None:
-        app.context.shells.hang_up()
-        app.exit(128 + number)
-
-    def status() -> int | None:
-        if app.failure is not None:
-            return 1
-        return (app.return_value or 0) if app.exiting else None
-
-    def hung_up() -> None:
-        if app.terminal_driver:
-            app.terminal_driver.hung_up()
-        note_signal(signal.SIGHUP)
-        shut_down(signal.SIGHUP)
-
-    def abandon(message: str) -> None:
-        app.context.shells.hang_up()
-        if app.terminal_driver:
-            app.terminal_driver.abandon(message)
-
-    signals = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
-    with ExitGuard(status, hung_up, abandon) as guard:
-        app.guard = guard
-        for number in signals:
-            loop.add_signal_handler(number, shut_down, number)
-            # The loop is still notified (signal.set_wakeup_fd). This handler also runs while the loop is blocked.
-            signal.signal(number, note_signal)
-            signal.siginterrupt(number, False)
+    shutdown = _Shutdown(app)
+    with shutdown.guard:
+        app.guard = shutdown.guard
+        shutdown.install_signal_handlers()
         try:
             result = await app.run_async()
         finally:
             try:
                 await app.context.feed.fleet.close()
             finally:
-                for number in signals:
-                    loop.remove_signal_handler(number)
+                shutdown.remove_signal_handlers()
+
     if app.failure is not None:
         raise app.failure
-    return 128 + caught[0] if caught else result or 0
+    if shutdown.caught_signals:
+        return 128 + shutdown.caught_signals[0]
+    return result or 0
 
 
 def run(fleet: FleetSource, banner: str = "") -> int:
     """Show the dashboard until the user quits. Return the exit status, 128 + n after signal n.
 
-    `banner` is always visible, e.g. `SIMULATED NODES`. Starts and closes `fleet`. Raises SettingsError for an unknown key or theme,
-    UsageError without a usable terminal, and any error of `LiveState.start`. The terminal is restored first.
+    `banner` is always visible, e.g. `SIMULATED NODES`. Starts and closes `fleet`. Raises SettingsError for an unknown
+    key or theme, UsageError without a usable terminal, and any error of `LiveState.start`. The terminal is restored
+    first.
     """
     return asyncio.run(serve(Dashboard(fleet, banner)))

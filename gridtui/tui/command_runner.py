@@ -1,9 +1,13 @@
-"""Find the handler of a `:` command and run it. The syntax is in `commands`."""
+"""Find the handler of a `:` command and run it. The syntax is in `commands`.
+
+A command with arguments is handled by a method `command_NAME`, and one without by `action_NAME`. `Handlers` is a table
+of these methods. The fleet screen is the navigator's `home`.
+"""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from textual.screen import Screen
@@ -27,7 +31,10 @@ DURATIONS: tuple[Word, ...] = (("15m", "15 minutes"), ("1h", "1 hour"), ("8h", "
 
 
 class CommandRunner:
-    """A command goes to the current page if it has a handler, then to the global handlers, then to the fleet screen."""
+    """Completes, checks and runs `:` commands, and implements some global ones.
+
+    A command goes to the current page if it has a handler, then to the global handlers, then to the fleet screen.
+    """
 
     def __init__(self, context: DashboardContext, navigator: Navigator, *controllers: object) -> None:
         self._context = context
@@ -38,20 +45,26 @@ class CommandRunner:
         """The actions and commands that work on every screen."""
 
     def find(self, name: str, arguments: bool, screen: Screen[Any]) -> Handlers | None:
-        """The handlers that implement a command with or without arguments."""
-        local = [screen.handlers] if isinstance(screen, Page) else []
-        for handlers in (*local, self.handlers, self._navigator.home.handlers):
-            if name in (handlers.commands if arguments else handlers.actions):
+        """Return the handlers that implement a command on a screen, or None if there are none.
+
+        `arguments` tells whether the command was given arguments.
+        """
+        page_handlers = [screen.handlers] if isinstance(screen, Page) else []
+        for handlers in (*page_handlers, self.handlers, self._navigator.home.handlers):
+            methods = handlers.commands if arguments else handlers.actions
+            if name in methods:
                 return handlers
         return None
 
     def available(self, screen: Screen[Any]) -> Mapping[str, CommandSpec]:
-        return {
-            name: command
-            for name, command in COMMANDS.items()
-            if (command.args and self.find(name, True, screen))
-            or (not command.min_args and self.find(name, False, screen))
-        }
+        """Return the commands that can run on a screen, by name."""
+        return {name: command for name, command in COMMANDS.items() if self._can_run(command, screen)}
+
+    def _can_run(self, command: CommandSpec, screen: Screen[Any]) -> bool:
+        """Whether a command has a handler on a screen, either with arguments or without."""
+        if command.args and self.find(command.name, arguments=True, screen=screen):
+            return True
+        return command.min_args == 0 and self.find(command.name, arguments=False, screen=screen) is not None
 
     def complete(self, line: str) -> list[Completion]:
         index = self._context.selection_index
@@ -69,7 +82,7 @@ class CommandRunner:
         return call
 
     def run(self, call: CommandCall) -> None:
-        """Raises GridtuiError if the command fails."""
+        """Run a parsed command, unless it is refused. Raises GridtuiError if the command fails."""
         name = call.command.name
         if self._context.refuses(name):
             return
@@ -78,7 +91,8 @@ class CommandRunner:
             if call.arguments:
                 handlers.commands[name](call.arguments)
             else:
-                self._app.call_next(self._app.run_action, f"{'app' if handlers is self.handlers else 'screen'}.{name}")
+                namespace = "app" if handlers is self.handlers else "screen"
+                self._app.call_next(self._app.run_action, f"{namespace}.{name}")
         except SelectionError as error:
             position = error.position + call.position  # relative to the whole line
             raise SelectionError(error.message, text=error.text, position=position, hint=error.hint) from None
@@ -97,24 +111,34 @@ class CommandRunner:
         if page is not None:
             page.open_command_line()
 
+    def _run_action_now(self, name: str) -> None:
+        """Call the handler of an action directly, so that the screen that it opens can be used at once."""
+        handlers = self._activate(name)
+        handlers.actions[name]()
+
     def command_playbooks(self, name: str) -> None:
-        self._activate("playbooks").actions["playbooks"]()
-        if self._app.screen is (catalog := self._navigator.playbooks_screen):
+        """Open the list of playbooks at the one with this name."""
+        self._run_action_now("playbooks")
+        catalog = self._navigator.playbooks_screen
+        if self._app.screen is catalog:  # otherwise a run is shown instead
             catalog.seek(name)
 
     def command_push(self, arguments: str) -> None:
+        """Open the push screen, and start a push from `SOURCE... DESTINATION`. Raises UsageError."""
         from .runs.push_screen import PushScreen
 
         try:
             *sources, destination = shlex.split(arguments)
         except ValueError as error:
-            raise UsageError(f"invalid arguments: {str(error).lower()}") from None
+            reason = str(error).lower()
+            raise UsageError(f"invalid arguments: {reason}") from None
         if not sources:
             raise UsageError("push needs a source and a destination", hint="push site/ /srv/www")
+
         screen = self._navigator.singleton(PushScreen)
         if screen.running:
             raise UsageError("a push is still running: stop it or wait")
-        self._activate("push").actions["push"]()
+        self._run_action_now("push")
         screen.call_when_shown(lambda: screen.push_typed(shlex.join(sources), destination))
 
     def command_node(self, name: str) -> None:
@@ -138,6 +162,7 @@ class CommandRunner:
         SubmitForm(self._context).open(arguments)
 
     def command_job(self, text: str) -> None:
+        """Open a job, such as `12` or `12.3`, or the tasks of an array, such as `12[]`."""
         from ..jobs.model import JobId
 
         id = JobId.parse(text.removesuffix("[]"))
@@ -148,34 +173,59 @@ class CommandRunner:
 
 
 def _argument_sources(context: DashboardContext) -> ArgumentSources:
-    """The values of each kind of argument, with descriptions, for completion and validation."""
+    """Return a function for each kind of argument, which lists its values as (value, description).
 
-    def groups() -> Iterable[Word]:
-        keys = group_keys(context.fleet.nodes.values())
-        labels = ((key.removeprefix("label:"), "label") for key in keys if key.startswith("label:"))
-        return [("none", "no grouping"), *((key, "") for key in keys if key and ":" not in key), *labels]
-
+    They are used for completion and validation.
+    """
     return {
         "node": lambda: ((name, clean(node.public("address"), 60)) for name, node in context.fleet.nodes.items()),
-        "sort": lambda: [
-            ("problems", "worst first"),
-            *((name, f"by {name}") for name in columns.SORTS[1:]),
-            *((f"-{name}", "reversed") for name in columns.SORTS),
-        ],
+        "sort": _list_sort_orders,
         "column": lambda: [(column.name, column.title) for column in columns.COLUMNS],
-        "group": groups,
-        "theme": lambda: [(name, "current" if name == context.app.theme else "") for name in context.app.theme_names],
+        "group": lambda: _list_groupings(context),
+        "theme": lambda: _list_themes(context),
         "layout": lambda: [(layout, "") for layout in LAYOUTS],
         "metric": lambda: [(metric.name, metric.title) for metric in METRICS],
         "view": lambda: ((name, describe_view(view)) for name, view in context.views.all().items()),
-        "playbook": lambda: [
-            (playbook.name, clean(playbook.title, 80))
-            for playbook in context.fleet.queries.playbooks().playbooks.values()
-        ],
+        "playbook": lambda: _list_playbooks(context),
         "custom": lambda: ((command.name, command.summary) for command in context.custom.all()),
         "duration": lambda: DURATIONS,
-        "time": lambda: ((duration, f"{about} ago") for duration, about in (*DURATIONS, ("7d", "1 week"))),
+        "time": _list_past_times,
         "range": lambda: [(name, RANGE_LABELS[seconds]) for name, seconds in RANGES.items()],
-        "reason": lambda: dict.fromkeys((mute.why, "used before") for mute in context.fleet.alerts.mutes() if mute.why),
+        "reason": lambda: _list_used_reasons(context),
         "command": lambda: ((command, "") for command in reversed(context.activity.commands())),
     }
+
+
+def _list_sort_orders() -> list[Word]:
+    by_column = [(name, f"by {name}") for name in columns.SORTS[1:]]  # the first order is `problems`
+    reversed_orders = [(f"-{name}", "reversed") for name in columns.SORTS]
+    return [("problems", "worst first"), *by_column, *reversed_orders]
+
+
+def _list_groupings(context: DashboardContext) -> list[Word]:
+    """List what the fleet can be grouped by: nothing, the built-in keys, and the names of the nodes' labels."""
+    keys = group_keys(context.fleet.nodes.values())
+    built_in = [(key, "") for key in keys if key and ":" not in key]
+    labels = [(key.removeprefix("label:"), "label") for key in keys if key.startswith("label:")]
+    return [("none", "no grouping"), *built_in, *labels]
+
+
+def _list_themes(context: DashboardContext) -> list[Word]:
+    current = context.app.theme
+    return [(name, "current" if name == current else "") for name in context.app.theme_names]
+
+
+def _list_playbooks(context: DashboardContext) -> list[Word]:
+    catalog = context.fleet.queries.playbooks()
+    return [(playbook.name, clean(playbook.title, 80)) for playbook in catalog.playbooks.values()]
+
+
+def _list_past_times() -> list[Word]:
+    durations = (*DURATIONS, ("7d", "1 week"))
+    return [(duration, f"{description} ago") for duration, description in durations]
+
+
+def _list_used_reasons(context: DashboardContext) -> list[Word]:
+    """List the reasons of the current mutes, each once."""
+    reasons = dict.fromkeys(mute.why for mute in context.fleet.alerts.mutes() if mute.why)
+    return [(reason, "used before") for reason in reasons]

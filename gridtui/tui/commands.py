@@ -52,6 +52,7 @@ ALIASES: Mapping[str, str] = {
     "x": "exec",
 }
 _RELEASED_NAMES = {**RENAMED, "look": "layout"}
+"""The names that commands had in earlier releases, each with its current name."""
 _TAB_HINT = "press Tab to list the choices"
 _KEY_ONLY_SCOPES: frozenset[str] = frozenset({"list", "prompt", "secret", "confirm", "help", "line"})
 """Scopes whose actions are not available as commands."""
@@ -62,6 +63,8 @@ SelectionCompleter = Callable[[str], list[Completion]]
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
+    """The definition of a `:` command: its name, its help and the kinds of its arguments."""
+
     name: str
     help: str
     args: tuple[ArgumentKind, ...] = ()
@@ -115,11 +118,18 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
 """Commands that take arguments. Without arguments, they run the action of the same name."""
 
 
-COMMANDS: Mapping[str, CommandSpec] = {
-    action.name: CommandSpec(action.name, action.help)
-    for action in REGISTRY
-    if action.palette and not _KEY_ONLY_SCOPES.issuperset(action.scopes)
-} | {command.name: command for command in _WITH_ARGUMENTS}
+def _collect_commands() -> dict[str, CommandSpec]:
+    """Return all commands by name: one for each action in the palette, and those that take arguments."""
+    commands = {}
+    for action in REGISTRY:
+        if action.palette and not _KEY_ONLY_SCOPES.issuperset(action.scopes):
+            commands[action.name] = CommandSpec(action.name, action.help)
+    for command in _WITH_ARGUMENTS:
+        commands[command.name] = command
+    return commands
+
+
+COMMANDS: Mapping[str, CommandSpec] = _collect_commands()
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,27 +144,27 @@ class CommandCall:
 
 
 def parse(line: str, commands: Mapping[str, CommandSpec] = COMMANDS) -> CommandCall:
-    """Parse a command line. Raises CommandError."""
+    """Split a line into its command and its arguments. Raises CommandError."""
     start = len(line) - len(line.lstrip())
-    words = line.strip().split(None, 1)
+    words = line.strip().split(maxsplit=1)
     if not words:
         raise CommandError("missing command", text=line, position=start, hint=_TAB_HINT)
-    command = find_command(words[0], commands) or _guess_command(words[0], commands)
+    typed_name = words[0]
+    command = find_command(typed_name, commands) or _guess_command(typed_name, commands)
     if command is None:
-        raise _lookup_error(words[0], commands, line, start)
-    rest = words[1] if len(words) > 1 else ""
-    position = line.index(rest, start + len(words[0])) if rest else len(line)
-    if rest and not command.args:
+        raise _lookup_error(typed_name, commands, line, start)
+
+    arguments = words[1] if len(words) > 1 else ""
+    position = line.index(arguments, start + len(typed_name)) if arguments else len(line)
+    if arguments and not command.args:
         raise CommandError(f"`{command.name}` takes no argument", text=line, position=position, hint=command.help)
-    if len(rest.split()) < command.min_args:
-        wanted = command.args[min(len(rest.split()), len(command.args) - 1)]
+    given = len(arguments.split())
+    if given < command.min_args:
+        missing = command.args[min(given, len(command.args) - 1)].upper()
         raise CommandError(
-            f"`{command.name}` needs an argument: {wanted.upper()}",
-            text=line,
-            position=position,
-            hint=_TAB_HINT,
+            f"`{command.name}` needs an argument: {missing}", text=line, position=position, hint=_TAB_HINT
         )
-    return CommandCall(command, rest, line, position)
+    return CommandCall(command, arguments, line, position)
 
 
 def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec | None:
@@ -165,123 +175,174 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
     alias = ALIASES.get(word) or _RELEASED_NAMES.get(name, "")
     if alias in commands:
         return commands[alias]
-    matches = [command for command in commands if command.startswith(name)]
-    # An abbreviation keeps the meaning that it had before an action was added, or came to another screen.
-    original = [match for match in matches if match not in BY_NAME or not BY_NAME[match].is_added]
-    matches = (
-        [match for match in original if match not in BY_NAME or BY_NAME[match].added_to is None]
-        or original
-        or [new for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
-        or ([] if name in COMMANDS else matches)  # `undo` belongs to another screen; it is not `undo_inventory`
-    )
+
+    matches = _expand_abbreviation(name, commands)
     return commands[matches[0]] if len(matches) == 1 else None
 
 
+def _expand_abbreviation(prefix: str, commands: Mapping[str, CommandSpec]) -> list[str]:
+    """Return the names of the commands that an abbreviation may mean.
+
+    An abbreviation keeps the meaning that it had before an action was added, or came to another screen. So the commands
+    that users have known longest are tried first.
+    """
+    matches = [name for name in commands if name.startswith(prefix)]
+    from_first_release = [name for name in matches if name not in BY_NAME or not BY_NAME[name].is_added]
+    on_same_screens = [name for name in from_first_release if name not in BY_NAME or BY_NAME[name].added_to is None]
+    if on_same_screens:
+        return on_same_screens
+    if from_first_release:
+        return from_first_release
+
+    renamed = [new for old, new in _RELEASED_NAMES.items() if old.startswith(prefix) and new in commands]
+    if renamed:
+        return renamed
+    if prefix in COMMANDS:
+        return []  # it is a whole command of another screen: `undo` does not mean `undo_inventory`
+    return matches
+
+
 def _guess_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec | None:
-    """Take the first completion of an abbreviation such as `svc`, unless it can change something or ends the dashboard."""
-    if word in COMMANDS or any(name.startswith(word.replace("-", "_")) for name in commands):
+    """Return the best completion of a loose abbreviation, such as `services` for `svc`.
+
+    Return None if there is none, or if that command can change something or ends the dashboard.
+    """
+    prefix = word.replace("-", "_")
+    if word in COMMANDS or any(name.startswith(prefix) for name in commands):
         return None
-    first = next(
-        (commands[name] for name, _ in best_matches(word, ((name, "") for name in commands if name[0] == word[0]))),
-        None,
-    )
-    return first if first and not first.changes and first.name != "quit" else None
+
+    with_same_initial = [(name, "") for name in commands if name[0] == word[0]]
+    matches = best_matches(word, with_same_initial)
+    if not matches:
+        return None
+    best_name, _ = matches[0]
+    command = commands[best_name]
+    if command.changes or command.name == "quit":
+        return None
+    return command
 
 
 def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, position: int) -> CommandError:
+    """Build the error for a word that names no command here: it is ambiguous, belongs elsewhere, or is unknown."""
     name = word.replace("-", "_")
     shown = clean(word, 40)
     matches = sorted(command.name for command in commands.values() if command.name.startswith(name))
     if matches and name not in COMMANDS:
+        examples = ", ".join(matches[:6])
         return CommandError(
-            f"ambiguous command `{shown}`: {', '.join(matches[:6])}",
-            text=line,
-            position=position,
-            hint="type more letters",
+            f"ambiguous command `{shown}`: {examples}", text=line, position=position, hint="type more letters"
         )
+
     elsewhere = COMMANDS.get(_RELEASED_NAMES.get(name, name))
     if elsewhere is not None:
         return CommandError(
             f"`{elsewhere.name}` is not available on this screen", text=line, position=position, hint=elsewhere.help
         )
+
     hint = suggest(name, [*commands, *ALIASES], _TAB_HINT)
     return CommandError(f"unknown command `{shown}`", text=line, position=position, hint=hint)
 
 
 def check(call: CommandCall, sources: ArgumentSources) -> None:
     """Validate the arguments. Raises CommandError with the position and the closest valid value."""
-    at = call.position
-    line = call.line
-    args = call.command.args
-    for number, word in enumerate(call.arguments.split()):
-        if REST_OF_LINE.intersection(args[: number + 1]):
+    kinds = call.command.args
+    position = call.position
+    for index, word in enumerate(call.arguments.split()):
+        position = call.line.index(word, position)
+        if index >= len(kinds):
+            raise CommandError(f"unexpected argument `{clean(word, 40)}`", text=call.line, position=position)
+        kind = kinds[index]
+        if kind in REST_OF_LINE:
             return
-        at = line.index(word, at)
-        if number >= len(args):
-            raise CommandError(f"unexpected argument `{clean(word, 40)}`", text=line, position=at)
-        kind = args[number]
-        source = sources.get("column" if kind == "columns" else kind) if kind not in FREE_FORM else None
-        for part in word.split(",") if kind == "columns" else [word]:
-            if source is not None and part not in (known := [word for word, _ in source()]):
-                what = "column" if kind in ("columns", "sort") else kind
-                hint = suggest(part, known, _TAB_HINT)
-                raise CommandError(
-                    f"unknown {what} `{clean(part, 40)}`", text=line, position=line.index(part, at), hint=hint
-                )
-        at += len(word)
+        if kind not in FREE_FORM:
+            _check_argument(word, kind, sources, call.line, position)
+        position += len(word)
+
+
+def _check_argument(word: str, kind: ArgumentKind, sources: ArgumentSources, line: str, position: int) -> None:
+    """Raise CommandError unless a word, which is at `position` in `line`, is a valid value of its kind."""
+    source = _get_source(kind, sources)
+    if source is None:
+        return
+    valid = [value for value, _ in source()]
+    values = word.split(",") if kind == "columns" else [word]
+    for value in values:
+        if value not in valid:
+            noun = "column" if kind in ("columns", "sort") else kind
+            hint = suggest(value, valid, _TAB_HINT)
+            raise CommandError(
+                f"unknown {noun} `{clean(value, 40)}`", text=line, position=line.index(value, position), hint=hint
+            )
+
+
+def _get_source(kind: ArgumentKind, sources: ArgumentSources) -> Callable[[], Iterable[Word]] | None:
+    """Return the function that lists the values of a kind, if any. `columns` is several of `column`, with commas."""
+    return sources.get("column" if kind == "columns" else kind)
 
 
 def complete(
     line: str, commands: Mapping[str, CommandSpec], sources: ArgumentSources, complete_selection: SelectionCompleter
 ) -> list[Completion]:
-    """The completions for the end of a line, best first. Never raises."""
-    indent = line[: len(line) - len(line.lstrip())]
-    word, blank, rest = line[len(indent) :].partition(" ")
-    if not blank:
-        matches = best_matches(
-            word.replace("-", "_"), ((command.name, command.help) for command in commands.values()), MAX_COMPLETIONS
-        )
+    """Return the completions for the end of a line, best first. Never raises."""
+    unindented = line.lstrip()
+    indent = line.removesuffix(unindented)
+    typed_name, space, arguments = unindented.partition(" ")
+    if not space:
+        names = [(command.name, command.help) for command in commands.values()]
+        matches = best_matches(typed_name.replace("-", "_"), names, MAX_COMPLETIONS)
         return [_complete_name(indent, commands[name], description) for name, description in matches]
-    command = find_command(word, commands)
-    if command is None or not command.args:
+
+    command = find_command(typed_name, commands)
+    if command is None:
         return []
-    before = f"{indent}{word} "
-    rest_index = next((at for at, kind in enumerate(command.args) if kind in REST_OF_LINE), len(command.args))
-    *done, last = rest.split(" ")
-    filled = [word for word in done if word]
-    if len(filled) >= rest_index:
-        if rest_index == len(command.args):
-            return []
-        # The last argument takes the rest of the line, including spaces.
-        match = re.match(rf" *(?:[^ ]+ +){{{rest_index}}}", rest)
-        head = match[0] if match is not None else ""
-        return add_prefix(
-            _complete_rest(command.args[rest_index], rest[len(head) :], sources, complete_selection), before + head
-        )
-    kind = command.args[len(filled)]
-    before += "".join(f"{word} " for word in done)
-    completions = _complete_argument(kind, last, sources)
-    more = len(filled) + 1 < command.min_args
-    return [replace(completion, final=not more) for completion in add_prefix(completions, before)]
+    completions = _complete_arguments(command, arguments, sources, complete_selection)
+    return add_prefix(completions, f"{indent}{typed_name} ")
 
 
 def _complete_name(indent: str, command: CommandSpec, description: str) -> Completion:
-    needs = command.min_args > 0
-    return Completion(f"{indent}{command.name}{' ' if needs else ''}", command.name, description, not needs)
+    """Build the completion of a command's name. If the command needs an argument, a space follows the name."""
+    if command.min_args > 0:
+        return Completion(f"{indent}{command.name} ", command.name, description, final=False)
+    return Completion(f"{indent}{command.name}", command.name, description, final=True)
+
+
+def _complete_arguments(
+    command: CommandSpec, arguments: str, sources: ArgumentSources, complete_selection: SelectionCompleter
+) -> list[Completion]:
+    """Complete the text after a command's name. Each completion has that whole text, but not the name."""
+    earlier_text, space, last_word = arguments.rpartition(" ")
+    finished_count = len([word for word in earlier_text.split(" ") if word])
+
+    for index, kind in enumerate(command.args):
+        if kind in REST_OF_LINE:
+            # This argument is all that follows the first `index` words, including spaces.
+            match = re.match(rf" *(?:[^ ]+ +){{{index}}}", arguments)
+            head = match[0] if match else ""
+            completions = _complete_rest(kind, arguments.removeprefix(head), sources, complete_selection)
+            return add_prefix(completions, head)
+        if index == finished_count:
+            completions = add_prefix(_complete_word(kind, last_word, sources), earlier_text + space)
+            is_final = index + 1 >= command.min_args
+            return [replace(completion, final=is_final) for completion in completions]
+    return []
 
 
 def _complete_rest(
     kind: ArgumentKind, rest: str, sources: ArgumentSources, complete_selection: SelectionCompleter
 ) -> list[Completion]:
+    """Complete an argument that takes the rest of the line."""
     if kind == "selection":
         return complete_selection(rest)
     source = sources.get(kind)
-    words = ((word, description) for word, description in source() if word.isprintable()) if source is not None else ()
+    if source is None:
+        return []
+    words = ((word, description) for word, description in source() if word.isprintable())
     return [Completion(word, word, description) for word, description in best_matches(rest, words)]
 
 
-def _complete_argument(kind: ArgumentKind, typed: str, sources: ArgumentSources) -> list[Completion]:
-    source = sources.get("column" if kind == "columns" else kind)
+def _complete_word(kind: ArgumentKind, typed: str, sources: ArgumentSources) -> list[Completion]:
+    """Complete an argument that is one word. In a list of columns, complete the last, and offer none twice."""
+    source = _get_source(kind, sources)
     if source is None:
         return []
     before = ""
@@ -289,16 +350,17 @@ def _complete_argument(kind: ArgumentKind, typed: str, sources: ArgumentSources)
         before, comma, typed = typed.rpartition(",")
         before += comma
     given = set(before.split(","))
-    # Skip values that cannot be typed as one argument.
-    words = (
-        (word, description)
-        for word, description in source()
-        if word not in given and word.isprintable() and " " not in word
-    )
+
+    def can_offer(word: str) -> bool:
+        can_be_typed = word.isprintable() and " " not in word
+        return can_be_typed and word not in given
+
+    words = ((word, description) for word, description in source() if can_offer(word))
     return [Completion(before + word, word, description) for word, description in best_matches(typed, words)]
 
 
 def usage(command: CommandSpec) -> str:
-    """`node NODE`, `filter [SELECTION]`."""
-    parts = [kind.upper() if at < command.min_args else f"[{kind.upper()}]" for at, kind in enumerate(command.args)]
-    return " ".join([command.name, *parts])
+    """Return the syntax of a command, such as `node NODE` or `filter [SELECTION]`."""
+    required = [kind.upper() for kind in command.args[: command.min_args]]
+    optional = [f"[{kind.upper()}]" for kind in command.args[command.min_args :]]
+    return " ".join([command.name, *required, *optional])

@@ -91,7 +91,10 @@ class Commands(Protocol):
 
 
 class DashboardContext:
-    """One per dashboard. The app sets `navigator` and `commands`, which depend on the screens."""
+    """The state and services of one dashboard, which all its screens share.
+
+    The app sets `navigator`, `commands` and `offer_host_key` afterwards, because they depend on the screens.
+    """
 
     navigator: Navigation
     commands: Commands
@@ -112,6 +115,7 @@ class DashboardContext:
         self.time_view = TimeView()
         self.is_guest = app.in_browser and fleet.settings.guard.read_only
         """Whether the user may only look. In a terminal, a read-only user has a shell on this machine anyway."""
+
         self.storage = DashboardStorage(app.warn, persistent=not self.is_guest)
         self.absence = Absence(self.feed, self.storage)
         self.views = ViewStore(settings.views, self.storage)
@@ -122,9 +126,13 @@ class DashboardContext:
         self.processes: dict[str, QueryResult] = {}
         """The last process lists of the latest nodes, as evidence if one freezes."""
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
-        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, any(map(is_host_list, fleet.inventory.sources)))
+        has_host_list = any(is_host_list(source) for source in fleet.inventory.sources)
+        self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, has_host_list)
         self.shells = Shells(app, self.feed, self.refuses)
-        self.notifier = AlertNotifier(app.bell if settings.bell else None, app.set_title if settings.title else None)
+
+        ring_bell = app.bell if settings.bell else None
+        set_title = app.set_title if settings.title else None
+        self.notifier = AlertNotifier(ring_bell, set_title)
 
     @property
     def fleet(self) -> FleetSource:
@@ -156,7 +164,9 @@ class DashboardContext:
         """The reason why this dashboard does not dispatch jobs; empty if it may."""
         if self.read_only:
             return "read-only mode"
-        return "" if self.fleet.settings.dashboard.dispatch else "dashboard.dispatch is false"
+        if not self.fleet.settings.dashboard.dispatch:
+            return "dashboard.dispatch is false"
+        return ""
 
     def browser_refusal(self, name: str) -> str:
         """The reason why an action is not available in this browser; empty if it is, and in a terminal."""
@@ -196,21 +206,25 @@ class DashboardContext:
         return False
 
     def retry(self, name: str) -> None:
-        """Connect to a node now instead of after its back-off."""
+        """Connect to a node now instead of after its back-off. If its host key is unknown, ask about that instead."""
         if name not in self.fleet.nodes:
             self.app.warn(f"{name} is not in the inventory")
             return
         if self.offer_host_key(name):
             return
+
+        # If the node's login needs the user, retry all such nodes. One answer may serve all, as for a jump host.
         fleet = self.fleet
-        waiting = [other for other in fleet.nodes if self.feed.status(other).reach.needs_login]
-        for other in waiting if name in waiting else [name]:  # one answer may serve all, as for a jump host
-            fleet.live.retry(other)
+        needing_login = [node for node in fleet.nodes if self.feed.status(node).reach.needs_login]
+        to_retry = needing_login if name in needing_login else [name]
+        for node in to_retry:
+            fleet.live.retry(node)
         self.app.notify(f"retrying {name}", timeout=3)
 
     async def close(self) -> None:
+        """End the shells and the background work, and save what is kept for the next session."""
         await self.shells.close()
-        if "activity" in vars(self):
+        if "activity" in vars(self):  # the cached property has been used
             await self.activity.close()
         await self.usage.close()
         await self.dispatcher.stop()

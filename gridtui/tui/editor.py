@@ -10,8 +10,11 @@ from ..errors import UsageError
 from .shells import Shells
 
 _ACCEPTS_LINE = re.compile(r"(\S*/)?(vi|n?vim|nano|emacs|emacsclient|micro|joe)(\s|$)")
+"""The editors that open a file at line 12 if they get the argument `+12`. A directory may come before the name."""
 _WAITS = re.compile(r"(\S*/)?(vi|n?vim|nano|emacs|micro|joe|hx|mcedit)")
+"""The editors that, without options, exit only when the user has finished editing."""
 _NOT_EXECUTED = (126, 127)
+"""The shell's exit statuses for a command that cannot be executed, and for one that is not found."""
 
 
 def _get_editor() -> str:
@@ -24,9 +27,13 @@ def editor_may_detach() -> bool:
 
 
 async def open_editor(shells: Shells, path: Path, line: int | None = None) -> None:
-    """Wait until the editor exits. As in git, the variable is shell text, such as `code --wait`. Raises UsageError."""
+    """Open a file in the user's editor, if possible at `line`, and wait until the editor exits.
+
+    As in git, VISUAL and EDITOR hold shell text, such as `code --wait`. Raises UsageError if the editor does not start.
+    """
     editor = _get_editor()
     arguments = [f"+{line}"] if line and _ACCEPTS_LINE.match(editor) else []
     arguments.append(os.path.join(os.curdir, path))  # a relative path may begin with `-` or `+`
-    if await shells.run_foreground(["/bin/sh", "-c", f'exec {editor} "$@"', "sh", *arguments]) in _NOT_EXECUTED:
+    status = await shells.run_foreground(["/bin/sh", "-c", f'exec {editor} "$@"', "sh", *arguments])
+    if status in _NOT_EXECUTED:
         raise UsageError(f"the editor `{editor}` did not start", hint="set VISUAL or EDITOR")

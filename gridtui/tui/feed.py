@@ -1,7 +1,9 @@
 """The feed that turns fleet events into screen updates.
 
-Thousands of events arrive per second, but only a few messages are posted. The data stays in `StatusFeed` until the app reads it, so nothing
-is lost when one message replaces another.
+Thousands of events arrive per second, but only a few messages are posted. The data stays in `StatusFeed` until the app
+reads it, so nothing is lost when one message replaces another.
+
+A replay shows a recording in place of the live fleet. A verdict is the judgement of a node's health.
 """
 
 from __future__ import annotations
@@ -51,11 +53,14 @@ class StatusFeed:
 
     @property
     def source(self) -> FleetSource:
+        """What the dashboard shows now: the replay if there is one, otherwise the fleet."""
         return self.fleet if self.replay is None else self.replay
 
     def now(self) -> float:
         """The displayed time: the position of the replay, or the wall clock."""
-        return (self.replay is not None and self.replay.time) or self.wall_clock()
+        if self.replay is not None and self.replay.time:
+            return self.replay.time
+        return self.wall_clock()
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`. Removed nodes keep a status, because open screens may still show them."""
@@ -65,10 +70,14 @@ class StatusFeed:
         self._changed = True
 
     def invalidate(self) -> None:
+        """Make the next `take_changed` return True, so that the screen is updated completely."""
         self._changed = True
 
     def status(self, name: str) -> Status:
-        """The status from the node's latest event. Cheap enough for all nodes, but its round trips are as old as its sample."""
+        """The status from the node's latest event.
+
+        It is cheap enough for all nodes, but its round trips are as old as its sample.
+        """
         return self.replay.status(name) if self.replay is not None else self._statuses[name]
 
     def live_status(self, name: str) -> Status:
@@ -79,7 +88,8 @@ class StatusFeed:
         """The current status, including round trips. Use it for visible nodes only."""
         if self.replay is not None:
             return self.replay.status(name)
-        status = self._statuses[name] = self.fleet.live.status(name)
+        status = self.fleet.live.status(name)
+        self._statuses[name] = status
         return status
 
     def take_changed(self) -> bool:
@@ -89,12 +99,16 @@ class StatusFeed:
         return changed
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
-        """Start the fleet and read its events until it is closed. Raises any error of `LiveState.start`."""
+        """Start the fleet, call `started`, and read the fleet's events until it is closed.
+
+        Raises any error of `LiveState.start`.
+        """
         await self.fleet.live.start()
         started()
         for name in self._statuses:
             self._statuses[name] = self.fleet.live.status(name)
         self._changed = True
+
         loop = asyncio.get_running_loop()
         drained = asyncio.Event()
         posted_at = 0.0
@@ -109,28 +123,30 @@ class StatusFeed:
         loop.call_soon(on_drained)
         async for event in self.fleet.live.events():
             self._apply(event)
-            # Pause after draining the queue; meanwhile it keeps the latest event per node. Otherwise each of 2,500 events per second would
-            # wake this task.
+            # Pause after draining the queue; meanwhile it keeps the latest event per node. Otherwise each of 2,500
+            # events per second would wake this task.
             if drained.is_set():
                 await asyncio.sleep(posted_at + READ_INTERVAL - loop.time())
                 drained.clear()
                 loop.call_soon(on_drained)
 
     def _apply(self, event: Event) -> None:
+        """Store the status that an event brings, and note whether more than numbers changed."""
         if isinstance(event, StatusUpdated):
             before = self._statuses.get(event.node)
-            self._statuses[event.node] = event.status
-            verdict = event.status.verdict
+            after = event.status
+            self._statuses[event.node] = after
             if (
                 before is None
-                or before.reach.up != event.status.reach.up
-                or before.reach.error != event.status.reach.error
-                or before.verdict.alert != verdict.alert
+                or before.reach.up != after.reach.up
+                or before.reach.error != after.reach.error
+                or before.verdict.alert != after.verdict.alert
                 # No other event reports that a healthy node entered maintenance.
-                or before.verdict.maintenance != verdict.maintenance
+                or before.verdict.maintenance != after.verdict.maintenance
             ):
                 self._changed = True
             return
+
         self._changed = True
         if event.node is not None and event.node in self._statuses:
             self._statuses[event.node] = self.fleet.live.status(event.node)

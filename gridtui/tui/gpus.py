@@ -1,4 +1,8 @@
-"""The GPU board. It shows the monitor's samples, so it sends no query of its own."""
+"""The GPU board. It shows the monitor's samples, so it sends no query of its own.
+
+A card is one GPU of a node. Its holders are the processes that use it, or the jobs that have reserved it. A span is a
+text and its role, which decides the colour.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,7 @@ from textual.binding import BindingType
 from textual.containers import Horizontal
 
 from ..fleet.gpus import HIDDEN, HIDDEN_NOTE, Board, Card, format_holder, list_cards
+from ..model import State
 from .actions import bindings
 from .history.plots import PagePlots, PlotRequest
 from .kit import text
@@ -24,8 +29,10 @@ from .page import TablePage
 
 MAX_PROCESS_LINES = 4
 OTHER_LINES = 7
+"""The lines of the screen that hold neither cards, processes nor plots."""
 MIN_PLOT_HEIGHT = 7
 MAX_PLOT_HEIGHT = 16
+_MIN_WIDTH_FOR_TEMPERATURE = 120
 _CHARTS = {
     "gpu": Chart("load", text.percent, 100.0),
     "gpu.mem.used": Chart("memory", text.percent, 100.0),
@@ -40,22 +47,47 @@ _STATES = {
 }
 
 
+"""The glyph and the role of each state of a card."""
+_NOTE_ROLES = {State.OK: "dim", State.WARNING: "warning"}
+
+
 def _format_state(card: Card) -> Span:
     glyph, role = _STATES[card.state]
     return f"{glyph} {card.format_state()}", role
 
 
+def _format_load(card: Card) -> Span:
+    load, _, _ = card.format_values()
+    return load, "text"
+
+
+def _format_memory(card: Card) -> Span:
+    _, memory, _ = card.format_values()
+    return memory, "text"
+
+
+def _format_temperature(card: Card) -> Span:
+    _, _, temperature = card.format_values()
+    return temperature, "text"
+
+
 def _format_commands(card: Card) -> Span:
+    """Return the commands that run on a card. A note, such as the card's problem, takes their place."""
     note = card.describe()
     if note:
-        return note, {0: "dim", 1: "warning"}.get(card.gpu.state, "critical")
-    return "; ".join(
-        f"job {cells[4]}: " * bool(cells[4]) + cells[5] for cells in map(format_holder, card.holders)
-    ), "dim"
+        return note, _NOTE_ROLES.get(card.gpu.state, "critical")
+
+    commands = []
+    for holder in card.holders:
+        *_, job, command = format_holder(holder)
+        commands.append(f"job {job}: {command}" if job else command)
+    return "; ".join(commands), "dim"
 
 
 def _format_users(card: Card) -> Span:
-    users = [process.user or HIDDEN for process in card.gpu.processes] + [user for _, user in card.gpu.claims]
+    """Return the users who run processes on a card or have reserved it, each once."""
+    users = [process.user or HIDDEN for process in card.gpu.processes]
+    users += [user for _, user in card.gpu.claims]
     return ", ".join(dict.fromkeys(users)), "accent"
 
 
@@ -64,19 +96,26 @@ COLUMNS: Sequence[TableColumn[Card]] = (
     TableColumn("GPU", lambda card: (card.label, "text"), right=True),
     TableColumn("STATE", _format_state),
     TableColumn("USER", _format_users, min_width=8),
-    TableColumn("LOAD", lambda card: (card.format_values()[0], "text"), right=True, optional=True),
-    TableColumn("MEMORY", lambda card: (card.format_values()[1], "text"), right=True, optional=True),
+    TableColumn("LOAD", _format_load, right=True, optional=True),
+    TableColumn("MEMORY", _format_memory, right=True, optional=True),
     TableColumn("MODEL", lambda card: (card.gpu.name.removeprefix("NVIDIA "), "dim"), min_width=8, optional=True),
-    TableColumn("TEMP", lambda card: (card.format_values()[2], "text"), right=True, optional=True),
+    TableColumn("TEMP", _format_temperature, right=True, optional=True),
     TableColumn("COMMAND", _format_commands, min_width=12, optional=True),
 )
 
 
 class GpusScreen(TablePage[Card]):
-    """One row per card, and below them the processes of the selected one."""
+    """A page with one row per card. Below the table are the processes and the plots of the selected card."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("gpus")]
-    DEFAULT_CSS = "GpusScreen { #users { height: 1; } #holders { height: 0; } &.-tiny #users, &.-tiny #holders { display: none; } Plot { width: 1fr; height: 100%; } }"
+    DEFAULT_CSS = (
+        "GpusScreen { "
+        "#users { height: 1; } "
+        "#holders { height: 0; } "
+        "&.-tiny #users, &.-tiny #holders { display: none; } "
+        "Plot { width: 1fr; height: 100%; } "
+        "}"
+    )
     plots: PagePlots
     breadcrumb = "gpus"
 
@@ -97,95 +136,123 @@ class GpusScreen(TablePage[Card]):
         self.update_view(True)
 
     def update_view(self, changed: bool) -> None:
+        board = self._collect_board()
+        if board != self._board or not self.rows:
+            self._board = board
+            self.set_rows(board.cards, "no node has reported a GPU")
+        self._size_plots(len(board.cards))
+        self.plots.update(changed)
+
+    def _collect_board(self) -> Board:
+        """Collect the cards of the nodes that are up, and the errors of the nodes that have cards but are down."""
         fleet = self.context.fleet
         cards = []
         down = {}
         for name in fleet.nodes:
             status = fleet.live.status(name)
-            if status.sample and (node_cards := list_cards(name, status.sample.parts)):
-                if status.reach.up:
-                    cards += node_cards
-                else:  # the last sample says nothing about now
-                    down[name] = status.reach.error
-        board = Board(0.0, cards, down)
-        if board != self._board or not self.rows:
-            self._board = board
-            self.set_rows(cards, "no node has reported a GPU")
+            if not status.sample:
+                continue
+            node_cards = list_cards(name, status.sample.parts)
+            if status.reach.up:
+                cards += node_cards
+            elif node_cards:  # the last sample says nothing about now
+                down[name] = status.reach.error
+        return Board(0.0, cards, down)
+
+    def _size_plots(self, card_count: int) -> None:
+        """Give the plots the lines that the table does not need, and hide them if those are too few."""
         room = self.size.height - OTHER_LINES - MAX_PROCESS_LINES
-        lines = min(MAX_PLOT_HEIGHT, room - len(cards))
-        if not self.context.time_view.is_default:  # the user has asked for them
-            lines = max(lines, min(MIN_PLOT_HEIGHT, room - 2))
-        self._graphs.display = self.plots.bar.display = lines >= MIN_PLOT_HEIGHT and bool(cards)
-        self._graphs.styles.height = max(0, lines)
-        self._plots["gpu.temp"].display = self.size.width >= 120
-        self.plots.update(changed)
+        height = min(MAX_PLOT_HEIGHT, room - card_count)
+        if not self.context.time_view.is_default:  # the user has asked for plots, so the table keeps only two rows
+            height = max(height, min(MIN_PLOT_HEIGHT, room - 2))
+
+        is_visible = height >= MIN_PLOT_HEIGHT and card_count > 0
+        self._graphs.display = is_visible
+        self.plots.bar.display = is_visible
+        self._graphs.styles.height = max(0, height)
+        self._plots["gpu.temp"].display = self.size.width >= _MIN_WIDTH_FOR_TEMPERATURE
 
     def _request_plots(self) -> PlotRequest:
+        """Return which history the plots need: that of the selected card, or none while they are hidden."""
         card = self.table.selected
         if not card or not self._graphs.display:
             return PlotRequest()
         series = frozenset(f"{metric}:{card.label}" for metric in _CHARTS)
-        return PlotRequest((card.node,), series, min(plot.cells for plot in self._plots.values() if plot.display))
+        cells = min(plot.cells for plot in self._plots.values() if plot.display)
+        return PlotRequest((card.node,), series, cells)
 
     def _draw_plots(self) -> None:
         card = self.table.selected
-        if card:
-            axis = self.plots.build_axis([card.node])
-            for metric, plot in self._plots.items():
-                track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
-                plot.show([Curve(text.plain(f"{card.node} GPU {card.label}"), track, "flow3")], axis, self.plots.note)
+        if not card:
+            return
+        axis = self.plots.build_axis([card.node])
+        name = text.plain(f"{card.node} GPU {card.label}")
+        for metric, plot in self._plots.items():
+            track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
+            plot.show([Curve(name, track, "flow3")], axis, self.plots.note)
 
     def summary(self) -> list[StyledText]:
         board = self._board
-        fold = self.context.fleet.fold
         chunks: list[StyledText] = [(("gpus ", "title"), (board.summarise(), "text"))]
-        return chunks + [((text.plain(f"down: {fold(board.unreachable)}"), "warning"),)] * bool(board.unreachable)
+        if board.unreachable:
+            names = self.context.fleet.fold(board.unreachable)
+            chunks.append(((text.plain(f"down: {names}"), "warning"),))
+        return chunks
 
     def show(self) -> None:
-        users: list[StyledText] = [
-            (
-                (text.plain(user.user), "accent"),
-                (f" {user.cards}", "text"),
-                (f" ({user.idle} idle)" * bool(user.idle), "warning"),
-            )
-            for user in self._board.total_users()
-        ]
-        self._users.show((users or [(("no card is in use", "dim"),)], ()))
+        self._show_users()
         self._show_holders()
         super().show()
 
+    def _show_users(self) -> None:
+        """Above the table, show how many cards each user has, and how many of them are idle."""
+        chunks: list[StyledText] = []
+        for user in self._board.total_users():
+            idle = f" ({user.idle} idle)" if user.idle else ""
+            chunks.append(((text.plain(user.user), "accent"), (f" {user.cards}", "text"), (idle, "warning")))
+        if not chunks:
+            chunks.append((("no card is in use", "dim"),))
+        self._users.show((chunks, ()))
+
     @on(Lines.Moved)
     def _show_holders(self) -> None:
+        """Below the table, show the processes and the plots of the selected card."""
         self.plots.update()
-        card = self.table.selected
-        holders = card.holders if card else []
+        selected = self.table.selected
+        holders = selected.holders if selected else []
         lines: list[StyledText] = []
-        for user, pid, memory, age, job, command in map(format_holder, holders[:MAX_PROCESS_LINES]):
-            values = f" {pid:>7} {memory:>8} {age:>11}  " + f"job {job}  " * bool(job)
+        for holder in holders[:MAX_PROCESS_LINES]:
+            user, pid, memory, age, job, command = format_holder(holder)
+            values = f" {pid:>7} {memory:>8} {age:>11}  "
+            if job:
+                values += f"job {job}  "
             lines.append(((text.fit(text.plain(user), 10), "accent"), (values, "text"), (text.plain(command), "dim")))
-        # A constant height, so that the table does not move with the cursor.
-        height = min(
-            MAX_PROCESS_LINES, max((len(card.gpu.processes or card.gpu.claims) for card in self.rows), default=0)
-        )
+
+        # The height is the same for all cards, so that the table does not move with the cursor.
+        most_holders = max((len(card.gpu.processes or card.gpu.claims) for card in self.rows), default=0)
+        height = min(MAX_PROCESS_LINES, most_holders)
         self._holders.styles.height = height
-        self._holders.show(*(([line], ()) for line in [*lines, *[()] * height][:height]))
+        while len(lines) < height:
+            lines.append(())
+        rows = [([line], ()) for line in lines[:height]]  # one chunk on the left, and none on the right
+        self._holders.show(*rows)
 
     def search_text(self, row: Card) -> str:
         return f"{super().search_text(row)} {row.gpu.name}"
 
     def default_detail(self) -> list[StyledText]:
+        """Describe the selected card: its name, a note, how many processes are not shown, and its model."""
         card = self.table.selected
         if card is None:
             return []
-        hidden = any(not process.user for process in card.gpu.processes)
-        note = card.describe() or HIDDEN_NOTE.format(card.node) * hidden
-        more = len(card.holders) - MAX_PROCESS_LINES
-        spans = (
-            (f"{card.node} GPU {card.label}", "strong"),
-            (note, "warning"),
-            (f"{more} more processes" * (more > 0), "text"),
-            (card.gpu.name, "dim"),
-        )
+        note = card.describe()
+        has_hidden_users = any(not process.user for process in card.gpu.processes)
+        if not note and has_hidden_users:
+            note = HIDDEN_NOTE.format(card.node)
+        not_shown = len(card.holders) - MAX_PROCESS_LINES
+        more = f"{not_shown} more processes" if not_shown > 0 else ""
+
+        spans = ((f"{card.node} GPU {card.label}", "strong"), (note, "warning"), (more, "text"), (card.gpu.name, "dim"))
         return [((text.plain(content), role),) for content, role in spans if content]
 
     @property
@@ -197,10 +264,13 @@ class GpusScreen(TablePage[Card]):
         card = self.table.selected
         if action == "show_holder":
             return card is not None and bool(card.gpu.processes)
-        return card is not None or action not in ("submit_here", "show_node", "logs")
+        if action in ("submit_here", "show_node", "logs"):
+            return card is not None
+        return True
 
     @on(Lines.Chosen)
     def action_show_holder(self) -> None:
+        """Open the list of processes at the one that uses most of the selected card's memory."""
         card = self.table.selected
         if card and card.gpu.processes and not self.context.refuses("processes"):
             largest = max(card.gpu.processes, key=lambda process: process.memory or 0)
@@ -215,11 +285,13 @@ class GpusScreen(TablePage[Card]):
             self.context.navigator.open_node(card.node)
 
     def action_submit_here(self) -> None:
+        """Open the form for a job on the selected card."""
         from .jobs.forms import SubmitForm
 
         card = self.table.selected
-        if card:
-            if card.gpu.problem:
-                self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", "warning")
-            else:
-                SubmitForm(self.context).open("", card.node, card.label)
+        if not card:
+            return
+        if card.gpu.problem:
+            self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", "warning")
+        else:
+            SubmitForm(self.context).open("", card.node, card.label)

@@ -1,7 +1,12 @@
-"""The searchable help: keys, commands, selections and symbols, starting with the keys of the current screen."""
+"""The searchable help: keys, commands, selections and symbols, starting with the keys of the current screen.
+
+A scope is the screen, dialog or kind of widget in which an action works. Each scope has a section in the help. Widths
+are in cells of the terminal.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, zip_longest
@@ -26,6 +31,13 @@ from .kit.states import GLYPHS, ROLES, STATE_LABELS, StateKind
 from .kit.text import StyledText, fit, width, wrap
 
 COLUMN_WIDTH = 56
+"""The least width of a column, where a section has several."""
+_MAX_COLUMN_WIDTH = 112
+_NAME_WIDTH = 22
+"""The cells for the name of an action."""
+_MIN_WIDTH_FOR_NAMES = 70
+_MAX_KEYS_PER_SECTION = 25
+"""The keys of a scope that has more are divided by task."""
 _STATE_HELP = {
     StateKind.UP: "reachable and healthy",
     StateKind.WARNING: "past a warning threshold, or only just unreachable",
@@ -40,11 +52,12 @@ _TASKS = {
     "look into": "processes containers services logs files posture check_posture alerts events jobs nodes gpus compare",
     "act": "exec push playbooks shell panes custom forwards signal drain retry",
     "mark": "mark mark_range mark_all invert_marks clear_marks",
-    "arrange": "column_left column_right reverse problems group fold fold_all show_table show_map show_board next_layout "
-    "next_metric columns views process_tree shift_left shift_right",
+    "arrange": "column_left column_right reverse problems group fold fold_all show_table show_map show_board "
+    "next_layout next_metric columns views process_tree shift_left shift_right",
     "plots": "zoom_out zoom_in pan_back pan_forward cursor_back cursor_forward previous_mark next_mark",
     "edit the inventory": "add_node edit_node delete_node undo_inventory edit_inventory reload",
 }
+"""The names of the actions that belong to each task."""
 _SELECTIONS = (
     ("web0 timeout", "filter only: words in the name, address, groups, labels, reason, users, system or kernel"),
     ("free  who  reboot  kernel", "filter only: which is free, who works where, which needs a reboot, what they run"),
@@ -62,6 +75,8 @@ _SELECTIONS = (
 
 @dataclass(frozen=True, slots=True)
 class HelpRow:
+    """One entry of the help: a key, command or symbol, the name of its action if it has one, and what it means."""
+
     key: str
     name: str
     help: str
@@ -70,6 +85,8 @@ class HelpRow:
 
 @dataclass(frozen=True, slots=True)
 class HelpSection:
+    """A group of entries under a title."""
+
     title: str
     rows: tuple[HelpRow, ...]
 
@@ -77,41 +94,64 @@ class HelpSection:
 def build_sections(
     current: Sequence[Scope], keys: Mapping[str, str], known: Iterable[commands.CommandSpec]
 ) -> list[HelpSection]:
-    """All sections, those of the current scopes first."""
-    scopes = [*current, *(scope for scope in TITLES if scope not in current)]
-    pressed = [_key_sections(scope, keys) for scope in scopes if scope in TITLES]
-    typed = tuple(HelpRow(f":{commands.usage(command)}", "", command.help) for command in known)
-    selections = tuple(HelpRow(example, "", text) for example, text in _SELECTIONS)
-    signs = tuple(
-        HelpRow(f"{GLYPHS[kind]} {STATE_LABELS[kind]}", "", text, ROLES[kind]) for kind, text in _STATE_HELP.items()
-    )
-    signs += (HelpRow("·", "", "unknown value", "faint"), HelpRow("×", "", "lost ping", "critical"))
-    first = len([scope for scope in current if scope in TITLES])
+    """Return all sections of the help, beginning with the keys of the `current` scopes.
+
+    `keys` has the user's keys by action, and `known` has the commands to list.
+    """
+    current_keys: list[HelpSection] = []
+    for scope in current:
+        if scope in TITLES:
+            current_keys += _key_sections(scope, keys)
+    other_keys: list[HelpSection] = []
+    for scope in TITLES:
+        if scope not in current:
+            other_keys += _key_sections(scope, keys)
+
+    command_rows = tuple(HelpRow(f":{commands.usage(command)}", "", command.help) for command in known)
+    selection_rows = tuple(HelpRow(example, "", text) for example, text in _SELECTIONS)
     return [
-        *chain(*pressed[:first]),
-        HelpSection("Commands", typed),
-        HelpSection("Selections in filters and commands", selections),
-        *chain(*pressed[first:]),
-        HelpSection("Symbols", signs),
+        *current_keys,
+        HelpSection("Commands", command_rows),
+        HelpSection("Selections in filters and commands", selection_rows),
+        *other_keys,
+        HelpSection("Symbols", _list_symbols()),
     ]
 
 
+def _list_symbols() -> tuple[HelpRow, ...]:
+    rows = []
+    for kind, meaning in _STATE_HELP.items():
+        rows.append(HelpRow(f"{GLYPHS[kind]} {STATE_LABELS[kind]}", "", meaning, ROLES[kind]))
+    rows.append(HelpRow("·", "", "unknown value", "faint"))
+    rows.append(HelpRow("×", "", "lost ping", "critical"))
+    return tuple(rows)
+
+
 def _key_sections(scope: Scope, keys: Mapping[str, str]) -> list[HelpSection]:
-    """One section, or one per task for a screen with many keys."""
-    rows = list(_key_rows(scope, keys))
-    tasks = {name: f": {task}" for task, names in _TASKS.items() for name in names.split()} if len(rows) > 25 else {}
-    groups = {task: tuple(row for row in rows if tasks.get(row.name, "") == task) for task in ("", *tasks.values())}
-    return [HelpSection(TITLES[scope] + task, group) for task, group in groups.items() if group]
+    """Return the keys of a scope as one section. If they are many, those of each task get a section of their own."""
+    title = TITLES[scope]
+    rows = tuple(_key_rows(scope, keys))
+    task_sections = []
+    if len(rows) > _MAX_KEYS_PER_SECTION:
+        for task, names in _TASKS.items():
+            task_actions = names.split()
+            task_rows = tuple(row for row in rows if row.name in task_actions)
+            task_sections.append(HelpSection(f"{title}: {task}", task_rows))
+            rows = tuple(row for row in rows if row.name not in task_actions)
+
+    sections = [HelpSection(title, rows), *task_sections]
+    return [section for section in sections if section.rows]
 
 
 def _key_rows(scope: Scope, keys: Mapping[str, str]) -> Iterable[HelpRow]:
     for action in actions_for(scope):
-        pressed = " ".join(format_key(key) for key in keys.get(action.name, action.key).split(","))
-        yield HelpRow(pressed, action.name, action.help)
+        action_keys = keys.get(action.name, action.key).split(",")
+        shown_keys = " ".join(format_key(key) for key in action_keys)
+        yield HelpRow(shown_keys, action.name, action.help)
 
 
 def search_sections(sections: Iterable[HelpSection], text: str) -> list[HelpSection]:
-    """The rows that contain every search word."""
+    """Reduce the sections to the rows that contain every word of `text`, and leave out those without a match."""
     wanted = search_words(text)
     matches: list[HelpSection] = []
     for section in sections:
@@ -121,51 +161,79 @@ def search_sections(sections: Iterable[HelpSection], text: str) -> list[HelpSect
     return matches
 
 
-def _format_rows(rows: Sequence[HelpRow], keys: int, cells: int, names: bool) -> list[StyledText]:
-    """Lines of `cells` cells, with `keys` cells for the keys."""
-    name = 22 if names and cells >= 70 and any(row.name for row in rows) else 0
-    space = max(16, cells - keys - name)
-    out: list[StyledText] = []
+def _format_rows(rows: Sequence[HelpRow], key_width: int, cells: int, show_names: bool) -> list[StyledText]:
+    """Format rows as lines of `cells` cells: the key, the wrapped help, and the action's name if there is room."""
+    has_names = any(row.name for row in rows)
+    name_width = _NAME_WIDTH if show_names and has_names and cells >= _MIN_WIDTH_FOR_NAMES else 0
+    help_width = max(16, cells - key_width - name_width)
+    indent = " " * key_width
+
+    lines: list[StyledText] = []
     for row in rows:
         key = row.key
-        if width(key) >= keys:
-            out.append(((fit(key, cells), row.role),))
+        if width(key) >= key_width:  # a long key gets a line of its own
+            lines.append(((fit(key, cells), row.role),))
             key = ""
-        first, *more = wrap(row.help, space - 1)
-        out.append(((fit(key, keys), row.role), (fit(first, space), "text"), (fit(row.name, name), "faint")))
-        out += [((fit(" " * keys + line, cells), "text"),) for line in more]
-    return out
+        first_line, *more_lines = wrap(row.help, help_width - 1)
+        key_span = (fit(key, key_width), row.role)
+        lines.append((key_span, (fit(first_line, help_width), "text"), (fit(row.name, name_width), "faint")))
+        lines += [((fit(indent + line, cells), "text"),) for line in more_lines]
+    return lines
+
+
+def _format_columns(rows: Sequence[HelpRow], cells: int, show_names: bool) -> list[StyledText]:
+    """Format the rows of one section. Keys fill several columns, unless the names of their actions are shown."""
+    lists_keys = any(row.name for row in rows)
+    column_count = max(1, cells // COLUMN_WIDTH) if lists_keys and not show_names else 1
+    column_width = min(cells // column_count, _MAX_COLUMN_WIDTH)
+    rows_per_column = max(1, math.ceil(len(rows) / column_count))
+
+    least_key_width = 14 if show_names else 5
+    longest_key = max((width(row.key) for row in rows), default=0)
+    key_width = min(max(least_key_width, longest_key) + 2, cells // 3)
+
+    columns = []
+    for start in range(0, len(rows), rows_per_column):
+        column_rows = rows[start : start + rows_per_column]
+        columns.append(_format_rows(column_rows, key_width, column_width, show_names))
+
+    blank: StyledText = ((" " * column_width, "text"),)
+    return [tuple(chain(*side_by_side)) for side_by_side in zip_longest(*columns, fillvalue=blank)]
 
 
 def format_sections(sections: Sequence[HelpSection], cells: int, names: bool = False) -> list[StyledText]:
-    """Wrap the help to a width. Keys fill several columns, unless the `names` of their actions are shown."""
-    out: list[StyledText] = []
+    """Format the help as lines of at most `cells` cells. With `names`, each key also shows the name of its action."""
+    if not sections:
+        return [(("no matches", "dim"),)]
+    lines: list[StyledText] = []
     for section in sections:
-        if out:
-            out.append(())
-        out.append(((section.title, "title"),))
-        rows = section.rows
-        count = 1 if names or not any(row.name for row in rows) else max(1, cells // COLUMN_WIDTH)
-        keys = min(max([14 if names else 5, *(width(row.key) for row in rows)]) + 2, cells // 3)
-        length = max(1, -(-len(rows) // count))
-        each = min(cells // count, 112)
-        columns = [_format_rows(rows[at : at + length], keys, each, names) for at in range(0, len(rows), length)]
-        blank: StyledText = ((" " * each, "text"),)
-        out += [sum(line, ()) for line in zip_longest(*columns, fillvalue=blank)]
-    return out or [(("no matches", "dim"),)]
+        if lines:
+            lines.append(())  # an empty line between sections
+        lines.append(((section.title, "title"),))
+        lines += _format_columns(section.rows, cells, names)
+    return lines
 
 
 def screen_scopes(screen: Screen[Any]) -> list[Scope]:
-    """The scopes of a screen: those whose actions are all bound there."""
+    """Return the scopes whose keys work on a screen.
+
+    These are the scopes whose actions are all bound there, then "list" if the screen has a list, and "app".
+    """
     bound = {binding.id for binding in type(screen).BINDINGS if isinstance(binding, Binding)}
-    scopes: list[Scope] = [
-        scope for scope in TITLES if (names := {action.name for action in actions_for(scope)}) and names <= bound
-    ]
-    lists: list[Scope] = ["list"] if screen.query(Lines) else []
-    return [*scopes, *lists, "app"]
+    scopes: list[Scope] = []
+    for scope in TITLES:
+        names = {action.name for action in actions_for(scope)}
+        if names and names <= bound:
+            scopes.append(scope)
+    if screen.query(Lines):
+        scopes.append("list")
+    scopes.append("app")
+    return scopes
 
 
 class HelpLines(Lines):
+    """The scrolling text of the help. It is wrapped anew when its width changes."""
+
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._sections: Sequence[HelpSection] = ()
@@ -179,7 +247,8 @@ class HelpLines(Lines):
         self.scroll_to(y=0, animate=False)
 
     def _wrap(self) -> None:
-        self._text = format_sections(self._sections, max(20, self.size.width - 3), self._names)
+        cells = max(20, self.size.width - 3)  # without the cursor, the marker and the scrollbar
+        self._text = format_sections(self._sections, cells, self._names)
         self.reload_lines(len(self._text), 0)
 
     def parts(self, index: int) -> StyledText:
@@ -191,6 +260,8 @@ class HelpLines(Lines):
 
 
 class HelpScreen(ModalScreen[None]):
+    """The dialog with the help and its search. `below` is the screen whose keys come first."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("help")]
 
     def __init__(self, below: Screen[Any]) -> None:
@@ -213,19 +284,24 @@ class HelpScreen(ModalScreen[None]):
             )
 
     def on_mount(self) -> None:
+        """Build the help for the screen below. The custom commands come right after its first section."""
         context = get_context(self)
         page = self.query_one("#page")
         page.border_title = "Help"
-        page.border_subtitle = f"{context.key('search')} search and show action names  {context.key('back')} back"
-        self._sections = build_sections(
-            screen_scopes(self._below), context.keys, context.commands.available(self._below).values()
-        )
-        custom = tuple(
+        search_key = context.key("search")
+        back_key = context.key("back")
+        page.border_subtitle = f"{search_key} search and show action names  {back_key} back"
+
+        scopes = screen_scopes(self._below)
+        available_commands = context.commands.available(self._below)
+        self._sections = build_sections(scopes, context.keys, available_commands.values())
+        custom_rows = tuple(
             HelpRow(format_key(command.key), "", f"{command.name}: {command.summary}")
             for command in context.custom.all()
         )
-        if custom:
-            self._sections.insert(1, HelpSection("Custom commands", custom))
+        if custom_rows:
+            self._sections.insert(1, HelpSection("Custom commands", custom_rows))
+
         self._lines.set_sections(self._sections)
         self.set_focus(self._lines)
 
@@ -245,13 +321,15 @@ class HelpScreen(ModalScreen[None]):
 
     @on(Input.Changed, "#search")
     def _show_matches(self) -> None:
-        self._lines.set_sections(search_sections(self._sections, self._box.value), self._box.display)
+        matches = search_sections(self._sections, self._box.value)
+        self._lines.set_sections(matches, names=self._box.display)
 
     def _search_submitted(self, text: str) -> None:
         self._box.history.remember(text)
         self.set_focus(self._lines)
 
     def action_back(self) -> None:
+        """Close the search if it is open, otherwise the help."""
         if self._box.display:
             self._box.value = ""
             self._box.display = False

@@ -1,4 +1,7 @@
-"""The action menu and the clipboard, for the selected row of any page."""
+"""The action menu and the clipboard, for the selected row of any page.
+
+A page's targets are the nodes that an action applies to: the marked ones, otherwise those of the selected row.
+"""
 
 from __future__ import annotations
 
@@ -21,85 +24,100 @@ _VIEW_ACTIONS = frozenset(
         *("filter", "filter_lines", "clear", "search", "next_match", "previous_match", "next_tab", "previous_tab"),
         *("column_left", "column_right", "reverse", "problems", "group", "fold_all", "columns", "views"),
         *("show_table", "show_map", "show_board", "next_layout", "next_metric", "next_node", "previous_node"),
-        *(
-            "mark_range",
-            "mark_all",
-            "invert_marks",
-            "alerts",
-            "events",
-            "jobs",
-            "nodes",
-            "gpus",
-            "network",
-            "check_posture",
-        ),
+        *("mark_range", "mark_all", "invert_marks"),
+        *("alerts", "events", "jobs", "nodes", "gpus", "network", "check_posture"),
     }
 )
-"""Not in the menu, because they do not concern the selected row."""
+"""The actions that are not in the menu, because they do not concern the selected row."""
+_MAX_NUMBER_KEY = 9
+
+_CopyValue = str | Callable[[], str]
+"""A text for the clipboard, or a function that builds a long one on demand."""
 
 
 def _identify_selection(page: Page) -> object:
-    lines = page.focused if page.scope != "fleet" else None  # the lines of its map are not nodes
-    return set(page.targets), lines.line_key(lines.cursor) if isinstance(lines, Lines) and lines.count else None
+    """Return a value that changes if a page gets other targets, or another row comes under its cursor."""
+    lines = page.focused
+    line_key = None
+    if page.scope != "fleet" and isinstance(lines, Lines) and lines.count:  # the lines of the fleet's map are not nodes
+        line_key = lines.line_key(lines.cursor)
+    return set(page.targets), line_key
+
+
+def _preview(value: _CopyValue) -> str:
+    """Return the start of a text on one line. A text that is built on demand has no preview."""
+    if callable(value):
+        return ""
+    return " ".join(value[:200].split())
 
 
 class RowMenus:
+    """The global actions that open the action menu, and that copy from the selected row."""
+
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self._app = context.app
 
     def action_menu(self) -> None:
+        """Open a menu of the actions that apply to the selected row."""
         page = self._app.screen
         if not isinstance(page, Page):
             return
         if isinstance(page.focused, Lines):
             page.focused.pin_cursor()
+        entries = self._list_entries(page)
+        title = self._context.fleet.fold(page.targets) or page.breadcrumb
+        self._app.push_screen(MenuScreen(title, entries))
+
+    def _list_entries(self, page: Page) -> list[MenuEntry]:
+        """Return the entries of a page's menu: its own actions, copying, and the custom commands."""
         selection = _identify_selection(page)
         actions = [action for action in sort_actions(page.scope) if action.palette and action.name not in _VIEW_ACTIONS]
-        entries = [
-            MenuEntry(
-                action.text,
-                partial(self._run, page, selection, action.name),
-                action.help,
-                self._app.keys.get(action.name, action.key).split(",")[0],
-            )
-            for action in (*actions, BY_NAME["copy_row"], BY_NAME["copy"])
-            if page.offers(action)
-        ]
+
+        entries = []
+        for action in (*actions, BY_NAME["copy_row"], BY_NAME["copy"]):
+            if page.offers(action):
+                run = partial(self._run, page, selection, action.name)
+                keys = self._app.keys.get(action.name, action.key).split(",")
+                entries.append(MenuEntry(action.text, run, action.help, keys[0]))
+
         if BY_NAME["custom"] in actions and page.offers(BY_NAME["custom"]):
-            entries += [
-                MenuEntry(
-                    command.name, partial(self._run, page, selection, command.action), command.summary, command.key
-                )
-                for command in self._context.custom.all()
-            ]
-        self._app.push_screen(MenuScreen(self._context.fleet.fold(page.targets) or page.breadcrumb, entries))
+            for command in self._context.custom.all():
+                run = partial(self._run, page, selection, command.action)
+                entries.append(MenuEntry(command.name, run, command.summary, command.key))
+        return entries
 
     async def _run(self, page: Page, selection: object, action: str) -> None:
-        if _identify_selection(page) != selection:  # the page has gone on behind the menu
+        """Run the chosen action, unless the page's selection has changed since the menu opened."""
+        if _identify_selection(page) != selection:  # the page is also updated behind the menu
             self._app.warn("the selected row has changed; nothing was done")
-        elif page.scope == "fleet" and action in ("services", "processes"):  # their keys mean all listed nodes
-            navigator = self._context.navigator
-            if not self._context.refuses(action):
-                (navigator.open_services if action == "services" else navigator.open_processes)(page.targets)
+        elif page.scope == "fleet" and action in ("services", "processes"):
+            # With their keys, these two show all listed nodes. From the menu, they show only the targets.
+            if self._context.refuses(action):
+                return
+            if action == "services":
+                self._context.navigator.open_services(page.targets)
+            else:
+                self._context.navigator.open_processes(page.targets)
         else:
             await self._app.run_action(action, page)
 
-    def _list_choices(self) -> list[tuple[str, str | Callable[[], str]]]:
-        """The texts that can be copied, each with its label, starting with the selected row."""
+    def _list_choices(self) -> list[tuple[str, _CopyValue]]:
+        """Return (label, text) for all that can be copied, the selected row first. If there is nothing, say so."""
         page = self._app.screen
         if not isinstance(page, Page):
             return []
         lines = page.focused
         cells = lines.cells(lines.cursor) if isinstance(lines, Lines) and lines.count else []
-        choices: list[tuple[str, str | Callable[[], str]]] = [
-            ("row", "\t".join(value for _, value in cells)),
-            *page.copy_choices(),
-            *((title.lower() or "cell", value) for title, value in cells if len(cells) > 1),
-        ]
+
+        whole_row = "\t".join(value for _, value in cells)
+        choices: list[tuple[str, _CopyValue]] = [("row", whole_row), *page.copy_choices()]
+        if len(cells) > 1:
+            choices += [(title.lower() or "cell", value) for title, value in cells]
         nodes = self._context.fleet.fold(page.targets)
-        if nodes not in (value for _, value in choices):
+        if all(value != nodes for _, value in choices):
             choices.append(("nodes", nodes))
+
         choices = [(label, value) for label, value in choices if value and value != text.UNKNOWN]
         if not choices:
             self._app.notify("nothing to copy", timeout=2)
@@ -111,17 +129,14 @@ class RowMenus:
             self._copy(*choices[0])
 
     def action_copy(self) -> None:
-        entries = [
-            MenuEntry(
-                label,
-                partial(self._copy, label, value),
-                "" if callable(value) else " ".join(value[:200].split()),
-                str(number) if number <= 9 else "",
-            )
-            for number, (label, value) in enumerate(self._list_choices(), 1)
-        ]
+        """Open a menu of the texts that can be copied. The first nine have a digit as their key."""
+        entries = []
+        for number, (label, value) in enumerate(self._list_choices(), 1):
+            key = str(number) if number <= _MAX_NUMBER_KEY else ""
+            entries.append(MenuEntry(label, partial(self._copy, label, value), _preview(value), key))
         if entries:
             self._app.push_screen(MenuScreen("Copy", entries))
 
-    def _copy(self, label: str, value: str | Callable[[], str]) -> None:
-        self._app.run_worker(clipboard.copy(self._app, label, value() if callable(value) else value), group="clipboard")
+    def _copy(self, label: str, value: _CopyValue) -> None:
+        content = value() if callable(value) else value
+        self._app.run_worker(clipboard.copy(self._app, label, content), group="clipboard")

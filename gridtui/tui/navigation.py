@@ -1,10 +1,16 @@
-"""Open screens, and go back and forward between them. Screens are imported on first use, so that the first paint waits for none."""
+"""Open screens, and go back and forward between them.
+
+A page is a full screen, as opposed to a dialog. A subview is a state of a page, such as a filter, that has a breadcrumb
+of its own. A rollout is an operation on several nodes, such as an upgrade, that goes on when its screen is closed.
+
+Screens are imported on first use, so that the first paint waits for none.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from textual.screen import Screen
 
@@ -30,31 +36,36 @@ if TYPE_CHECKING:
 LOGS_AFTER_CURSOR = 30.0
 """Seconds. The logs at the cursor of a plot are the lines that led up to this time after it."""
 LAZY_SCREENS = (
-    *("node.process_search", "services.screen"),
-    *("node.screen", "help_screen", "palette", "alerts.screen", "alerts.events_screen", "alerts.mute_dialog"),
-    *(
-        "fleet.compare",
-        "fleet.dialogs",
-        "inventory.dialogs",
-        "jobs.screen",
-        "jobs.job_screen",
-        "posture.screen",
-        "forwards.screen",
-        "files.browser",
-    ),
+    "node.process_search",
+    "services.screen",
+    "node.screen",
+    "help_screen",
+    "palette",
+    "alerts.screen",
+    "alerts.events_screen",
+    "alerts.mute_dialog",
+    "fleet.compare",
+    "fleet.dialogs",
+    "inventory.dialogs",
+    "jobs.screen",
+    "jobs.job_screen",
+    "posture.screen",
+    "forwards.screen",
+    "files.browser",
     "logs.screen",
-    *(
-        "custom.screen",
-        "custom.tasks",
-        "runs.activity_log",
-        "runs.activity_screen",
-        "runs.catalog_screen",
-        "runs.history_screen",
-    ),
+    "custom.screen",
+    "custom.tasks",
+    "runs.activity_log",
+    "runs.activity_screen",
+    "runs.catalog_screen",
+    "runs.history_screen",
     "jobs.forms",
     "jobs.nodes_screen",
     "gpus",
-    *("maintenance.updates", "maintenance.space", "maintenance.users", "maintenance.rollout_screen"),
+    "maintenance.updates",
+    "maintenance.space",
+    "maintenance.users",
+    "maintenance.rollout_screen",
 )
 
 
@@ -63,8 +74,20 @@ async def preload_screens() -> None:
     await import_in_steps(*(f"{__package__}.{name}" for name in LAZY_SCREENS))
 
 
+class _Breadcrumb(NamedTuple):
+    """One label of the path to the current page, and where a click on it leads."""
+
+    label: str
+    depth: int
+    """The number of screens that stay on the stack."""
+    closes_subview: bool
+
+
 class Navigator:
-    """The screen stack as a browser history: a closed page keeps its state until the user opens another one."""
+    """Opens and closes screens, and keeps their history like a browser.
+
+    A closed page keeps its state until the user opens another one. `home` is the fleet screen.
+    """
 
     def __init__(self, context: DashboardContext, home: FleetScreen) -> None:
         self._context = context
@@ -105,16 +128,16 @@ class Navigator:
         self.forward.push(ForwardStep(page.breadcrumb, reopen, discard))
 
     def breadcrumbs(self) -> list[str]:
-        return [label for label, _ in self._path()]
+        return [crumb.label for crumb in self._path()]
 
-    def _path(self) -> list[tuple[str, int]]:
-        """Each breadcrumb with its stack depth. The depth is negative if going there also leaves the page's subview."""
-        path: list[tuple[str, int]] = []
+    def _path(self) -> list[_Breadcrumb]:
+        """Return a breadcrumb for each open page, and another one for its subview if it has one."""
+        path = []
         for depth, screen in enumerate(self._app.screen_stack, 1):
             if isinstance(screen, Page):
-                path.append((screen.breadcrumb, -depth if screen.subview else depth))
+                path.append(_Breadcrumb(screen.breadcrumb, depth, closes_subview=bool(screen.subview)))
                 if screen.subview:
-                    path.append((screen.subview, depth))
+                    path.append(_Breadcrumb(screen.subview, depth, closes_subview=False))
         return path
 
     def go_to(self, depth: int) -> None:
@@ -128,27 +151,37 @@ class Navigator:
             page.show_breadcrumbs()
 
     def action_navigate_back(self) -> None:
+        """Leave the subview of the current page, or else the page itself."""
         page = self.page
-        if page is not None and page.subview:
+        if page is None:
+            return
+        if page.subview:
             page.close_subview()
-        elif page is not None and page is not self.home:
+        elif page is not self.home:
             self._app.pop_screen()
 
     def action_navigate_forward(self) -> None:
+        """Reopen what the user last went back from."""
+        if self.page is None:
+            return
         try:
-            if self.page is not None and not self.forward.forward():
-                self._app.notify("no screen to go forward to", timeout=2)
+            has_reopened = self.forward.forward()
         except GridtuiError as error:
             self._app.warn(error)
+            return
+        if not has_reopened:
+            self._app.notify("no screen to go forward to", timeout=2)
 
     def action_go_to(self, index: int) -> None:
         """Go to the breadcrumb that was clicked."""
         path = self._path()
-        if index < len(path):
-            depth = path[index][1]
-            self.go_to(abs(depth))
-            if depth < 0 and (page := self.page) is not None:
-                page.close_subview()
+        if index >= len(path):
+            return
+        crumb = path[index]
+        self.go_to(crumb.depth)
+        page = self.page
+        if crumb.closes_subview and page is not None:
+            page.close_subview()
 
     def show(self, screen: Screen[None]) -> None:
         """Go back to a screen if it is on the stack, otherwise open it."""
@@ -158,6 +191,7 @@ class Navigator:
             self._app.push_screen(screen)
 
     def _show_once(self, kind: type[Page]) -> None:
+        """Go back to the page of this class if one is open, otherwise open a new one."""
         opened = [screen for screen in self._app.screen_stack if isinstance(screen, kind)]
         self.show(opened[0] if opened else kind())
 
@@ -185,7 +219,7 @@ class Navigator:
         self._app.push_screen(PostureScreen(name))
 
     def open_services(self, nodes: Sequence[str], unit: str = "") -> None:
-        """Raises UsageError for an invalid unit name."""
+        """Open one unit on these nodes, or without `unit` all services. Raises UsageError for an invalid unit name."""
         from .services.screen import ServicesScreen
         from .services.unit_screen import UnitScreen
 
@@ -197,7 +231,7 @@ class Navigator:
         self._app.push_screen(ProcessSearchScreen(nodes, search))
 
     def open_updates(self, nodes: Sequence[str], reboot: bool = False) -> None:
-        """With `reboot`, also propose to reboot these nodes. The screen shows the progress."""
+        """Open the page of updates. With `reboot`, also propose to reboot these nodes; the page shows the progress."""
         from .maintenance.updates import UpdatesScreen
 
         nodes = self._keep_logins(nodes)
@@ -217,12 +251,15 @@ class Navigator:
             self._app.push_screen(RolloutScreen(rollout))
 
     def _get_rollout(self) -> Rollout:
+        """Return the dashboard's only rollout, which is created on first use."""
         from .maintenance.rollout import Rollout
 
-        self._rollout = self._rollout or Rollout(self._context)
+        if self._rollout is None:
+            self._rollout = Rollout(self._context)
         return self._rollout
 
     def open_space(self, node: str, path: str = "", by_files: bool = False) -> None:
+        """Open the page that shows what fills a directory on a node."""
         from .maintenance.space import SpaceScreen
 
         if not self._context.refuses("du") and self._keep_logins([node]):
@@ -234,6 +271,7 @@ class Navigator:
         self._app.push_screen(UsersScreen(self._keep_logins(nodes)))
 
     def _keep_logins(self, names: Sequence[str]) -> list[str]:
+        """Return only the nodes that gridtui can log in to: they are in the inventory, and are not only pinged."""
         nodes = self._context.fleet.nodes
         return [name for name in names if name in nodes and not nodes[name].ping_only]
 
@@ -252,7 +290,8 @@ class Navigator:
         """Browse the node under the cursor, or else the first of `nodes`."""
         from .files.browser import FilesScreen
 
-        names = [*(self.page.selected_nodes if self.page else ()), *nodes]
+        selected = self.page.selected_nodes if self.page else ()
+        names = [*selected, *nodes]
         if names:
             self._app.push_screen(FilesScreen(names[0], path))
 
@@ -270,10 +309,13 @@ class Navigator:
             self._app.warn(error)
 
     def open_log_query(self, nodes: Sequence[str], query: LogQuery) -> None:
+        """Open the logs of these nodes. If the page has plots with a cursor, show the journal up to that time."""
         from .logs.screen import LogsScreen
 
         cursor = self._context.time_view.cursor
-        if cursor and self.page and self.page.plots and not (query.files or query.containers):
+        has_plots = self.page is not None and self.page.plots is not None
+        reads_only_journal = not query.files and not query.containers
+        if cursor and has_plots and reads_only_journal:
             query = replace(query, until=cursor + LOGS_AFTER_CURSOR)
         if nodes and not self._context.refuses("logs"):
             self._app.push_screen(LogsScreen(nodes, query))
@@ -285,6 +327,7 @@ class Navigator:
             self._app.push_screen(JobsScreen(self._context))
 
     def open_array(self, number: int) -> None:
+        """Open the list of the tasks of a job array."""
         from .jobs.screen import JobsScreen
 
         self._app.push_screen(JobsScreen(self._context, number))
@@ -305,6 +348,7 @@ class Navigator:
         self._show_once(GpusScreen)
 
     def action_network(self) -> None:
+        """Open the latencies between the marked nodes, or else between all nodes that are up."""
         from .network import NetworkScreen
 
         fleet = self._context.fleet
@@ -333,18 +377,18 @@ class Navigator:
         return self.singleton(PlaybooksScreen)
 
     def running(self) -> dict[str, int]:
-        """The operations in progress (`exec`, `push`, `playbook`), each with its number of unfinished nodes."""
-        rollout = {self._rollout.name: len(self._rollout.waiting)} if self._rollout and self._rollout.name else {}
+        """Return the names of the operations in progress, such as `exec`, each with its number of unfinished nodes."""
+        unfinished = {}
+        if self._rollout and self._rollout.name:
+            unfinished[self._rollout.name] = len(self._rollout.waiting)
         if not self._singletons:
-            return rollout
+            return unfinished  # without the import below
         from .runs.run_screen import RunScreen
 
-        screens = self._singletons.values()
-        return rollout | {
-            screen.NOUN: screen.unfinished_count()
-            for screen in screens
-            if isinstance(screen, RunScreen) and screen.running
-        }
+        for screen in self._singletons.values():
+            if isinstance(screen, RunScreen) and screen.running:
+                unfinished[screen.NOUN] = screen.unfinished_count()
+        return unfinished
 
     def open_run(self, name: str, nodes: Sequence[str]) -> None:
         """Open `exec` or `push` for these nodes, or show the operation in progress there."""
@@ -386,9 +430,11 @@ class Navigator:
         self._show_once(RunsScreen)
 
     async def open_stored_run(self, run: StoredRun) -> None:
-        """Raises StateError if the run cannot be read."""
+        """Show an earlier run of a playbook. Raises StateError if it cannot be read."""
         activity = self._context.activity
-        self.playbook_screen.show_operation(activity.find_operation(run) or await activity.load_operation(run))
+        screen = self.playbook_screen
+        operation = activity.find_operation(run) or await activity.load_operation(run)
+        screen.show_operation(operation)
         self.show(self.playbook_screen)
 
     def open_operation(self, operation: Operation) -> None:

@@ -1,4 +1,8 @@
-"""The matrix of latencies between nodes. It is measured when it opens and on request, because the nodes do the work."""
+"""The page with the latencies between nodes.
+
+The nodes ping each other, so the latencies are measured only when the page opens and when the user asks. A link is the
+result for one sender and one target.
+"""
 
 from __future__ import annotations
 
@@ -18,27 +22,44 @@ from .kit.text import Span, StyledText
 from .page import TablePage
 
 Row = tuple[str, ...]
+"""In a matrix, the sender and its latency to each node. In a list of pairs, the sender, the target and the latency."""
+_PINGS_PER_LINK = 5
+_REQUIRED_COLUMNS = 3
+"""Further columns are dropped if space is short."""
 
 
-def _format_cell(at: int, row: Row) -> Span:
-    cell = text.plain(row[at])
-    return cell, "critical" if cell == "lost" else "warning" if cell.endswith(("lost", "?")) else "text"
+def _format_cell(index: int, row: Row) -> Span:
+    """Return a cell and its role. A link that loses all pings is critical. Some loss, or no result, is a warning."""
+    cell = text.plain(row[index])
+    if cell == "lost":
+        return cell, "critical"
+    if cell.endswith(("lost", "?")):
+        return cell, "warning"
+    return cell, "text"
 
 
 class NetworkScreen(TablePage[Row]):
-    """One row per sender, or for many nodes one per sampled pair."""
+    """A matrix of latencies with one row per sender. For many nodes, it is a list with one row per sampled pair."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("network")]
     breadcrumb = "network"
 
     def __init__(self, names: Sequence[str]) -> None:
         self._is_matrix = len(names) <= MAX_MATRIX
-        head = ["FROM \\ TO", *names] if self._is_matrix else ["FROM", "TO", "LATENCY"]
-        columns: list[TableColumn[Row]] = [
-            TableColumn(title, partial(_format_cell, at), right=at > (not self._is_matrix), optional=at > 2)
-            for at, title in enumerate(head)
-        ]
-        super().__init__(columns, lambda row: row[: 2 - self._is_matrix])
+        if self._is_matrix:
+            titles = ["FROM \\ TO", *names]
+            name_columns = 1
+        else:
+            titles = ["FROM", "TO", "LATENCY"]
+            name_columns = 2
+
+        columns: list[TableColumn[Row]] = []
+        for index, title in enumerate(titles):
+            is_latency = index >= name_columns
+            is_optional = index >= _REQUIRED_COLUMNS
+            columns.append(TableColumn(title, partial(_format_cell, index), right=is_latency, optional=is_optional))
+        super().__init__(columns, key=lambda row: row[:name_columns])
+
         self._names = names
         self._links: Sequence[Link] = ()
         self._is_measuring = False
@@ -54,32 +75,43 @@ class NetworkScreen(TablePage[Row]):
 
     @work
     async def _measure(self) -> None:
+        """Let the nodes ping each other, and show the result. It is empty in a replay, or if a node was removed."""
         fleet = self.context.fleet
         links = []
         if isinstance(fleet, FleetCore) and all(name in fleet.nodes for name in self._names):
             async with fleet.access.hold_connections() as pool:
-                links = await measure_links(pool, [fleet.nodes[name].for_jobs() for name in self._names], 5)
+                nodes = [fleet.nodes[name].for_jobs() for name in self._names]
+                links = await measure_links(pool, nodes, _PINGS_PER_LINK)
         self.set_links(links)
 
     def set_links(self, links: Sequence[Link]) -> None:
         self._links = links
         self._is_measuring = False
-        self.set_rows([tuple(row) for row in build_table(links)[1]], "needs two nodes that are up")
+        _, rows = build_table(links)
+        self.set_rows([tuple(row) for row in rows], "needs two nodes that are up")
 
     def summary(self) -> list[StyledText]:
         pairs = text.plural(len(self._links), "pair" if self._is_matrix else "sampled pair")
-        return [(("network ", "title"), ("measuring…" if self._is_measuring else f"round trips of {pairs}", "text"))]
+        description = "measuring…" if self._is_measuring else f"round trips of {pairs}"
+        return [(("network ", "title"), (description, "text"))]
 
     def default_detail(self) -> list[StyledText]:
+        """Show the first error among the links of the selected row, or else its worst link."""
         row = self.table.selected
         if row is None:
             return []
-        links = [link for link in self._links if link.source == row[0] and (self._is_matrix or link.target == row[1])]
-        error = next((link.error for link in links if link.error), "")
-        if error:
-            return [((text.plain(error), "warning"),)]
+        source = row[0]
+        links = [link for link in self._links if link.source == source]
+        if not self._is_matrix:
+            target = row[1]
+            links = [link for link in links if link.target == target]
+
+        for link in links:
+            if link.error:
+                return [((text.plain(link.error), "warning"),)]
         worst = max(links, key=lambda link: (link.loss or 0, link.avg or 0))
-        return [((text.plain(f"worst: to {worst.target} at {worst.address}: {worst.format_latency()}"), "dim"),)]
+        description = f"worst: to {worst.target} at {worst.address}: {worst.format_latency()}"
+        return [((text.plain(description), "dim"),)]
 
     @property
     def selected_nodes(self) -> Sequence[str]:

@@ -1,4 +1,9 @@
-"""Base classes of full-screen pages, with the breadcrumbs, the `:` command line and output search."""
+"""Base classes of full-screen pages, with the breadcrumbs, the `:` command line and output search.
+
+A page's targets are the nodes that an action applies to: the marked ones, otherwise the selected ones. Its scope names
+its set of actions and keys. A chunk is a piece of styled text that is shown whole or not at all. A role is the meaning
+of a text, such as "warning", and decides its colour.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +43,18 @@ HABITUAL_PROMPTS = ("exec", "push", "filter")
 
 
 def format_error(error: GridtuiError) -> StyledText:
-    """An error with its position and hint."""
-    where = f"at {error.position + 1}: " if isinstance(error, CommandError | SelectionError) and error.text else ""
-    hint: StyledText = ((f"  {plain(error.hint)}", "text"),) if error.hint else ()
-    return ((f"{where}{plain(error.message)}", "critical"), *hint)
+    """Format an error as one line, with its position in the typed text and its hint if it has them."""
+    message = plain(error.message)
+    if isinstance(error, CommandError | SelectionError) and error.text:
+        message = f"at {error.position + 1}: {message}"
+    if not error.hint:
+        return ((message, "critical"),)
+    return ((message, "critical"), (f"  {plain(error.hint)}", "text"))
+
+
+def _is_used_by_prompts(key: str) -> bool:
+    """Whether a text input takes this key itself, so that it runs no action."""
+    return key in ("enter", "backspace", "space") or len(format_key(key)) == 1
 
 
 class CommandLine(Horizontal):
@@ -74,6 +87,7 @@ class CommandLine(Horizontal):
         return self.query_one("#line", CompletingInput)
 
     def open(self, text: str = "", error: StyledText = ()) -> None:
+        """Show the prompt and give it the focus, optionally with a text and the error in that text."""
         self._previous_focus = self.screen.focused
         self._targets = self._get_targets()
         self.display = True
@@ -84,10 +98,12 @@ class CommandLine(Horizontal):
 
     def close(self) -> None:
         self.display = False
-        before = self._previous_focus
-        self.screen.set_focus(before if before is not None and before.is_attached else None)
+        previous = self._previous_focus
+        still_exists = previous is not None and previous.is_attached
+        self.screen.set_focus(previous if still_exists else None)
 
     def _enter(self, line: str) -> None:
+        """Run the line that the user has entered. If it is invalid or fails, show it with the error."""
         if not line.strip():
             self.close()
             return
@@ -98,6 +114,7 @@ class CommandLine(Horizontal):
         except GridtuiError as error:
             self.line.show_error(format_error(error))
             return
+
         self.close()
         try:
             self.context.commands.run(call)
@@ -113,7 +130,10 @@ class CommandLine(Horizontal):
         return self.screen.targets if isinstance(self.screen, Page) else []
 
     def _require_same_targets(self) -> None:
-        """Raise UsageError, once, if a node has left the list and another one has got the cursor."""
+        """Raise UsageError if a command would now apply to other nodes than when the user began to type.
+
+        That happens if a node leaves the list and another one gets the cursor. The next call accepts the new nodes.
+        """
         before = self._targets
         self._targets = self._get_targets()
         if before and not set(before).issuperset(self._targets):
@@ -144,6 +164,7 @@ class Page(Screen[None]):
 
     @cached_property
     def handlers(self) -> Handlers:
+        """The table of the page's actions and `:` commands, including those of its controllers and plots."""
         return Handlers(self, *self.controllers(), self.plots)
 
     def controllers(self) -> Sequence[object]:
@@ -156,22 +177,28 @@ class Page(Screen[None]):
         return next(scope for scope in TITLES if bindings(scope) == self.BINDINGS)
 
     def applies(self, action: str) -> bool:
-        """Whether an action would do anything now. The key bar and the menu hide the others. Called after every key, so keep it cheap."""
+        """Whether an action would do anything now. The key bar and the menu hide the others.
+
+        This is called after every key, so keep it cheap.
+        """
         return True
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool:
+        """Tell Textual whether a key is active. In a replay, the keys of the plots move the replay instead."""
         return action not in TIME_NAMES or self.context.feed.replay is None
 
     def offers(self, action: Action) -> bool:
         """Whether an action applies, is allowed, and has a key that no prompt would take."""
         context = self.context
-        if (action.changes and context.read_only) or (action.live and context.feed.replay is not None):
+        if action.changes and context.read_only:
+            return False
+        if action.live and context.feed.replay is not None:
             return False
         if context.browser_refusal(action.name) or not self.check_action(action.name, ()):
             return False
         if isinstance(self.focused, Input):
-            key = context.keys.get(action.name, action.key).split(",")[0]
-            if key in ("enter", "backspace", "space") or len(format_key(key)) == 1:
+            keys = context.keys.get(action.name, action.key).split(",")
+            if _is_used_by_prompts(keys[0]):
                 return False
         return self.applies(action.name)
 
@@ -180,12 +207,16 @@ class Page(Screen[None]):
     @on(events.ScreenSuspend)
     @on(events.DescendantFocus)
     def show_keys(self) -> None:
+        """Update the key bar, because other actions may apply now."""
         for child in self.children:
             if isinstance(child, KeyBar):
                 child.update_keys()
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
-        """More (label, text) pairs for the clipboard, such as ("output", ...). A function builds long text on demand."""
+        """Return more (label, text) pairs for the clipboard, such as ("output", ...).
+
+        In place of a long text, a pair can have a function that builds it on demand.
+        """
         return ()
 
     @on(events.Key)
@@ -264,7 +295,10 @@ class Page(Screen[None]):
         self.show_keys()
 
     def status_chunks(self) -> list[StyledText]:
-        """Show banner, alert count and clock beside the breadcrumbs. If those are hidden, return the chunks for the page's first line."""
+        """Show the banner, the number of alerts and the clock beside the breadcrumbs, and return an empty list.
+
+        If the breadcrumbs are hidden, return these chunks instead, so that the page can show them in its first line.
+        """
         context = self.context
         chunks = summary.format_status(
             context.banner, context.clock(), self.size.width, context.notifier.count, context.read_only
@@ -291,7 +325,10 @@ class OutputSearch:
     """Search and sideways scrolling, for a page that composes an `OutputLines` and `build_box()`."""
 
     def __init__(self, page: Page, find: Callable[[int, bool], None]) -> None:
-        """`find` goes to the next (1) or previous (-1) match, optionally including the cursor's line."""
+        """`find(step, including)` goes to the next (1) or previous (-1) match.
+
+        With `including`, it also searches the cursor's line.
+        """
         self._page = page
         self._find = find
 
@@ -320,8 +357,8 @@ class OutputSearch:
         self.box.start(self.output.needle)
 
     def _search(self, query: str) -> None:
-        # Not stored on disk: search terms may contain secrets.
-        self.box.history.remember(query, kept=False)
+        """Highlight the matches of the entered text, and go to the first one."""
+        self.box.history.remember(query, kept=False)  # not on disk: search terms may contain secrets
         self.output.highlight(query)
         self.close()
         if query:
@@ -345,7 +382,7 @@ class OutputSearch:
 
 
 class NodeActions:
-    """Shell, exec, push and playbooks, for every page on which nodes can be selected."""
+    """The actions and commands that work on the target nodes of any page, such as shell, exec, push and playbooks."""
 
     def __init__(self, context: DashboardContext, targets: Callable[[], Sequence[str]]) -> None:
         self._context = context
@@ -373,8 +410,9 @@ class NodeActions:
         self.command_du("")
 
     def command_du(self, path: str) -> None:
-        for node in self._targets()[:1]:
-            self._context.navigator.open_space(node, path)
+        targets = self._targets()
+        if targets:
+            self._context.navigator.open_space(targets[0], path)
 
     def action_reboot(self) -> None:
         self._context.navigator.open_updates(self._targets(), reboot=True)
@@ -433,13 +471,17 @@ class DetailPage(Page):
         self._detail_message = ((plain(message), role),) if message else ()
 
     def show_message(self, message: str, role: str = "critical") -> None:
+        """Show a message in the detail line now. An empty one clears it."""
         self.set_message(message, role)
         if self.is_mounted:
             self.show()
 
 
 class TablePage(DetailPage, Generic[RowT]):
-    """A summary line, a table with a `/` filter, a detail line and the key bar. Its scope needs `back` and `filter_lines`."""
+    """A page with a summary line, a table with a `/` filter, a detail line and the key bar.
+
+    Its scope needs the actions `back` and `filter_lines`.
+    """
 
     def __init__(self, columns: Sequence[TableColumn[RowT]], key: Callable[[RowT], Hashable]) -> None:
         super().__init__()
@@ -482,10 +524,15 @@ class TablePage(DetailPage, Generic[RowT]):
         self.show()
 
     def fill(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
-        """Like `set_rows`, from within `show`."""
+        """Put the rows that match the filter into the table.
+
+        Unlike `set_rows`, this does not call `show`, so `show` may use it.
+        """
         self.rows = rows
         self._empty = empty
-        self.table.placeholder = ((plain(f"nothing matches `{self.filter}`" if rows else empty), "dim"),)
+        placeholder = f"nothing matches `{self.filter}`" if rows else empty
+        self.table.placeholder = ((plain(placeholder), "dim"),)
+
         words = search_words(self.filter)
         if words:
             rows = [row for row in rows if has_words(self.search_text(row), words)]
@@ -524,11 +571,13 @@ class TablePage(DetailPage, Generic[RowT]):
             self.set_rows(self.rows, self._empty)
 
     def _close_filter(self, words: str) -> None:
+        """Hide the filter's input, and keep `words` as the filter."""
         self.query_one("#search").display = False
         self.set_focus(self.table)
         self._set_filter(words.strip())
 
     def action_back(self) -> None:
+        """Clear the filter if there is one, otherwise close the page."""
         if self.subview:
             self.close_subview()
         elif self.is_active:  # the key may repeat before the screen closes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, cast
 
@@ -21,28 +22,43 @@ from .page import Page
 MAX_NODES = 12
 _SCORES = (1.0, 0.9, 0.7, 0.5, 0.3)
 """The palette's score for each result of `completion.rank`."""
+_PREFIX_BOOST = 1000
+"""Puts nodes whose name begins with the query first. Textual scores scattered letters in an action well above 1."""
+_MAX_ENTRY_WIDTH = 76
+_FRAME_WIDTH = 8
+"""The cells of the palette's width that are not available for an entry."""
 
 
 class NodeAndCommandProvider(Provider):
     """Finds nodes, and commands that take arguments."""
 
     async def search(self, query: str) -> Hits:
-        context = get_context(self.app)
         typed = query.strip()
-        for name, address in best_matches(
-            typed, ((name, node.public("address")) for name, node in context.fleet.nodes.items()), MAX_NODES
-        ):
+        for hit in self._find_nodes(typed):
+            yield hit
+        for hit in self._find_commands(typed):
+            yield hit
+
+    def _find_nodes(self, typed: str) -> Iterator[Hit]:
+        """Yield an entry for each of the best matching nodes, which opens the node's page."""
+        context = get_context(self.app)
+        nodes = ((name, node.public("address")) for name, node in context.fleet.nodes.items())
+        for name, address in best_matches(typed, nodes, MAX_NODES):
             score = _SCORES[rank(typed, name) or 0]
             if name.lower().startswith(typed.lower()):
-                score *= 1000  # Textual scores scattered letters in an action's text well above 1
-            yield Hit(
-                score, Content(f"Node: {plain(name)}"), partial(context.navigator.open_node, name), name, plain(address)
-            )
+                score *= _PREFIX_BOOST
+            open_node = partial(context.navigator.open_node, name)
+            yield Hit(score, Content(f"Node: {plain(name)}"), open_node, name, plain(address))
+
+    def _find_commands(self, typed: str) -> Iterator[Hit]:
+        """Yield an entry for each matching command that takes arguments, which opens the command line with its name."""
         page = self.screen
         if not isinstance(page, Page):
             return
-        for command in context.commands.available(page).values():
-            name_rank = rank(typed, command.name) if command.args else None
+        for command in get_context(self.app).commands.available(page).values():
+            if not command.args:
+                continue
+            name_rank = rank(typed, command.name)
             if name_rank is not None:
                 open_line = partial(page.open_command_line, f"{command.name} ")
                 yield Hit(_SCORES[name_rank], Content(f":{usage(command)}"), open_line, command.name, command.help)
@@ -67,20 +83,25 @@ class PaletteScreen(CommandPalette):
 
     def _refresh_command_list(self, command_list: CommandList, commands: list[Command], clear_current: bool) -> None:
         """Put the hint of each entry beside it instead of below it."""
+        entry_width = min(_MAX_ENTRY_WIDTH, self.size.width - _FRAME_WIDTH)
         compact = []
         for entry in commands:
-            title, *hint = cast("Content", entry.prompt).split("\n")
-            space = min(76, self.size.width - 8) - sum(part.cell_length for part in (title, *hint))
-            compact.append(Command(Content(" " * max(2, space)).join([title, *hint]), entry.hit, entry.id))
+            lines = cast("Content", entry.prompt).split("\n")  # the title, and the hint if there is one
+            free_cells = entry_width - sum(line.cell_length for line in lines)
+            gap = Content(" " * max(2, free_cells))
+            compact.append(Command(gap.join(lines), entry.hit, entry.id))
         super()._refresh_command_list(command_list, compact, clear_current)
 
     @work(exclusive=True, group=CommandPalette._GATHER_COMMANDS_GROUP)
     async def _gather_commands(self, search_value: str) -> None:
-        # Keys typed while the palette closes start a search in widgets that are already removed.
+        """Run Textual's search, but not in a palette that is closing.
+
+        Keys typed while the palette closes start a search in widgets that are already removed.
+        """
         search: Any = CommandPalette._gather_commands
         if self.is_current:
             with contextlib.suppress(NoMatches):
-                await search.__wrapped__(self, search_value)
+                await search.__wrapped__(self, search_value)  # without its `@work`: this method is the worker
 
     def _action_command_list(self, action: str) -> None:
         # Paging raises KeyError while the list is being rebuilt.

@@ -1,4 +1,11 @@
-"""The `FleetSource` interface over a recording. Files are read in a thread, and every operation that needs a node is refused."""
+"""Show a recording in the dashboard as if it were a live fleet.
+
+`Replay` has the members of a `FleetCore` that the screens use; see `FleetSource`. Files are read in a thread, and every
+operation that needs a node is refused.
+
+A recording stores values in tiers, each with its own step, which is the seconds between two values. A stretch is the
+part of a recording that is loaded into memory.
+"""
 
 from __future__ import annotations
 
@@ -45,28 +52,40 @@ class Replay:
     def __init__(self, path: Path, settings: Settings, nodes: Mapping[str, Node] | None = None) -> None:
         """`nodes` defaults to all nodes in the recording."""
         self.path = path
-        self.access = self.live = self.selector = self.queries = self.alerts = self
-        """The screens use a replay in place of a `FleetCore`, and of these objects of it."""
+
+        # The screens use a replay in place of a `FleetCore`, and also in place of these objects of it.
+        self.access = self
+        self.live = self
+        self.selector = self
+        self.queries = self
+        self.alerts = self
+
         self.time = 0.0
         """The displayed time."""
         self.target = 0.0
         """The latest requested time. Relative seeks start here, so that no key is lost while `time` catches up."""
-        self.since = self.until = 0.0
+        self.since = 0.0
+        """The start of the recording."""
+        self.until = 0.0
+        """The end of the recording."""
         self.step = float(FINE.step)
         """Seconds between values at the current position."""
         self.alarms: Sequence[float] = ()
         """The times of alerts."""
+
         guard = replace(settings.guard, read_only=True)
         intervals = replace(settings.intervals, fast=self.step, ping=self.step)
         self.settings = replace(settings, guard=guard, intervals=intervals)
         self.set_nodes(nodes or {})
+
         self._statuses: Mapping[str, Status] = {}
         self._recording: Recording | None = None
         self._stretch: RecordingSlice | None = None
         self._tier: StorageTier = FINE
         self._log: Sequence[Event] = ()
-        self._log_since = self._log_until = 0.0
-        """The time range for which `_log` is valid."""
+        """The latest events, which are valid from `_log_since` to `_log_until`."""
+        self._log_since = 0.0
+        self._log_until = 0.0
         self._thread = ThreadPoolExecutor(1, "replay")
         self._closed = asyncio.Event()
         self._moving: asyncio.Task[None] | None = None
@@ -82,6 +101,7 @@ class Replay:
         self._thread.submit(self._open).result()
 
     def _open(self) -> None:
+        """Open the recording, unless it is open, and read its period, its nodes and the times of its alerts."""
         if self._recording is not None:
             return
         recording = Recording.open(self.path)
@@ -103,34 +123,47 @@ class Replay:
         return asyncio.shield(self._moving)
 
     async def _move(self) -> None:
+        """Load the requested time, and repeat that if another time was requested meanwhile."""
         try:
-            while (target := self.target) != self.time:
+            while self.target != self.time:
+                target = self.target
                 self._statuses, self._log = await self._in_thread(self._load_state, target)
                 self.time = target
         finally:
             self.target = self.time
 
     def _load_state(self, time: float) -> tuple[Mapping[str, Status], Sequence[Event]]:
-        assert self._recording is not None
+        """Return the status of each recorded node and the latest events at a time. This runs in the thread."""
+        recording = self._recording
+        assert recording is not None
+        recorded_nodes = recording.nodes
+
         stretch = self._stretch
-        known = self._recording.nodes
-        if stretch is None or not stretch.since <= time < stretch.until or not self._has_past(stretch, time):
-            tier = self._tier = self._recording.tier(FINE.step, time)
-            stretch = self._recording.load_slice(time - PAST_VALUES * tier.step, time + READ_AHEAD * tier.step, tier)
+        if stretch is None or not self._is_loaded(stretch, time):
+            tier = recording.tier(FINE.step, time)
+            self._tier = tier
+            stretch = recording.load_slice(time - PAST_VALUES * tier.step, time + READ_AHEAD * tier.step, tier)
             self._stretch = stretch
             self.step = float(tier.step)
-        statuses = {
-            name: replace(stretch.status(name, time), node=node) for name, node in self.nodes.items() if name in known
-        }
+
+        statuses = {}
+        for name, node in self.nodes.items():
+            if name in recorded_nodes:
+                statuses[name] = replace(stretch.status(name, time), node=node)
+
         log = self._log
         if not self._log_since <= time < self._log_until:
-            log = self._recording.newest(time, MAX_EVENTS)
-            self._log_since, self._log_until = time, self._recording.next_event(time)
+            log = recording.newest(time, MAX_EVENTS)
+            self._log_until = recording.next_event(time)
+            self._log_since = time
         return statuses, log
 
-    def _has_past(self, stretch: RecordingSlice, time: float) -> bool:
-        """Whether enough past values are loaded for plots. After a jump back they may not be."""
-        return time - stretch.since >= min(PAST_VALUES * stretch.step, time - self.since)
+    def _is_loaded(self, stretch: RecordingSlice, time: float) -> bool:
+        """Whether a stretch has a time, and enough values before it for plots. After a jump back, it may not."""
+        if not stretch.since <= time < stretch.until:
+            return False
+        needed_past = min(PAST_VALUES * stretch.step, time - self.since)
+        return time - stretch.since >= needed_past
 
     def covers(self, time: float) -> bool:
         """Whether the recording has data at this time."""
@@ -142,12 +175,14 @@ class Replay:
         return next((since for since, _ in spans if since > time), None)
 
     def alarm_after(self, time: float) -> float | None:
-        at = bisect_right(self.alarms, time)
-        return self.alarms[at] if at < len(self.alarms) else None
+        """The time of the next alert, if any."""
+        index = bisect_right(self.alarms, time)
+        return self.alarms[index] if index < len(self.alarms) else None
 
     def alarm_before(self, time: float) -> float | None:
-        at = bisect_left(self.alarms, time)
-        return self.alarms[at - 1] if at else None
+        """The time of the previous alert, if any."""
+        index = bisect_left(self.alarms, time)
+        return self.alarms[index - 1] if index > 0 else None
 
     async def _in_thread(self, work: Callable[..., Result], *arguments: Any) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
@@ -161,6 +196,7 @@ class Replay:
             await self.seek(self.since)
 
     async def close(self) -> None:
+        """Close the recording and stop a seek in progress. This does not wait for the thread."""
         if self._closed.is_set():
             return
         self._closed.set()
@@ -171,13 +207,14 @@ class Replay:
             await asyncio.gather(self._moving, return_exceptions=True)
 
     async def events(self) -> AsyncIterator[Event]:
-        """Yields nothing: the caller of `seek` refreshes the screen."""
+        """Wait until the replay is closed, and yield nothing. The caller of `seek` refreshes the screen."""
         await self._closed.wait()
-        none: tuple[Event, ...] = ()
-        for event in none:
+        no_events: tuple[Event, ...] = ()
+        for event in no_events:  # the `yield` makes this a generator
             yield event
 
     def status(self, name: str) -> Status:
+        """A node's status at the current position. It is pending if nothing was recorded."""
         status = self._statuses.get(name)
         if status is not None:
             return status
@@ -206,20 +243,25 @@ class Replay:
 
     @property
     def ping_method(self) -> PingMethod:
-        return next((status.trips.method for status in self._statuses.values()), PingMethod.ICMP)
+        """How the nodes were pinged, judged by the first one."""
+        statuses = iter(self._statuses.values())
+        first = next(statuses, None)
+        return PingMethod.ICMP if first is None else first.trips.method
 
     def explain_verdict(self, name: str) -> Sequence[ReasonDetail]:
         return ()  # only verdicts are recorded, not rule evaluations
 
     def mutes(self) -> Sequence[Mute]:
         """The mutes that were active at the current position."""
-        return [mute for status in self._statuses.values() if (mute := status.verdict.mute) is not None]
+        mutes = [status.verdict.mute for status in self._statuses.values()]
+        return [mute for mute in mutes if mute is not None]
 
     async def stored_posture(
         self, on_error: Callable[[StateError], None] | None = None
     ) -> AsyncIterator[PostureReport]:
-        none: tuple[PostureReport, ...] = ()
-        for report in none:
+        """Yield nothing, because a recording has no posture reports."""
+        no_reports: tuple[PostureReport, ...] = ()
+        for report in no_reports:  # the `yield` makes this a generator
             yield report
 
     @property
@@ -243,7 +285,13 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
-    audit = services = files = forwards = changes = operations = jobs
+    # Reading any of these properties is refused, like reading `jobs`.
+    audit = jobs
+    services = jobs
+    files = jobs
+    forwards = jobs
+    changes = jobs
+    operations = jobs
 
     def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
@@ -251,8 +299,21 @@ class Replay:
     async def _refuse_later(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
-    retry = playbooks = playbook_runs = logs = _refuse
-    top = list_uses = journal = containers = posture = reload = mute = unmute = find_sudo_password = _refuse_later
+    retry = _refuse
+    playbooks = _refuse
+    playbook_runs = _refuse
+    logs = _refuse
+
+    # These are coroutines in a live fleet, so they are refused when they are awaited.
+    top = _refuse_later
+    list_uses = _refuse_later
+    journal = _refuse_later
+    containers = _refuse_later
+    posture = _refuse_later
+    reload = _refuse_later
+    mute = _refuse_later
+    unmute = _refuse_later
+    find_sudo_password = _refuse_later
 
 
 def _without_intervals(node: Node) -> Node:

@@ -21,34 +21,39 @@ if TYPE_CHECKING:
     from ..fleet.core import FleetCore
 
 INTERVAL = 2.0
+"""Seconds between reads of the settings file."""
 _LIVE = ("theme", "columns", "views", "shell")
 """The settings of `[dashboard]` that apply at once."""
 
 
 async def follow_settings(context: DashboardContext, home: FleetScreen, load: Callable[[], Settings]) -> None:
-    """Poll, because editors replace the file. It is small, and parsing it tells what has changed."""
-    seen: Settings | str = await asyncio.to_thread(_try, load)
-    applied = seen if isinstance(seen, Settings) else context.feed.fleet.settings
+    """Apply each change of the settings file, and tell the user. This runs until it is cancelled.
+
+    The file is polled, because editors replace it. It is small, and parsing it tells what has changed.
+    """
+    last_loaded = await asyncio.to_thread(_load_or_explain, load)
+    applied = last_loaded if isinstance(last_loaded, Settings) else context.feed.fleet.settings
     while True:
         await wait_for_tick(INTERVAL)
-        loaded = await asyncio.to_thread(_try, load)
-        if loaded == seen:
+        loaded = await asyncio.to_thread(_load_or_explain, load)
+        if loaded == last_loaded:
             continue
-        seen = loaded
+        last_loaded = loaded
+
         try:
             if isinstance(loaded, str):
                 raise GridtuiError(loaded)
-            waiting = _apply(context, home, applied, loaded)
-            applied = loaded
+            needing_restart = _apply(context, home, applied, loaded)
         except GridtuiError as error:
             context.app.notify(plain(str(error)), title="Settings not reloaded", severity="error", timeout=10)
-        else:
-            context.app.notify(
-                f"restart to apply {', '.join(waiting)}" if waiting else "applied", title="Settings reloaded"
-            )
+            continue
+        applied = loaded
+        message = "restart to apply " + ", ".join(needing_restart) if needing_restart else "applied"
+        context.app.notify(message, title="Settings reloaded")
 
 
-def _try(load: Callable[[], Settings]) -> Settings | str:
+def _load_or_explain(load: Callable[[], Settings]) -> Settings | str:
+    """Return the settings, or the error message if they cannot be loaded."""
     try:
         return load()
     except GridtuiError as error:
@@ -56,7 +61,10 @@ def _try(load: Callable[[], Settings]) -> Settings | str:
 
 
 def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Settings) -> list[str]:
-    """Return the changed settings that need a restart. Raises GridtuiError before anything changes."""
+    """Apply the new settings as far as possible. Return the names of the changed settings that need a restart.
+
+    If the new settings are invalid, raise GridtuiError before anything changes.
+    """
     app = context.app
     fleet = cast("FleetCore", context.feed.fleet)
     wanted = new.dashboard
@@ -66,22 +74,25 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
             f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
         )
     views = ViewStore(wanted.views, context.storage)
-    live = ["dashboard"]
+
+    handled_sections = ["dashboard"]
     if new.thresholds != old.thresholds and fleet.live.set_thresholds(new.thresholds):
-        live.append("thresholds")
-    own = replace(fleet.settings.dashboard, **{name: getattr(wanted, name) for name in _LIVE})
-    fleet.access.settings = replace(fleet.settings, dashboard=own)
+        handled_sections.append("thresholds")
+    live_values = {name: getattr(wanted, name) for name in _LIVE}
+    dashboard = replace(fleet.settings.dashboard, **live_values)
+    fleet.access.settings = replace(fleet.settings, dashboard=dashboard)
     context.views = views
     if wanted.theme != old.dashboard.theme:
         app.theme = wanted.theme
     if wanted.columns != old.dashboard.columns:
         home.views.show_columns(wanted.columns)
-    return _list_changes(old, new, live) + [f"dashboard.{name}" for name in _list_changes(old.dashboard, wanted, _LIVE)]
+
+    needing_restart = _list_changes(old, new, ignored=handled_sections)
+    needing_restart += [f"dashboard.{name}" for name in _list_changes(old.dashboard, wanted, ignored=_LIVE)]
+    return needing_restart
 
 
 def _list_changes(old: Any, new: Any, ignored: Container[str]) -> list[str]:
-    return [
-        field.name
-        for field in fields(old)
-        if field.name not in ignored and getattr(old, field.name) != getattr(new, field.name)
-    ]
+    """Return the names of the fields in which two dataclass objects differ."""
+    names = [field.name for field in fields(old) if field.name not in ignored]
+    return [name for name in names if getattr(old, name) != getattr(new, name)]

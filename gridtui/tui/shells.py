@@ -1,4 +1,8 @@
-"""Interactive shells on nodes: the system's ssh, in the dashboard's terminal or in tmux windows and panes. Monitoring continues meanwhile."""
+"""Open interactive shells on nodes with the system's ssh. Monitoring continues meanwhile.
+
+A shell runs in the foreground of the dashboard's terminal, or in a window of the surrounding tmux session. Panes are
+several shells side by side that get the same keys. A foreground shell is "stopped" while it is suspended with Ctrl-Z.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,8 @@ NEEDS_TERMINAL = "not available in a browser: this needs a terminal"
 
 @dataclass(slots=True)
 class ShellSession:
+    """One shell that the dashboard has opened on a node. It may have ended."""
+
     node: str
     started: float
     mode: str
@@ -63,10 +69,12 @@ class Shells:
         self._refuses = refuses
         self.opened: list[ShellSession] = []
         self._busy = False
+        """Whether shells are being opened, or one runs in the foreground."""
         self._has_terminal = asyncio.Event()
         """Set while the dashboard has the terminal."""
         self._has_terminal.set()
         self._unwatch: list[Callable[[], None]] = []
+        """For each tmux window, the function that stops watching it."""
         self._foreground: ForegroundProgram | None = None
         self.run_shell: Callable[[ShellSession, Sequence[str], str], Awaitable[int | None]] = self._run_shell
         """Runs a shell in the foreground. Tests without a terminal replace it."""
@@ -87,22 +95,29 @@ class Shells:
     def open_panes(self, names: Sequence[str]) -> None:
         """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
         fleet = self._feed.source
-        usable = (None, Layer.EXPORTER)
-        down = [name for name in names if name not in fleet.nodes or fleet.live.status(name).reach.failed not in usable]
+        down = [name for name in names if not self._is_reachable(name)]
         up = [name for name in names if name not in down]
         limit = tmux.count_fitting_panes(*self._app.size)
-        if not up:
-            self._notify(
-                f"cannot open panes: {fleet.fold(down)} unreachable" if down else "no nodes selected", "warning"
-            )
+
+        if not names:
+            self._notify("no nodes selected", "warning")
+        elif not up:
+            self._notify(f"cannot open panes: {fleet.fold(down)} unreachable", "warning")
         elif len(up) > limit:
-            fix = "mark fewer nodes" + ", enlarge the terminal" * (len(up) <= tmux.MAX_PANES)
+            fix = "mark fewer nodes"
+            if len(up) <= tmux.MAX_PANES:
+                fix += ", enlarge the terminal"
             self._notify(f"too many panes: {len(up)}, at most {limit} fit; {fix} or use exec", "warning")
         elif down:
             lines = [(f"unreachable: {fleet.fold(down)}", "warning"), (f"panes on {fleet.fold(up)}", "strong")]
             confirm(self._app, "Open panes without the unreachable nodes?", lines, lambda: self._begin(up, panes=True))
         else:
             self._begin(up, panes=True)
+
+    def _is_reachable(self, name: str) -> bool:
+        """Whether a node is in the inventory and SSH is not known to fail. A failed exporter does not affect SSH."""
+        fleet = self._feed.source
+        return name in fleet.nodes and fleet.live.status(name).reach.failed in (None, Layer.EXPORTER)
 
     def reopen(self, shell: ShellSession) -> None:
         """Switch to a shell that is still open, or open a new one on its node."""
@@ -115,20 +130,23 @@ class Shells:
 
     @property
     def _in_windows(self) -> bool:
+        """Whether shells open in tmux windows, and not in the dashboard's terminal."""
         mode = self._feed.source.settings.dashboard.shell
         return mode == "tmux" or (mode == "auto" and tmux.in_tmux())
 
     def _begin(self, names: Sequence[str], panes: bool = False) -> None:
+        """Open shells in a worker, unless the previous ones are still being opened."""
         if not self._busy:
             self._busy = True
             self._app.run_worker(self._open(tuple(names), panes), group="shells")
 
     async def _open(self, names: Sequence[str], panes: bool) -> None:
+        """Open the shells as panes, in tmux windows, or one after the other in the foreground."""
         try:
-            stopped = len(names) == 1 and self._stopped(names[0]) is not None
+            resumes_stopped_shell = len(names) == 1 and self._find_stopped(names[0]) is not None
             if panes:
                 await self._open_panes(names)
-            elif self._in_windows and not stopped:
+            elif self._in_windows and not resumes_stopped_shell:
                 await self._open_windows(names)
             else:
                 await self._open_in_turn(names)
@@ -136,7 +154,8 @@ class Shells:
             self._busy = False
             self._app.drop_typing(False)
 
-    async def _command(self, name: str) -> list[str] | None:
+    async def _build_ssh_command(self, name: str) -> list[str] | None:
+        """Return the command that opens a shell on a node. If there is none, show the reason and return None."""
         try:
             if is_simulated(self._feed.source.nodes[name]):
                 raise UsageError("simulated nodes have no shell")
@@ -152,27 +171,34 @@ class Shells:
         self._app.notify(text.plain(message), severity=severity, timeout=6)
 
     def _end(self, shell: ShellSession, status: int | None = None) -> None:
-        shell.status, shell.ended = status, self._feed.now()
+        """Record that a shell has ended, and sample its node again, because the user may have changed it."""
+        shell.status = status
+        shell.ended = self._feed.now()
         self._feed.fleet.live.refresh([shell.node])
 
     # ---- tmux windows ----
 
     async def _open_windows(self, names: Sequence[str]) -> None:
-        for at, name in enumerate(names):
-            argv = await self._command(name)
+        """Open a tmux window for each node, and switch to the first.
+
+        If tmux fails and the setting `dashboard.shell` is `auto`, open the remaining shells in the foreground.
+        """
+        for index, name in enumerate(names):
+            argv = await self._build_ssh_command(name)
             if argv is None:
                 continue
             try:
-                window = await tmux.new_window(argv, name, _tmux_variables(), behind=at > 0)
+                window = await tmux.new_window(argv, name, _tmux_variables(), behind=index > 0)
             except UsageError as error:
                 self._notify(str(error), "warning")
                 if self._feed.source.settings.dashboard.shell == "auto":
-                    await self._open_in_turn(names[at:])
+                    await self._open_in_turn(names[index:])
                 return
             self._track_window(name, window)
-        self._notify(f"{plural(len(names), 'shell')} in tmux")
+        self._notify(plural(len(names), "shell") + " in tmux")
 
     def _track_window(self, name: str, window: tmux.TmuxWindow) -> None:
+        """Record a shell in a tmux window, and end it when the window closes."""
         shell = ShellSession(name, self._feed.now(), "tmux", window=window)
         self.opened.append(shell)
         self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
@@ -186,25 +212,27 @@ class Shells:
     # ---- panes ----
 
     async def _open_panes(self, names: Sequence[str]) -> None:
+        """Create a pane for each node, and show them in a tmux window or in the foreground."""
         commands = {}
         for name in names:
-            argv = await self._command(name)
+            argv = await self._build_ssh_command(name)
             if argv is None:
                 return  # the panes would hide the message that a node is missing
             commands[name] = argv
+
         session = tmux.PaneSession()
         window = None
         shells: list[ShellSession] = []
         try:
-            show = await session.create(commands, _tmux_variables())
+            viewer = await session.create(commands, _tmux_variables())
             if self._in_windows:
-                window = await tmux.new_window(show, "panes", _tmux_variables(), behind=False)
+                window = await tmux.new_window(viewer, "panes", _tmux_variables(), behind=False)
                 for name in names:
                     self._track_window(name, window)
             else:
                 shells = [ShellSession(name, self._feed.now(), "here") for name in names]
                 self.opened += shells
-                status = await self.run_foreground(show)
+                status = await self.run_foreground(viewer)
                 if status:
                     self._notify(f"tmux exited with status {status}", "warning")
         except UsageError as error:
@@ -217,62 +245,80 @@ class Shells:
 
     # ---- foreground ----
 
-    def _stopped(self, name: str) -> ShellSession | None:
-        return next((session for session in reversed(self.opened) if session.node == name and session.stopped), None)
+    def _find_stopped(self, name: str) -> ShellSession | None:
+        """Return the newest suspended shell on a node, if there is one."""
+        for shell in reversed(self.opened):
+            if shell.node == name and shell.stopped:
+                return shell
+        return None
 
     async def _open_in_turn(self, names: Sequence[str]) -> None:
-        for at, name in enumerate(names):
-            shell = self._stopped(name)
-            argv: Sequence[str] = ()
+        """Run a shell on each node in the foreground, one after the other. A suspended shell is resumed."""
+        for number, name in enumerate(names, 1):
+            shell = self._find_stopped(name)
+            argv: Sequence[str] = ()  # a suspended shell already has its process
             if shell is None:
-                command = await self._command(name)
+                command = await self._build_ssh_command(name)
                 if command is None:
                     continue
                 argv = command
                 shell = ShellSession(name, self._feed.now(), "here")
                 self.opened.append(shell)
-            progress = f" ({at + 1} of {len(names)})" if len(names) > 1 else ""
-            shell.stopped = False
-            try:
-                status = await self.run_shell(shell, argv, f"gridtui: shell on {text.plain(name)}{progress}")
-            except UsageError as error:
-                self._end(shell)
-                self._notify(str(error), "warning")
+
+            banner = f"gridtui: shell on {text.plain(name)}"
+            if len(names) > 1:
+                banner += f" ({number} of {len(names)})"
+            should_continue = await self._run_and_report(shell, argv, banner)
+            if not should_continue:
                 return
-            if status is None:
-                shell.stopped = True
-                self._notify(f"the shell on {name} is suspended: open it again to resume")
-                return
-            self._end(shell, status)
-            message = describe_exit(name, status)
-            if message is not None:
-                self._notify(message, "warning")
-            if status == -signal.SIGINT:
-                return  # Ctrl-C while connecting also skips the remaining nodes
+
+    async def _run_and_report(self, shell: ShellSession, argv: Sequence[str], banner: str) -> bool:
+        """Run a shell in the foreground, and tell the user if it ends abnormally. Return whether to open the next."""
+        shell.stopped = False
+        try:
+            status = await self.run_shell(shell, argv, banner)
+        except UsageError as error:
+            self._end(shell)
+            self._notify(str(error), "warning")
+            return False
+        if status is None:
+            shell.stopped = True
+            self._notify(f"the shell on {shell.node} is suspended: open it again to resume")
+            return False
+
+        self._end(shell, status)
+        message = describe_exit(shell.node, status)
+        if message is not None:
+            self._notify(message, "warning")
+        return status != -signal.SIGINT  # Ctrl-C while connecting also skips the remaining nodes
 
     async def _run_shell(self, shell: ShellSession, argv: Sequence[str], banner: str) -> int | None:
+        """Start or resume a shell in this terminal. Return its exit status, or None if it was suspended."""
         shell.program = shell.program or ForegroundProgram(argv)
         with self._release_terminal(shell.program):
             os.write(2, f"{banner}; exit to return to the dashboard\r\n".encode())
             return await shell.program.run()
 
     async def run_foreground(self, argv: Sequence[str]) -> int:
-        """Hand the terminal to a local program and return its exit status, or -n after signal n. Call it from a worker.
+        """Hand the terminal to a local program, and return its exit status, or -n after signal n.
 
-        Cancellation terminates the program. Raises UsageError if it cannot start.
+        Call it from a worker. Cancellation terminates the program. Raises UsageError if it cannot start.
         """
         program = ForegroundProgram(argv)
         with self._release_terminal(program):
-            while (status := await program.run()) is None:
-                pass  # undo Ctrl-Z: no key could resume the program
+            status = await program.run()
+            while status is None:  # it was suspended with Ctrl-Z, but no key could resume it
+                status = await program.run()
         return status
 
     @contextlib.contextmanager
     def _release_terminal(self, program: ForegroundProgram) -> Iterator[None]:
+        """Suspend the dashboard while a program uses the terminal. Raises UsageError if that is not possible."""
         if not self._app.can_suspend:
             raise UsageError(NEEDS_TERMINAL if self._app.in_browser else "cannot run a program in this terminal")
         if self._foreground is not None:
             raise UsageError("another program is using the terminal")
+
         self._foreground = program
         failure: Exception | None = None
         self._has_terminal.clear()
@@ -314,7 +360,8 @@ class Shells:
             if shell.program is not None:
                 await shell.program.reap()
             if shell.open and shell.window is None:
-                shell.stopped, shell.ended = False, self._feed.now()
+                shell.stopped = False
+                shell.ended = self._feed.now()
 
 
 def is_simulated(node: Node) -> bool:
@@ -332,8 +379,8 @@ def describe_exit(name: str, status: int) -> str | None:
         return f"{name}: ssh exited with status {SSH_FAILED}: the connection failed or was lost"
     if status < 0:
         try:
-            word = signal.Signals(-status).name
+            signal_name = signal.Signals(-status).name
         except ValueError:
-            word = f"signal {-status}"
-        return f"{name}: the shell was terminated by {word}"
+            signal_name = f"signal {-status}"
+        return f"{name}: the shell was terminated by {signal_name}"
     return None
