@@ -19,7 +19,8 @@ from gridtui.tui.kit.lines import Lines
 
 from .fakes.jobs import OPEN_QUEUES
 
-# Textual's pilot polls for idleness twice per key in steps of 20 ms, which was half the run time. Tests wait for slow work explicitly.
+# Textual's pilot polls for idleness twice per key in steps of 20 ms, which was half the run time. Tests wait for slow
+# work explicitly.
 _wait.SLEEP_GRANULARITY = 0.01
 
 

@@ -49,7 +49,10 @@ TEXTS = {
 
 
 def width(text: str) -> int:
-    """Cells in a terminal that looks at one character at a time, as most do (wcwidth(3)); conjoining Hangul vowels take none."""
+    """Cells in a terminal that looks at one character at a time, as most do (wcwidth(3)).
+
+    Conjoining Hangul vowels take none.
+    """
     return sum(_cells(char) for char in text)
 
 

@@ -83,7 +83,10 @@ class PseudoTerminal:
         os.write(self._master, keys.encode())
 
     def stop_reading(self) -> None:
-        """Simulate a frozen window or a dead link, with a full buffer: the dashboard sends too little to fill it soon."""
+        """Simulate a frozen window or a dead link, with a full buffer.
+
+        The dashboard sends too little to fill it soon.
+        """
         termios.tcflow(self._slave, termios.TCOOFF)
         self._reads = False
 

@@ -31,7 +31,10 @@ def make_dashboard(fleet: FakeFleet | None = None, banner: str = "") -> Dashboar
 
 
 async def until(pilot: Pilot[Any] | None, what: Callable[[], object]) -> None:
-    """Wait for a condition and the following repaint. On timeout, fail with the condition's source and the screen's text."""
+    """Wait for a condition and the following repaint.
+
+    On timeout, fail with the condition's source and the screen's text.
+    """
 
     async def look() -> bool:
         if what():
@@ -73,7 +76,10 @@ async def type_text(pilot: Pilot[Any], text: str) -> None:
 
 
 def list_idle_fields(app: App[Any]) -> list[Input]:
-    """The fields that invite typing although keys are shortcuts. The help keeps its search in view; it changes nothing."""
+    """The fields that invite typing although keys are shortcuts.
+
+    The help keeps its search in view; it changes nothing.
+    """
     if isinstance(app.focused, Input) or isinstance(app.screen, HelpScreen):
         return []
     return [widget for widget in app.screen._compositor.visible_widgets if isinstance(widget, Input)]

@@ -1,6 +1,7 @@
 """What must hold on every screen.
 
-An image of each screen is kept (SVG, in one of the themes), and its text at two more sizes. Look at the changes before you accept them:
+An image of each screen is kept (SVG, in one of the themes), and its text at two more sizes. Look at the changes before
+you accept them:
 
     .venv/bin/pytest tests/tui/test_every_screen.py --snapshot-update
 """
@@ -45,9 +46,12 @@ KEYS = sorted({key for action in REGISTRY if action.changes for key in action.ke
 ASKED = {"alerts-silence", "cancel", "confirm"}
 """Confirmations that a read-only dashboard would never have opened."""
 QUICK = {*SCREEN_CLASSES, "map", "board", "replay", "node-journal", "node-containers", "exec-diff", "jobs-narrowed"}
-"""Scenes whose image the quick tier compares: one for each screen, and the views that look like screens of their own."""
+"""Scenes whose image the quick tier compares: one per screen, and the views that look like screens of their own."""
 PAGES = ("fleet-wrong-filter", "node-journal", "exec", "jobs", "activity")
-"""All pages inherit commands, help and activity. These differ in what has the focus: a prompt, a subview, panes, a table, the activity itself."""
+"""All pages inherit commands, help and activity.
+
+These differ in what has the focus: a prompt, a subview, panes, a table, the activity itself.
+"""
 
 
 class Svg(SingleFileSnapshotExtension):

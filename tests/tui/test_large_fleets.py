@@ -46,7 +46,10 @@ async def test_five_thousand_rows() -> None:
 @pytest.mark.parametrize("group", ["", "state"])
 @pytest.mark.parametrize("look", ["1", "2", "3"])
 async def test_nodes_that_come_and_go(look: str, group: str) -> None:
-    """A third of all goes down at once, then another, and all come back: the cursor stays on its node, and the counts are right."""
+    """A third of all goes down at once, then another, and all come back.
+
+    The cursor stays on its node, and the counts are right.
+    """
     fleet = FakeFleet(300)
     fleet.advance(1)
     names = list(fleet.nodes)

@@ -1,4 +1,7 @@
-"""A shell on a node, in a real terminal and over a real sshd: whatever ssh does, the terminal and the dashboard are as before."""
+"""A shell on a node, in a real terminal and over a real sshd.
+
+Whatever ssh does, the terminal and the dashboard are as before.
+"""
 
 from __future__ import annotations
 

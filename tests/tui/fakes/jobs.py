@@ -42,7 +42,10 @@ from gridtui.jobs.queue import DispatcherInfo, NodeRestriction, Queue, Submissio
 from gridtui.jobs.spec import Submission
 
 OPEN_QUEUES = contextlib.ExitStack()
-"""Closed after each test, and at the end of a program. Only `serve` closes a dashboard's fleet, and Pilot tests do not call it."""
+"""Closed after each test, and at the end of a program.
+
+Only `serve` closes a dashboard's fleet, and Pilot tests do not call it.
+"""
 atexit.register(OPEN_QUEUES.close)
 
 

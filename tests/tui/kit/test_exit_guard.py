@@ -62,7 +62,8 @@ def test_a_stalled_terminal(way: str, status: int) -> None:
     with PseudoTerminal(*LIVE) as terminal:
         terminal.wait_for("12 nodes", "connection refused")
         terminal.stop_reading()
-        # The first frames fill what the kernel keeps for the terminal. (No Escape: with the q after it, it could be read as Alt+Q.)
+        # The first frames fill what the kernel keeps for the terminal. (No Escape: with the q after it, it could be
+        # read as Alt+Q.)
         for _ in range(30):
             terminal.type("21")
         terminal.wait_until(lambda: terminal.is_full, "the terminal's buffer did not fill")

@@ -33,7 +33,10 @@ pytestmark = pytest.mark.timeout(120)
 
 
 def flood(rates: list[float], round_trip: float) -> tuple[FramePacer, float, float]:
-    """Simulate endless output for 20 s at each rate. Return the longest queue in seconds and the bytes per second at the end."""
+    """Simulate endless output for 20 s at each rate.
+
+    Return the pacer, the longest queue in seconds and the bytes per second at the end.
+    """
     pacer = FramePacer()
     pacer.note_round_trip(round_trip)
     replies: deque[tuple[int, float]] = deque()

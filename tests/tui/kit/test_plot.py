@@ -1,4 +1,7 @@
-"""Charts: scales, legends, lost pings, letters and marks. tests/monitor/test_timeline.py compares their dots with the samples."""
+"""Charts: scales, legends, lost pings, letters and marks.
+
+tests/monitor/test_timeline.py compares their dots with the samples.
+"""
 
 import math
 from dataclasses import replace

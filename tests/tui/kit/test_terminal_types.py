@@ -36,7 +36,8 @@ def test_one_line_where_the_cursor_cannot_be_moved(
         assert terminal.status(30) == 2
         terminal.wait_for(f"{check}`")
         assert terminal.output.decode() == (
-            f"error: cannot draw the dashboard: TERM is `{environment['TERM']}`, a terminal that cannot move its cursor; "
+            f"error: cannot draw the dashboard: TERM is `{environment['TERM']}`, "
+            "a terminal that cannot move its cursor; "
             f"fix: {fix}, or use `{check}`\r\n"
         )
 
