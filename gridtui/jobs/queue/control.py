@@ -1,6 +1,8 @@
-"""User requests behind `Queue`: cancel, retry, hold, release and prioritise.
+"""The rules for what users ask of jobs: cancel, retry, hold, release and prioritise.
 
-Waiting jobs change at once. For jobs on nodes the request is stored in the column `wish`, and the dispatcher applies it.
+Waiting jobs change at once. For a job that a node or a scheduler has, the *request* is stored in the column `wish`, and
+the dispatcher carries it out. An id without an index means all jobs of its submission. The functions return the jobs
+that they have changed, and raise UsageError for an unknown id.
 """
 
 from __future__ import annotations
@@ -21,94 +23,150 @@ _RETRYABLE = (JobState.FAILED, JobState.CANCELLED, JobState.LOST)
 
 
 def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") -> list[JobId]:
+    """Cancel waiting jobs, and store `request`, which is "cancel" or "interrupt", for the active ones."""
+    assignments = "why = 'cancelled', ended = ?, wish = ''"
     changed = []
     for id in _validate_ids(tx, ids):
-        ended = _change_state(
-            tx, id, _WAITING, JobState.CANCELLED, "why = 'cancelled', ended = ?, wish = ''", (tx.now,)
-        )
-        if ended:
+        cancelled = _change_state(tx, id, _WAITING, JobState.CANCELLED, assignments, (tx.now,))
+        if cancelled:
             flag_unconfirmed(tx, *_where(id))
             tx.record_end(id.number, tx.now)
-        changed += ended + _store_request(tx, id, request, "wish <> 'cancel'")
+        changed += cancelled
+        changed += _store_request(tx, id, request, only="wish <> 'cancel'")
     return changed
 
 
 def retry(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
-    changed = []
+    """Queue failed, cancelled and lost jobs again, and end the delays of jobs that wait for a retry."""
     # Dependencies have lower numbers and must be retried first.
-    for id in _validate_ids(tx, sorted(ids, key=lambda id: (id.number, element_of(id)))):
-        where, values = _where(id)
-        if not tx.cursor.execute(
-            f"SELECT 1 FROM job WHERE {where} AND (state IN (?, ?, ?) OR state = ? AND not_before > ?) LIMIT 1",
-            (*values, *_RETRYABLE, JobState.QUEUED, tx.now),
-        ).fetchone():
+    in_order = sorted(ids, key=lambda id: (id.number, element_of(id)))
+    changed = []
+    for id in _validate_ids(tx, in_order):
+        if not _has_retryable_jobs(tx, id):
             continue
         reason = submissions.recheck_dependencies(tx, id.number)
         if reason:
             raise UsageError(f"{id} {reason}", hint="retry the dependency first, or resubmit without it")
-        # Ignore late results of lost attempts: the inputs may have changed since.
-        tx.cursor.execute(
-            f"UPDATE attempt SET lost = 0 WHERE {where} AND lost = 1 AND (number, element) IN"
-            f" (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))",
-            (*values, *values, *_RETRYABLE),
-        )
-        # The cause of refused starts may have been repaired, so they no longer count.
-        tx.cursor.execute(
-            f"UPDATE attempt SET bad = 0 WHERE {where} AND bad = 1 AND cause = ? AND (number, element) IN"
-            f" (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))",
-            (*values, Cause.REFUSED, *values, *_RETRYABLE),
-        )
+
+        _forget_losses_and_refusals(tx, id)
         fresh = "failures = 0, losses = 0, exit = NULL, why = '', started = NULL, ended = NULL, not_before = 0"
-        changed += _change_state(tx, id, _RETRYABLE, JobState.QUEUED, fresh, ())
-        changed += _change_state(
-            tx, id, (JobState.QUEUED,), JobState.QUEUED, "not_before = 0", (), f"not_before > {tx.now!r}"
-        )
+        changed += _change_state(tx, id, _RETRYABLE, JobState.QUEUED, fresh)
+        is_delayed = f"not_before > {tx.now!r}"
+        changed += _change_state(tx, id, (JobState.QUEUED,), JobState.QUEUED, "not_before = 0", only=is_delayed)
     return changed
 
 
+def _has_retryable_jobs(tx: QueueTransaction, id: JobId) -> bool:
+    """Whether `id` names a job that has ended without success, or that waits for its retry delay."""
+    where, values = _where(id)
+    row = tx.cursor.execute(
+        f"""
+        SELECT 1
+        FROM job
+        WHERE {where} AND (state IN (?, ?, ?) OR state = ? AND not_before > ?)
+        LIMIT 1
+        """,
+        (*values, *_RETRYABLE, JobState.QUEUED, tx.now),
+    ).fetchone()
+    return row is not None
+
+
+def _forget_losses_and_refusals(tx: QueueTransaction, id: JobId) -> None:
+    """Keep the earlier attempts of jobs that are about to be retried from affecting the new ones."""
+    where, values = _where(id)
+    # Ignore late results of lost attempts: the inputs may have changed since.
+    tx.cursor.execute(
+        f"""
+        UPDATE attempt
+        SET lost = 0
+        WHERE {where}
+          AND lost = 1
+          AND (number, element) IN (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))
+        """,
+        (*values, *values, *_RETRYABLE),
+    )
+    # The cause of refused starts may have been repaired, so they no longer count.
+    tx.cursor.execute(
+        f"""
+        UPDATE attempt
+        SET bad = 0
+        WHERE {where}
+          AND bad = 1
+          AND cause = ?
+          AND (number, element) IN (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))
+        """,
+        (*values, Cause.REFUSED, *values, *_RETRYABLE),
+    )
+
+
 def hold(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
+    """Hold queued jobs, and store the request for active ones that are not being cancelled."""
     changed = []
     for id in _validate_ids(tx, ids):
-        changed += _change_state(tx, id, (JobState.QUEUED,), JobState.HELD, "why = ''", ())
-        changed += _store_request(tx, id, "hold", "wish IN ('', 'release')")
+        changed += _change_state(tx, id, (JobState.QUEUED,), JobState.HELD, "why = ''")
+        changed += _store_request(tx, id, "hold", only="wish IN ('', 'release')")
     return changed
 
 
 def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
+    """Queue held jobs again, and undo the hold of active ones."""
+    is_held = "(wish = 'hold' OR wish = '' AND state IN ('engine_held', 'frozen'))"
+    is_with_scheduler = attempt_column("self_placed")
     changed = []
     for id in _validate_ids(tx, ids):
-        changed += _change_state(tx, id, (JobState.HELD,), JobState.QUEUED, "why = ''", ())
-        # A scheduler's administrator may hold jobs too, so the absence of a hold request must not release them.
-        held = "(wish = 'hold' OR wish = '' AND state IN ('engine_held', 'frozen'))"
-        changed += _store_request(tx, id, "release", f"{held} AND {attempt_column('self_placed')}")
-        changed += _store_request(tx, id, "", "wish = 'hold'")
+        changed += _change_state(tx, id, (JobState.HELD,), JobState.QUEUED, "why = ''")
+        # A scheduler needs an explicit request. Its administrator may hold jobs too, and those must stay held.
+        changed += _store_request(tx, id, "release", only=f"{is_held} AND {is_with_scheduler}")
+        # For all other jobs, it is enough to withdraw the hold.
+        changed += _store_request(tx, id, "", only="wish = 'hold'")
     return changed
 
 
 def prioritise(tx: QueueTransaction, ids: Sequence[JobId], priority: int) -> list[JobId]:
+    """Set the priority of whole submissions, and return those that have changed.
+
+    Submissions that already wait in a scheduler's queue are skipped. That raises UsageError if nothing else changes.
+    """
     if priority not in PRIORITIES:
         raise UsageError(f"invalid priority {priority}: must be {PRIORITIES[0]} to {PRIORITIES[-1]}")
+
     changed = []
-    handed_over = []
-    for number in dict.fromkeys(id.number for id in _validate_ids(tx, ids)):
-        if tx.cursor.execute(
-            "SELECT 1 FROM submission WHERE number = ? AND queued + held = 0 AND engine_queued + engine_held > 0"
-            " AND EXISTS (SELECT 1 FROM attempt WHERE number = ?1 AND self_placed)",
-            (number,),
-        ).fetchone():
-            handed_over.append(number)
-        elif tx.cursor.execute(
+    skipped = []
+    numbers = dict.fromkeys(id.number for id in _validate_ids(tx, ids))
+    for number in numbers:
+        if _waits_only_in_scheduler(tx, number):
+            skipped.append(number)
+            continue
+        has_changed = tx.cursor.execute(
             "UPDATE submission SET priority = ? WHERE number = ? AND priority <> ?", (priority, number, priority)
-        ).rowcount:
+        ).rowcount
+        if has_changed:
             tx.touch(number)
             tx.reload.add(number)
             changed.append(JobId(number))
-    if handed_over and not changed:
+
+    if skipped and not changed:
         raise UsageError(
-            f"cannot change the priority of job {handed_over[0]}: it already waits in its engine's own queue",
-            hint=f"use the scheduler's commands; `gridtui job show {handed_over[0]}` has its id there",
+            f"cannot change the priority of job {skipped[0]}: it already waits in its engine's own queue",
+            hint=f"use the scheduler's commands; `gridtui job show {skipped[0]}` has its id there",
         )
     return changed
+
+
+def _waits_only_in_scheduler(tx: QueueTransaction, number: int) -> bool:
+    """Whether a submission has waiting jobs, and a scheduler already has all of them."""
+    row = tx.cursor.execute(
+        """
+        SELECT 1
+        FROM submission
+        WHERE number = ?
+          AND queued + held = 0
+          AND engine_queued + engine_held > 0
+          AND EXISTS (SELECT 1 FROM attempt WHERE number = ?1 AND self_placed)
+        """,
+        (number,),
+    ).fetchone()
+    return row is not None
 
 
 def _validate_ids(tx: QueueTransaction, ids: Iterable[JobId]) -> list[JobId]:
@@ -122,7 +180,7 @@ def _validate_ids(tx: QueueTransaction, ids: Iterable[JobId]) -> list[JobId]:
 
 
 def _where(id: JobId) -> tuple[str, tuple[int, ...]]:
-    """Build the condition for one element, or for the whole submission if the id has no index."""
+    """Return an SQL condition and its parameters, for one array element or for the whole submission."""
     if id.index is None:
         return "number = ?", (id.number,)
     return "number = ? AND element = ?", (id.number, id.index)
@@ -131,43 +189,50 @@ def _where(id: JobId) -> tuple[str, tuple[int, ...]]:
 def _change_state(
     tx: QueueTransaction,
     id: JobId,
-    old: Sequence[JobState],
-    new: JobState,
-    sets: str,
-    values: tuple[object, ...],
+    old_states: Sequence[JobState],
+    new_state: JobState,
+    assignments: str,
+    values: tuple[object, ...] = (),
     only: str = "1",
 ) -> list[JobId]:
-    where, keys = _where(id)
+    """Move the jobs of `id` that are in one of `old_states` to `new_state`, and return them.
+
+    `assignments` is SQL that sets further columns, with the parameters `values`. `only` is a further SQL condition.
+    """
+    where, id_values = _where(id)
+    condition = f"{where} AND state = ? AND {only}"
     changed: list[JobId] = []
-    for state in old:
+    for state in old_states:
         rows = tx.cursor.execute(
-            f"SELECT element FROM job WHERE {where} AND state = ? AND {only} ORDER BY element", (*keys, state)
+            f"SELECT element FROM job WHERE {condition} ORDER BY element", (*id_values, state)
         ).fetchall()
         if not rows:
             continue
+
         tx.cursor.execute(
-            f"UPDATE job SET state = ?, {sets} WHERE {where} AND state = ? AND {only}", (new, *values, *keys, state)
+            f"UPDATE job SET state = ?, {assignments} WHERE {condition}", (new_state, *values, *id_values, state)
         )
-        if new is not state:
-            tx.count_change(id.number, state, new, len(rows))
+        if new_state is not state:
+            tx.count_change(id.number, state, new_state, len(rows))
         tx.touch(id.number)
         tx.reload.add(id.number)
-        changed += [job_id(id.number, row[0]) for row in rows]
+        changed += [job_id(id.number, element) for (element,) in rows]
     return changed
 
 
 def _store_request(tx: QueueTransaction, id: JobId, request: str, only: str) -> list[JobId]:
-    where, keys = _where(id)
-    placed = ", ".join("?" * len(ACTIVE))
-    rows = tx.cursor.execute(
-        f"SELECT element FROM job WHERE {where} AND state IN ({placed}) AND {only}", (*keys, *ACTIVE)
-    ).fetchall()
+    """Store a request for the active jobs of `id` that meet the SQL condition `only`, and return these jobs."""
+    where, id_values = _where(id)
+    placeholders = ", ".join("?" * len(ACTIVE))
+    condition = f"{where} AND state IN ({placeholders}) AND {only}"
+    rows = tx.cursor.execute(f"SELECT element FROM job WHERE {condition}", (*id_values, *ACTIVE)).fetchall()
     if not rows:
         return []
-    # Resetting `why` removes the refusal of an earlier request.
+
+    # The job's reason may say that an earlier request was refused. Reset it to the attempt's reason.
+    attempt_reason = attempt_column("why")
     tx.cursor.execute(
-        f"UPDATE job SET wish = ?, why = {attempt_column('why')} WHERE {where} AND state IN ({placed}) AND {only}",
-        (request, *keys, *ACTIVE),
+        f"UPDATE job SET wish = ?, why = {attempt_reason} WHERE {condition}", (request, *id_values, *ACTIVE)
     )
     tx.touch(id.number)
-    return [job_id(id.number, row[0]) for row in rows]
+    return [job_id(id.number, element) for (element,) in rows]

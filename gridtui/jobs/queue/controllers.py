@@ -1,4 +1,10 @@
-"""Which machine controls the queue, and what it takes to move the queue to another one. `jobs/replicas.py` has the procedure."""
+"""Which machine controls the queue, and what it takes to move the queue to another one.
+
+The *controller* is the machine that dispatches the jobs. It writes *copies* of the queue to some nodes. Another machine
+can *adopt* such a copy and so become the controller. Each adoption raises the *epoch*, and nodes refuse a controller
+with a lower one. The *change number* counts the transactions, and tells which of two copies is newer.
+`jobs/replicas.py` has the procedure.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +13,13 @@ import os
 import time
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base.store.database import Database
 from ...errors import StateError
-from ..model import AttemptKey, SandboxLevel, get_checkout, with_checkout
+from ..model import AttemptKey, SandboxLevel, Spec, get_checkout, with_checkout
 from .inventories import NO_INVENTORY
 from .schema import decode_spec, encode_spec, to_utf8
 from .scope import Scope
@@ -35,7 +42,7 @@ _NAMED_TABLES = {
 
 
 class ControllerRecords:
-    """`Queue.controllers`. Methods raise StateError."""
+    """`Queue.controllers`: who controls the queue, and how it is copied and adopted. Methods raise StateError."""
 
     def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
@@ -53,6 +60,7 @@ class ControllerRecords:
         return f"{adopter} has adopted this queue, and the nodes refuse this machine" if adopter else ""
 
     def require_current(self) -> None:
+        """Raise StateError if the open file was deleted or replaced, or if another machine has adopted the queue."""
         if _read_inode(self._database.path) != self._inode:
             hint = "`gridtui job adopt` restores it from jobs.replicas"
             raise StateError(f"{self._database.path} was deleted or replaced", hint=hint)
@@ -62,13 +70,16 @@ class ControllerRecords:
             raise StateError(reason, hint=hint)
 
     def record_adopter(self, name: str) -> None:
+        """Store that another machine has adopted the queue, so that this one stops dispatching."""
         with self._database.write() as cursor:
             cursor.execute("UPDATE inventory SET adopter = ? WHERE id = ?", (name or "another machine", self._scope.id))
 
     def read_change(self) -> int:
+        """Return the queue's change number. It is 0 if the queue has never had a job."""
         return int(self._database.value("SELECT changes FROM queue"))
 
     def list_changed(self, after: int) -> list[int]:
+        """Return the submissions that have changed since the change number `after`."""
         sql = f"SELECT number FROM submission WHERE changed > ? AND {self._scope.condition}"
         return [number for (number,) in self._database.rows(sql, (after,))]
 
@@ -83,6 +94,7 @@ class ControllerRecords:
         """Delete everything about the other inventories from a copy, which goes to the nodes of this one."""
         with self._database.write() as cursor:
             cursor.execute("DELETE FROM submission WHERE inventory <> ?", (self._scope.id,))
+            # The first inventory has the id of the queue. Its row has to stay, so it is only emptied.
             cursor.execute("DELETE FROM inventory WHERE id NOT IN (?, (SELECT id FROM queue))", (self._scope.id,))
             cursor.execute(
                 "UPDATE inventory SET body = ?, dispatched = '' WHERE id <> ?", (NO_INVENTORY, self._scope.id)
@@ -106,11 +118,15 @@ class ControllerRecords:
         self._database.rows("ATTACH ? AS local", (str(local._database.path),))
         with self._database.write() as cursor:
             cursor.execute(
-                "UPDATE queue SET changes = max(changes, (SELECT changes FROM local.queue)),"
-                " last_unbound = max(last_unbound, (SELECT last_unbound FROM local.queue))"
+                """
+                UPDATE queue
+                SET changes = max(changes, (SELECT changes FROM local.queue)),
+                    last_unbound = max(last_unbound, (SELECT last_unbound FROM local.queue))
+                """
             )
             cursor.execute("REPLACE INTO inventory SELECT * FROM local.inventory WHERE id <> ?", (self._scope.id,))
-            # Specifications come last: the triggers against earlier versions read them, and would reject ended attempts.
+            # Specifications come last. The triggers that guard against earlier versions read them, and would then
+            # reject ended attempts.
             for table in ("submission", "awaited", "job", "output", "attempt", "spec"):
                 cursor.execute(f"INSERT INTO {table} SELECT * FROM local.{table} WHERE {others}", (self._scope.id,))
             cursor.connection.create_function("is_own", 1, self._is_own)
@@ -120,78 +136,124 @@ class ControllerRecords:
         self._database.rows("DETACH local")
 
     def _is_own(self, stored: str) -> bool:
+        """Whether the stored name of a node or an engine belongs to this inventory."""
         return self._scope.find_name(stored) is not None
 
     def is_intact(self) -> bool:
+        """Whether SQLite finds no damage in the file."""
         return bool(self._database.value("PRAGMA quick_check") == "ok")
 
     def read_last_number(self) -> int:
+        """Return the highest number that a submission has ever had, or 0."""
         return int(self._database.value("SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = 'submission'"))
 
     def list_submissions(self, ended_after: float = 0.0) -> set[tuple[int, float]]:
-        """Return numbers with their times of submission, because two controllers may have given out the same number."""
-        sql = f"SELECT number, submitted FROM submission WHERE (stage <> 'ended' OR ended > ?) AND {self._scope.condition}"
+        """Return the number and the time of each submission, except those that had ended by `ended_after`.
+
+        The time is needed because two controllers may have given out the same number.
+        """
+        sql = f"""
+            SELECT number, submitted
+            FROM submission
+            WHERE (stage <> 'ended' OR ended > ?) AND {self._scope.condition}
+        """
         return {(number, submitted) for number, submitted in self._database.rows(sql, (ended_after,))}
 
     def _read_reason(self, key: AttemptKey) -> str | None:
+        """Return the stored reason of an attempt, or None if the queue does not have the attempt."""
         sql = "SELECT why FROM attempt WHERE number = ? AND element = ? AND attempt = ?"
         rows = self._database.rows(sql, (key.id.number, element_of(key.id), key.attempt))
         return rows[0][0] if rows else None
 
     def has_missed(self, key: AttemptKey) -> bool:
-        """Whether an attempt is newer than this copy. That of an expired submission is not."""
+        """Whether an attempt that a node has was made after this copy was written.
+
+        An attempt of a submission that has expired from the queue is unknown too, but does not count.
+        """
         if self._database.rows("SELECT 1 FROM submission WHERE number = ?", (key.id.number,)):
             return self._read_reason(key) is None
         return key.id.number > self.read_last_number()
 
     def is_orphan(self, key: AttemptKey) -> bool:
         """Whether the queue was adopted without this attempt, whose node then has the only record of it."""
-        return self.read()[0] > 0 and self._read_reason(key) in (None, _ORPHAN)
+        epoch, _ = self.read()
+        return epoch > 0 and self._read_reason(key) in (None, _ORPHAN)
 
     def take_over(
         self, epoch: int, name: str, moved: Mapping[str, str], missed: Mapping[AttemptKey, str], last_number: int
     ) -> None:
-        """Become the controller, with the directories of the previous one `moved`. `missed` has attempts and their nodes."""
+        """Make this machine, called `name`, the controller of an adopted copy.
 
-        def move(path: str) -> str:
-            old = next((old for old in moved if old.strip("/") and f"{path}/".startswith(f"{old}/")), None)
-            return path if old is None else moved[old] + path[len(old) :]
-
+        `moved` maps directories of the previous controller to those of this machine. `missed` has the attempts that the
+        copy lacks, with their nodes. New submissions get numbers above `last_number`.
+        """
         with self._database.write() as cursor:
             cursor.execute("UPDATE queue SET changes = changes + 1")
             cursor.execute(
                 "UPDATE inventory SET epoch = ?, controller = ?, adopter = '' WHERE id = ?",
                 (epoch, name, self._scope.id),
             )
-            own = f"number IN (SELECT number FROM submission WHERE {self._scope.condition})"
-            for number, body in cursor.execute(f"SELECT number, body FROM spec WHERE {own}").fetchall():
-                spec = decode_spec(body)
-                inputs = tuple(replace(item, path=move(item.path)) for item in spec.inputs)
-                spec = replace(
-                    spec, inputs=inputs, into=move(spec.into), log=move(spec.log), project=move(spec.project)
-                )
-                paths = {name: tuple(map(move, getattr(spec, name))) for name in ("data", "secret_files")}
-                spec = replace(spec, data=paths["data"], secret_files=paths["secret_files"])
-                spec = with_checkout(spec, root=move(get_checkout(spec).root))
-                cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
-            cursor.connection.create_function("move", 1, lambda path: to_utf8(move(path)))
-            cursor.execute(f"UPDATE attempt SET fetched = move(fetched) WHERE fetched <> '' AND {own}")
+            self._move_stored_paths(cursor, moved)
             cursor.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'submission'", (last_number,))
             for key, node in missed.items():
-                cursor.execute(
-                    "INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)"
-                    " SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh', 1 FROM job WHERE number = ?1 AND element = ?2",
-                    (key.id.number, element_of(key.id), key.attempt, node, SandboxLevel.PLAIN, time.time(), _ORPHAN),
-                )
+                _add_orphan(cursor, key, node)
+
+    def _move_stored_paths(self, cursor: sqlite3.Cursor, moved: Mapping[str, str]) -> None:
+        """Apply `_move_path` to the local paths in this inventory's specifications and attempts."""
+        is_own = f"number IN (SELECT number FROM submission WHERE {self._scope.condition})"
+        for number, body in cursor.execute(f"SELECT number, body FROM spec WHERE {is_own}").fetchall():
+            spec = _move_spec(decode_spec(body), moved)
+            cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
+
+        cursor.connection.create_function("move", 1, lambda path: to_utf8(_move_path(path, moved)))
+        cursor.execute(f"UPDATE attempt SET fetched = move(fetched) WHERE fetched <> '' AND {is_own}")
+
+
+def _move_path(path: str, moved: Mapping[str, str]) -> str:
+    """Replace the first directory of `moved` that contains `path` by its new place. The root is never replaced."""
+    for old, new in moved.items():
+        if old.strip("/") and f"{path}/".startswith(f"{old}/"):
+            return new + path.removeprefix(old)
+    return path
+
+
+def _move_spec(spec: Spec, moved: Mapping[str, str]) -> Spec:
+    """Return a specification with `_move_path` applied to all its local paths."""
+    move = partial(_move_path, moved=moved)
+    spec = replace(
+        spec,
+        inputs=tuple(replace(job_input, path=move(job_input.path)) for job_input in spec.inputs),
+        into=move(spec.into),
+        log=move(spec.log),
+        project=move(spec.project),
+        data=tuple(map(move, spec.data)),
+        secret_files=tuple(map(move, spec.secret_files)),
+    )
+    return with_checkout(spec, root=move(get_checkout(spec).root))
+
+
+def _add_orphan(cursor: sqlite3.Cursor, key: AttemptKey, node: str) -> None:
+    """Store an attempt that the adopted copy lacks as ended, if the copy has its job. Its key is then not reused."""
+    cursor.execute(
+        """
+        INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)
+        SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh', 1
+        FROM job
+        WHERE number = ?1 AND element = ?2
+        """,
+        (key.id.number, element_of(key.id), key.attempt, node, SandboxLevel.PLAIN, time.time(), _ORPHAN),
+    )
 
 
 def _recount(cursor: sqlite3.Cursor) -> None:
+    """Rebuild the table `total`, which has the numbers of jobs by state and of submissions by stage."""
     cursor.execute("DELETE FROM total")
     cursor.execute("INSERT INTO total SELECT 'jobs ' || state, count(*) FROM job GROUP BY state")
     cursor.execute("INSERT INTO total SELECT 'submissions ' || stage, count(*) FROM submission GROUP BY stage")
 
 
 def _read_inode(path: Path) -> int:
+    """Return a file's inode number, or 0 if it is missing."""
     with contextlib.suppress(OSError):
         return os.stat(path).st_ino
     return 0

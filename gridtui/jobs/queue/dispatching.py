@@ -1,11 +1,15 @@
-"""The dispatcher's side of the queue. `transitions.py` and `reports.py` have the rules of each step."""
+"""The dispatcher's side of the queue. `transitions.py` and `reports.py` have the rules of each step.
+
+The *dispatcher* is the process that starts and follows an inventory's jobs; it holds that inventory's *lease*. An
+*attempt* is one start of a job. A *backlog* is a node's own list of waiting attempts, which it runs without the
+dispatcher.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ...model import clean
 from ...model.engines import SSH_ENGINE
@@ -22,15 +26,10 @@ from ..model import (
 from . import submissions, transitions
 from .connection import SHORT_LOCK_TIMEOUT, QueueConnection
 from .engines import EngineRecords
-from .model import (
-    ReportActions,
-)
+from .model import ReportActions
 from .reports import apply_reports
 from .transaction import QueueTransaction, element_of
 from .verification import VerificationResult
-
-if TYPE_CHECKING:
-    pass
 
 DAY = 86400.0
 
@@ -48,21 +47,29 @@ class DispatchRecords:
         self._engines = engines
 
     def ready_jobs(self, now: float) -> list[ReadyJobs]:
-        """Return the queued jobs without pending dependencies or retry delays, unordered. Cached after the first call."""
+        """Return the queued jobs without pending dependencies or retry delays, unordered.
+
+        Cached after the first call.
+        """
         return self._connection.list_ready(now)
 
     def count_foreign_licences(self) -> Counter[str]:
         """Count the units of licences that the jobs of the other inventories hold."""
         units = Counter[str]()
         with self._database.read() as cursor:
-            for number, jobs in cursor.execute(
-                "SELECT number, starting + running + frozen + engine_queued + engine_held FROM submission"
-                " INDEXED BY submission_active WHERE (stage = 'running' OR engine_queued + engine_held > 0) AND inventory <> ?",
+            rows = cursor.execute(
+                """
+                SELECT number, starting + running + frozen + engine_queued + engine_held
+                FROM submission INDEXED BY submission_active
+                WHERE (stage = 'running' OR engine_queued + engine_held > 0)
+                  AND inventory <> ?
+                """,
                 (self._scope.id,),
-            ).fetchall():
-                units.update(
-                    {name: jobs * count for name, count in self._connection.specs.get(cursor, number).licences.items()}
-                )
+            ).fetchall()
+            for number, active_jobs in rows:
+                spec = self._connection.specs.get(cursor, number)
+                for licence, units_per_job in spec.licences.items():
+                    units[licence] += active_jobs * units_per_job
         return units
 
     def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
@@ -70,27 +77,37 @@ class DispatchRecords:
         if not placements:
             return []
         with self._connection.transaction(now) as tx:
-            return transitions.place(tx, placements, partial(self._connection.specs.get, tx.cursor), engine)
+            get_spec = partial(self._connection.specs.get, tx.cursor)
+            return transitions.place(tx, placements, get_spec, engine)
 
     def hand_over(self, placements: Sequence[Placement], now: float) -> list[StartRequest]:
         """Like `place`, for the backlogs of nodes. The jobs stay queued."""
         with self._connection.transaction(now) as tx:
-            requests = transitions.place(tx, placements, partial(self._connection.specs.get, tx.cursor), SSH_ENGINE)
+            get_spec = partial(self._connection.specs.get, tx.cursor)
+            requests = transitions.place(tx, placements, get_spec, SSH_ENGINE)
             transitions.move_to_backlog(tx, requests)
             return requests
 
     def reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
+        """Store the place where an attempt in a backlog will start. Return False if it must not start.
+
+        `is_recalled` means that it was taken out of the backlog, so that the dispatcher starts it.
+        """
         with self._connection.transaction() as tx:
             return transitions.reassign(tx, key, placement, is_recalled)
 
     def announce_move(self, key: AttemptKey, node: str) -> None:
+        """Store the node to which an attempt is about to move, so that an adopted copy of the queue can find it."""
         with self._connection.transaction() as tx:
             sql = "UPDATE attempt SET destination = ? WHERE number = ? AND element = ? AND attempt = ?"
             tx.cursor.execute(sql, (node, key.id.number, element_of(key.id), key.attempt))
             tx.touch(key.id.number)
 
     def take_back(self, keys: Sequence[AttemptKey], now: float) -> bool:
-        """Undo `place` or `hand_over` for attempts that their nodes do not have; see `transitions.take_back`."""
+        """Undo `place` or `hand_over` for attempts that their nodes do not have.
+
+        Returns True if some of them were kept instead, because they have to be looked for on another node.
+        """
         if not keys:
             return False
         with self._connection.transaction(now) as tx:
@@ -99,11 +116,15 @@ class DispatchRecords:
     def start_requests(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
         """Rebuild the start requests of placed attempts, to send them again."""
         with self._database.read() as cursor:
-            tx = QueueTransaction(cursor, self._scope, 0.0)
-            return transitions.load_requests(tx, keys, partial(self._connection.specs.get, cursor))
+            tx = QueueTransaction(cursor, self._scope, now=0.0)  # it only reads, so the time does not matter
+            get_spec = partial(self._connection.specs.get, cursor)
+            return transitions.load_requests(tx, keys, get_spec)
 
     def apply_reports(self, reports: Sequence[AttemptReport], now: float, engine: str = "") -> ReportActions:
-        """Apply engine reports. An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued."""
+        """Apply engine reports.
+
+        An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued.
+        """
         if not reports:
             return ReportActions()
         with self._connection.transaction(now) as tx:
@@ -119,15 +140,15 @@ class DispatchRecords:
     ) -> dict[AttemptKey, JobState]:
         """Complete ended attempts and return the new job states, omitting attempts that are no longer current.
 
-        `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain on nodes, and
-        `final` the failures that a retry would not fix. `verifications` has the decisions on verified jobs.
+        `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain
+        on nodes, and `final` the failures that a retry would not fix. `verifications` has the decisions on verified
+        jobs.
         """
         if not done:
             return {}
         with self._connection.transaction(now) as tx:
-            return transitions.publish(
-                tx, done, kept, final, verifications or {}, partial(self._connection.specs.get, tx.cursor)
-            )
+            get_spec = partial(self._connection.specs.get, tx.cursor)
+            return transitions.publish(tx, done, kept, final, verifications or {}, get_spec)
 
     def mark_lost(
         self, keys: Sequence[AttemptKey], reason: str, now: float, *, may_still_run: bool = False
@@ -146,16 +167,20 @@ class DispatchRecords:
 
     def set_start_progress(self, texts: Mapping[AttemptKey, str]) -> None:
         """Store progress messages as the reasons of starting jobs. Does not wait for a locked file."""
-        if texts:
-            with self._database.busy_timeout(SHORT_LOCK_TIMEOUT), self._database.write() as cursor:
-                cursor.executemany(
-                    "UPDATE job SET why = ? WHERE number = ? AND element = ? AND attempt = ? AND state = 'starting'",
-                    [
-                        (clean(text, 300), key.id.number, element_of(key.id), key.attempt)
-                        for key, text in texts.items()
-                        if key.queue == self._scope.id
-                    ],
-                )
+        if not texts:
+            return
+        rows = [
+            (clean(text, 300), key.id.number, element_of(key.id), key.attempt)
+            for key, text in texts.items()
+            if key.queue == self._scope.id
+        ]
+        sql = """
+            UPDATE job
+            SET why = ?
+            WHERE number = ? AND element = ? AND attempt = ? AND state = 'starting'
+        """
+        with self._database.busy_timeout(SHORT_LOCK_TIMEOUT), self._database.write() as cursor:
+            cursor.executemany(sql, rows)
 
     def set_wait_reasons(self, reasons: Mapping[int, str]) -> None:
         """Store why submissions are waiting. An empty reason clears the old one."""
@@ -165,6 +190,7 @@ class DispatchRecords:
                 cursor.executemany("UPDATE submission SET waits = ? WHERE number = ?", rows)
 
     def clear_wait_reasons(self) -> None:
+        """Forget why submissions are waiting, and which engines are unavailable."""
         waiting = f"waits <> '' AND {self._scope.condition}"
         if self._database.value(f"SELECT 1 FROM submission WHERE {waiting} LIMIT 1"):
             with self._database.write() as cursor:

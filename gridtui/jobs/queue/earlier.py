@@ -1,7 +1,10 @@
-"""Jobs of earlier releases, which did not store a job's inventory. They all start in the first inventory, whose id is in their keys.
+"""Jobs of earlier releases, which did not store a job's inventory.
 
-If the queue was used with one fleet, that fleet's inventory becomes the first. Otherwise the queue is *mixed*, and no inventory does.
-Each job then waits until an inventory *claims* it: the one that has the machines of its attempts, or the one that the user names.
+They all start in the *first* inventory, which has the id of the queue. That id is in the keys of their attempts.
+
+If the queue was used with one fleet, that fleet's inventory becomes the first. Otherwise the queue is *mixed*, and no
+inventory does. Each job then waits until an inventory *claims* it: the one that has the machines of its attempts, or
+the one that the user names.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...errors import StateError
 from ...model import clean
-from .schema import name_peers
+from .schema import collect_nodes
 from .transaction import ACTIVE_SQL
 
 SCHEDULERS = ""
@@ -28,11 +31,14 @@ SCHEDULERS = ""
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What the state directory said at the upgrade. It is stored then, because this release adds to the same files."""
+    """What the state directory said at the upgrade about the inventories that the earlier release has used.
+
+    It is stored at that moment, because this release adds to the same files.
+    """
 
     is_mixed: bool = False
     addresses: Mapping[str, list[str]] = field(default_factory=dict)
-    """By name, of the nodes that were used for jobs."""
+    """For each node that was used for jobs, the addresses that its name has had."""
     required: Collection[str] = ()
     """The nodes that an inventory must have to become the first."""
     sources: Collection[str] = ()
@@ -41,7 +47,7 @@ class Evidence:
 
 @dataclass(frozen=True, slots=True)
 class _Place:
-    """An entry of `inventories.json`."""
+    """An inventory that was used on this machine: an entry of `inventories.json`."""
 
     paths: list[str]
     nodes: Mapping[str, str]
@@ -53,7 +59,7 @@ class _Place:
 
 
 class EarlierJobs:
-    """`Queue.inventories.earlier`. Methods raise StateError."""
+    """`Queue.inventories.earlier`: what is known about the jobs of earlier releases. Methods raise StateError."""
 
     def __init__(self, database: Database, first_id: str) -> None:
         self._database = database
@@ -67,7 +73,8 @@ class EarlierJobs:
         return Evidence(**json.loads(self._database.value("SELECT evidence FROM queue") or "{}"))
 
     def record_evidence(self) -> None:
-        """Does nothing after the first call, and for a queue without such jobs."""
+        """Gather and store the `Evidence`, unless it is stored already or there are no jobs of earlier releases."""
+        # `last_unbound` is the number of the last submission of an earlier release, or 0.
         if self._database.value("SELECT last_unbound AND evidence = '' FROM queue"):
             text = json.dumps(asdict(self._gather_evidence()))
             self._database.rows("UPDATE queue SET evidence = ? WHERE evidence = ''", (text,))
@@ -77,65 +84,100 @@ class EarlierJobs:
         self._database.rows("UPDATE queue SET evidence = ?", (json.dumps(asdict(evidence)),))
 
     def find_claim(self, number: int) -> str | None:
-        """Return the id of the inventory that has claimed a submission, or "". None if it needs no claim."""
+        """Return the id of the inventory that has claimed a submission.
+
+        Returns "" if none has claimed it yet, and None if it needs no claim.
+        """
+        if not self.is_mixed:
+            return None
         sql = "SELECT claimed_by FROM submission WHERE number = ? AND inventory = ?"
-        return self._database.value(sql, (number, self._first_id)) if self.is_mixed else None
+        claim: str | None = self._database.value(sql, (number, self._first_id))
+        return claim
 
     def explain(self, number: int) -> str:
         """Say why a submission needs a claim, as the rest of a sentence about it."""
-        sql = (
-            "SELECT DISTINCT a.node FROM attempt a JOIN job j USING (number, element) WHERE number = ? AND a.node <> ''"
-            " AND (a.kept <> '' OR a.attempt = j.attempt AND j.state NOT IN ('queued', 'held')) ORDER BY 1 LIMIT 10"
-        )
+        # These nodes have its files, or its current attempts.
+        sql = """
+            SELECT DISTINCT a.node
+            FROM attempt a
+            JOIN job j USING (number, element)
+            WHERE number = ?
+              AND a.node <> ''
+              AND (a.kept <> '' OR a.attempt = j.attempt AND j.state NOT IN ('queued', 'held'))
+            ORDER BY 1
+            LIMIT 10
+        """
         nodes = ", ".join(node for (node,) in self._database.rows(sql, (number,)))
         if nodes:
             return clean(f"comes from an earlier gridtui, and needs the inventory with its {nodes}", 300)
         return "comes from an earlier gridtui, which did not record its inventory"
 
     def _gather_evidence(self) -> Evidence:
+        """Find out from the queue and the files beside it whether the earlier release was used with several fleets."""
         folder = self._database.path.parent
         addresses = _read_addresses(folder)
         places = _read_places(folder)
         existing = [place for place in places if place.exists]
-        busy = self._list_busy_nodes() | self._list_nodes("kept <> ''")
-        # Without a list of inventories, nothing says that an edit has removed a node.
-        required = busy if places else busy | self._list_nodes("1") | addresses.keys()
+
+        required = self._list_busy_nodes() | self._list_nodes("kept <> ''")
+        if not places:
+            # Without a list of inventories, nothing says that an edit has removed a node. So all are required.
+            required |= self._list_nodes() | addresses.keys()
         is_mixed = _shows_several_fleets(places, addresses)
+
+        # The inventory that was used last may be only a part of the fleet. Then a complete one has to replace it.
         last_used = _read_object(folder / "queue-hosts.json").get("files")
         complete = [place.paths for place in existing if required <= place.nodes.keys()]
         is_part = any(sorted(place.paths) == last_used and place.paths not in complete for place in existing)
-        sources = complete[0] if is_part and complete else ()
+        sources: Collection[str] = ()
+        if is_part and complete:
+            sources = complete[0]
+        elif is_part:
+            is_mixed = True
+
         # Two machines may differ only in the port, which the addresses lack.
-        addresses = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
-        return Evidence(is_mixed or (is_part and not complete), addresses, sorted(required), sources)
+        unambiguous = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
+        return Evidence(is_mixed, unambiguous, sorted(required), sources)
 
     def _list_busy_nodes(self) -> set[str]:
+        """Return the nodes that have active attempts, except those that a scheduler has chosen."""
         rows = self._database.rows(
-            "SELECT DISTINCT a.node, a.peers FROM job j JOIN attempt a USING (number, element, attempt)"
-            f" WHERE j.state IN ({ACTIVE_SQL}) AND a.node <> '' AND NOT a.self_placed"
+            f"""
+            SELECT DISTINCT a.node, a.peers
+            FROM job j
+            JOIN attempt a USING (number, element, attempt)
+            WHERE j.state IN ({ACTIVE_SQL}) AND a.node <> '' AND NOT a.self_placed
+            """
         )
-        return {name for node, peers in rows for name in (node, *name_peers(peers))}
+        return collect_nodes(rows)
 
-    def _list_nodes(self, condition: str) -> set[str]:
+    def _list_nodes(self, condition: str = "1") -> set[str]:
+        """Return the nodes of the attempts that were started over SSH and meet an SQL condition."""
         sql = f"SELECT DISTINCT node FROM attempt WHERE engine IN ('ssh', '') AND node <> '' AND {condition}"
         return {node for (node,) in self._database.rows(sql)}
 
 
 def _shows_several_fleets(places: Collection[_Place], addresses: Mapping[str, list[str]]) -> bool:
-    if any(len(known) > 1 for known in addresses.values()) and _count_fleets(places) != 1:
-        return True  # with one fleet, an edit has changed the address
+    """Whether the inventories and node addresses that were used belong to more than one fleet."""
+    has_ambiguous_name = any(len(known) > 1 for known in addresses.values())
+    # With exactly one fleet, a second address only means that an edit has changed it.
+    if has_ambiguous_name and _count_fleets(places) != 1:
+        return True
+
+    # An inventory whose files are gone has probably moved, if one that exists has some of its names.
     existing = [place for place in places if place.exists]
-    names = {name for place in existing for name in place.nodes}
-    not_moved = [place for place in places if names.isdisjoint(place.nodes)]
+    existing_names = set[str]().union(*(place.nodes for place in existing))
+    not_moved = [place for place in places if existing_names.isdisjoint(place.nodes)]
     return _count_fleets([*existing, *not_moved]) > 1
 
 
 def _list_digests(places: Collection[_Place], name: str) -> set[str]:
+    """Return the digests of the addresses that a node's name has in these inventories."""
     return {place.nodes[name] for place in places if name in place.nodes}
 
 
 def _count_fleets(places: Collection[_Place]) -> int:
-    """Inventories that have a node in common are copies or parts of one fleet."""
+    """Count the separate fleets. Inventories that have a node in common are copies or parts of one fleet."""
     fleets: list[set[tuple[str, str]]] = []
     for place in places:
         nodes = set(place.nodes.items())
@@ -147,8 +189,10 @@ def _count_fleets(places: Collection[_Place]) -> int:
 
 
 def _read_addresses(folder: Path) -> dict[str, list[str]]:
+    """Return the addresses under which each node was used for jobs, from `job-logins.json`."""
     addresses: dict[str, list[str]] = defaultdict(list)
     for key in _read_object(folder / "job-logins.json").get("nodes", ()):
+        # A key is "NAME ADDRESS" or "NAME ADDRESS --user".
         name, _, address = key.removesuffix(" --user").rpartition(" ")
         if address not in addresses[name]:
             addresses[name].append(address)
@@ -156,6 +200,7 @@ def _read_addresses(folder: Path) -> dict[str, list[str]]:
 
 
 def _read_places(folder: Path) -> list[_Place]:
+    """Return the inventories that the earlier release has used. A missing or damaged file has none."""
     with contextlib.suppress(KeyError, TypeError, ValueError):
         document = _read_object(folder / "inventories.json")
         # This release may have added an inventory before it first opened the queue.
@@ -165,7 +210,7 @@ def _read_places(folder: Path) -> list[_Place]:
 
 
 def _read_object(path: Path) -> dict[str, Any]:
-    """A damaged file is no evidence, and must not keep the queue from opening."""
+    """Return the JSON object in a file, or {} if it is missing or damaged: that must not keep the queue closed."""
     with contextlib.suppress(StateError):
         document = files.read_json(path)
         if isinstance(document, dict):

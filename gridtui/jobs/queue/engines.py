@@ -1,4 +1,9 @@
-"""What the queue stores about engines: their outages, their answers to requests, and the drains that were forwarded to them."""
+"""What the queue stores about engines: their outages, their answers to requests, and the drains forwarded to them.
+
+An *engine* runs jobs: gridtui's own over SSH, or a *self-placing* scheduler such as Slurm, which chooses the nodes
+itself. A *drained* node gets no new jobs. Names of nodes and engines are stored *qualified*, which means together with
+their inventory.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey
 from .queries import select_engines
-from .schema import decode_spec, name_peers
+from .schema import collect_nodes, decode_spec
 from .scope import Scope
 from .transaction import ACTIVE, element_of, job_id
 
@@ -17,18 +22,26 @@ _KEY = "number = ? AND element = ? AND attempt = ?"
 
 
 class EngineRecords:
-    """`Queue.engines`. Nothing here changes the state of a job. Methods raise StateError."""
+    """`Queue.engines`: the stored state of the engines. Nothing here changes the state of a job.
+
+    Methods raise StateError.
+    """
 
     def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
         self._scope = scope
 
     def _read_own(self, sql: str, parameters: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-        """Return this inventory's rows of a query whose first column is a qualified name, with the plain name."""
-        rows = [(self._scope.find_name(stored), *rest) for stored, *rest in self._database.rows(sql, parameters)]
-        return [row for row in rows if row[0] is not None]
+        """Run a query whose first column is a qualified name. Return this inventory's rows, with the plain name."""
+        rows = []
+        for stored_name, *other_columns in self._database.rows(sql, parameters):
+            name = self._scope.find_name(stored_name)
+            if name is not None:
+                rows.append((name, *other_columns))
+        return rows
 
     def _write(self, sql: str, rows: Iterable[tuple[object, ...]]) -> None:
+        """Run a statement once for each row of parameters, in one transaction."""
         values = list(rows)
         if values:
             with self._database.write() as cursor:
@@ -42,41 +55,65 @@ class EngineRecords:
     def used_nodes(self, engine: str) -> set[str]:
         """Return the nodes that have had attempts of the engine, or of an unrecorded one."""
         rows = self._database.rows(
-            "SELECT DISTINCT node, peers FROM attempt JOIN submission USING (number)"
-            f" WHERE engine IN (?, '') AND {self._scope.condition}",
+            f"""
+            SELECT DISTINCT node, peers
+            FROM attempt
+            JOIN submission USING (number)
+            WHERE engine IN (?, '') AND {self._scope.condition}
+            """,
             (engine,),
         )
-        return {name for node, peers in rows for name in (node, *name_peers(peers))}
+        return collect_nodes(rows)
 
     def list_unfetched(self) -> dict[AttemptKey, str]:
-        """Return the attempts that have left files or may still return with a result, and their nodes unless a scheduler chose them."""
+        """Return the attempts that have left files, or may still return with a result, each with its node.
+
+        The node is "" if a scheduler has chosen it.
+        """
         rows = self._database.rows(
-            "SELECT inventory, number, element, a.attempt, CASE WHEN self_placed THEN '' ELSE a.node END"
-            " FROM attempt a JOIN job USING (number, element) JOIN submission USING (number)"
-            f" WHERE (kept <> '' OR (a.lost AND state NOT IN ('succeeded', 'cancelled'))) AND {self._scope.condition}"
+            f"""
+            SELECT inventory, number, element, a.attempt, CASE WHEN self_placed THEN '' ELSE a.node END
+            FROM attempt a
+            JOIN job USING (number, element)
+            JOIN submission USING (number)
+            WHERE (kept <> '' OR (a.lost AND state NOT IN ('succeeded', 'cancelled')))
+              AND {self._scope.condition}
+            """
         )
         known = {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
         return known | self.list_stranded()
 
     def list_stranded(self) -> dict[AttemptKey, str]:
-        """Return the lost attempts whose nodes may have files worth keeping (dispatch/salvage.py), but have named none."""
+        """Return the lost attempts that may have left files which their nodes have not named, each with its node.
+
+        Only projects and jobs with checkpoints have files that are worth keeping; see dispatch/salvage.py.
+        """
         rows = self._database.rows(
-            "SELECT inventory, number, element, attempt, node, body"
-            " FROM attempt a JOIN spec USING (number) JOIN submission USING (number)"
-            " WHERE engine = 'ssh' AND kept = '' AND (a.lost OR a.ended AND cause IS NULL AND exit IS NULL)"
-            f" AND {self._scope.condition}"
+            f"""
+            SELECT inventory, number, element, attempt, node, body
+            FROM attempt a
+            JOIN spec USING (number)
+            JOIN submission USING (number)
+            WHERE engine = 'ssh'
+              AND kept = ''
+              AND (a.lost OR a.ended AND cause IS NULL AND exit IS NULL)
+              AND {self._scope.condition}
+            """
         )
-        return {
-            AttemptKey(id, job_id(number, element), attempt): node
-            for id, number, element, attempt, node, body in rows
-            if (spec := decode_spec(body)).project or spec.checkpoints
-        }
+        stranded = {}
+        for inventory, number, element, attempt, node, body in rows:
+            spec = decode_spec(body)
+            if spec.project or spec.checkpoints:
+                key = AttemptKey(inventory, job_id(number, element), attempt)
+                stranded[key] = node
+        return stranded
 
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""
         return [name for (name,) in self._read_own("SELECT engine FROM engine_use WHERE last > ?", (since,))]
 
     def add_use(self, engine: str, now: float) -> None:
+        """Store that a self-placing engine has just got attempts, so that `used` lists it."""
         self._write("REPLACE INTO engine_use VALUES (?, ?)", [(self._scope.qualify(engine), now)])
 
     def drop_use(self, engine: str) -> None:
@@ -102,10 +139,9 @@ class EngineRecords:
 
     def set_notes(self, notes: Mapping[AttemptKey, str]) -> None:
         """Show notes as the reasons of active jobs, until the next change or request."""
-        self._write(
-            f"UPDATE job SET why = ? WHERE {_KEY} AND state IN ({', '.join('?' * len(ACTIVE))})",
-            ((clean(note, 300), *_columns(key), *ACTIVE) for key, note in notes.items()),
-        )
+        placeholders = ", ".join("?" * len(ACTIVE))
+        rows = ((clean(note, 300), *_columns(key), *ACTIVE) for key, note in notes.items())
+        self._write(f"UPDATE job SET why = ? WHERE {_KEY} AND state IN ({placeholders})", rows)
 
     def drop_requests(self, keys: Iterable[AttemptKey], request: str) -> None:
         """Stop sending a request that the engine has answered."""
@@ -119,18 +155,23 @@ class EngineRecords:
         return requests
 
     def drop_drain_requests(self, nodes: Iterable[str], drained: bool) -> None:
+        """Forget requests that were forwarded: the drains of these nodes, or their undrains if not `drained`."""
         rows = ((self._scope.qualify(node), drained) for node in nodes)
         self._write("DELETE FROM drain_request WHERE node = ? AND drained = ?", rows)
 
     def own_drains(self) -> dict[str, dict[str, bool]]:
-        """Return the nodes that this queue has drained, by engine, and for each whether the engine showed gridtui's reason."""
+        """Return the nodes that this queue has drained, by engine.
+
+        Each node's value says whether the engine showed gridtui's reason for the drain.
+        """
         drains: dict[str, dict[str, bool]] = {}
         for engine, node, marked in self._read_own("SELECT engine, node, marked FROM engine_drain"):
             drains.setdefault(engine, {})[node] = bool(marked)
         return drains
 
     def add_own_drains(self, engine: str, marked: Mapping[str, bool]) -> None:
-        rows = ((self._scope.qualify(engine), *pair) for pair in marked.items())
+        """Store that this queue has drained nodes in an engine. `marked` is as in the result of `own_drains`."""
+        rows = ((self._scope.qualify(engine), node, is_marked) for node, is_marked in marked.items())
         self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", rows)
 
     def drop_own_drains(self, engine: str, nodes: Iterable[str]) -> None:
@@ -139,4 +180,5 @@ class EngineRecords:
 
 
 def _columns(key: AttemptKey) -> tuple[int, int, int]:
+    """Return the parameters for the condition `_KEY`."""
     return key.id.number, element_of(key.id), key.attempt

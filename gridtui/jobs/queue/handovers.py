@@ -1,4 +1,8 @@
-"""Which submissions are handed over to the nodes, and how far that has come. `dispatch/backlog.py` does the work."""
+"""Which submissions are handed over to the nodes, and how far that has come. `dispatch/backlog.py` does the work.
+
+The jobs of a submission that is *handed over* go into *backlogs*: lists that the nodes work through without this
+machine. An attempt is *abandoned* if it was given up because its node stopped answering; it may still run there.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +18,16 @@ from .transaction import QueueTransaction, element_of, job_id
 from .transitions import IS_ABANDONED, UNCONFIRMED
 
 HandoverMode = Literal["", "detached", "explicit"]
-"""The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
+"""How a submission was handed over: not at all, when it was submitted, or by `gridtui job handover`.
+
+The jobs of a node that stops answering run again elsewhere, except in the mode "explicit".
+"""
 WAITS_FOR_NODE = "after `job handover`, the jobs there run nowhere else unless you cancel and retry them"
 
 
 class HandedSubmission(NamedTuple):
+    """A submission that is handed over to the nodes and has not ended."""
+
     mode: HandoverMode
     unsent: str
     """Why its ready jobs are in no backlog; empty until a dispatcher has tried."""
@@ -36,22 +45,25 @@ def set_mode(tx: QueueTransaction, numbers: Iterable[int], mode: HandoverMode) -
 
 
 class HandoverRecords:
-    """`Queue.handovers`. Methods raise StateError."""
+    """`Queue.handovers`: the progress of handing submissions over to the nodes. Methods raise StateError."""
 
     def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
         self._scope = scope
 
     def read(self) -> dict[int, HandedSubmission]:
-        """Return those that have not ended, by number."""
+        """Return the handed-over submissions that have not ended, by number."""
         rows = self._database.rows(
-            "SELECT number, handover, unsent, user, priority, submitted, starting + running + frozen + engine_queued"
-            " FROM submission INDEXED BY submission_handover"
-            f" WHERE handover <> '' AND stage <> 'ended' AND {self._scope.condition}"
+            f"""
+            SELECT number, handover, unsent, user, priority, submitted, starting + running + frozen + engine_queued
+            FROM submission INDEXED BY submission_handover
+            WHERE handover <> '' AND stage <> 'ended' AND {self._scope.condition}
+            """
         )
         return {number: HandedSubmission(*row) for number, *row in rows}
 
     def set_reasons(self, reasons: Mapping[int, str]) -> None:
+        """Store, by submission, why its ready jobs are in no backlog."""
         if reasons:
             with self._database.write() as cursor:
                 rows = [(clean(reason, 300), number) for number, reason in reasons.items()]
@@ -67,23 +79,28 @@ class HandoverRecords:
         return count, not_before, frozenset(node for (node,) in nodes)
 
     def list_abandoned(self, numbers: Iterable[int]) -> dict[AttemptKey, str]:
-        """Return the attempts that were given up with their silent nodes, which may still start or run them."""
-        sql = (
-            "SELECT inventory, element, attempt, node FROM submission JOIN attempt USING (number)"
-            f" WHERE number = ? AND {IS_ABANDONED} AND {self._scope.condition}"
-        )
-        return {
-            AttemptKey(queue, job_id(number, element), attempt): node
-            for number in numbers
-            for queue, element, attempt, node in self._database.rows(sql, (number,))
-        }
+        """Return the abandoned attempts of these submissions, each with the node that may still start or run it."""
+        sql = f"""
+            SELECT inventory, element, attempt, node
+            FROM submission
+            JOIN attempt USING (number)
+            WHERE number = ? AND {IS_ABANDONED} AND {self._scope.condition}
+        """
+        abandoned = {}
+        for number in numbers:
+            for inventory, element, attempt, node in self._database.rows(sql, (number,)):
+                key = AttemptKey(inventory, job_id(number, element), attempt)
+                abandoned[key] = node
+        return abandoned
 
     def list_abandoned_nodes(self) -> set[str]:
-        """Return the nodes of all such attempts."""
-        sql = (
-            "SELECT DISTINCT node FROM submission JOIN attempt USING (number)"
-            f" WHERE {IS_ABANDONED} AND {self._scope.condition}"
-        )
+        """Return the nodes that have abandoned attempts."""
+        sql = f"""
+            SELECT DISTINCT node
+            FROM submission
+            JOIN attempt USING (number)
+            WHERE {IS_ABANDONED} AND {self._scope.condition}
+        """
         return {node for (node,) in self._database.rows(sql)}
 
     def confirm_cancels(self, keys: Iterable[AttemptKey]) -> None:
@@ -93,27 +110,40 @@ class HandoverRecords:
             for key in keys:
                 ids = key.id.number, element_of(key.id)
                 cursor.execute(f"UPDATE attempt SET lost = 0 WHERE {job} AND attempt = ?3", (*ids, key.attempt))
+                # If that was the job's last abandoned attempt, remove the warning from its reason.
                 cursor.execute(
-                    f"UPDATE job SET why = replace(why, ?3, 'cancelled') WHERE {job}"
-                    f" AND NOT EXISTS (SELECT 1 FROM attempt WHERE {job} AND {IS_ABANDONED})",
+                    f"""
+                    UPDATE job
+                    SET why = replace(why, ?3, 'cancelled')
+                    WHERE {job}
+                      AND NOT EXISTS (SELECT 1 FROM attempt WHERE {job} AND {IS_ABANDONED})
+                    """,
                     (*ids, UNCONFIRMED),
                 )
 
     def has_delayed(self, now: float, seconds: float) -> bool:
-        """Whether a job that is on no node becomes ready within this time."""
-        return bool(
-            self._database.value(
-                "SELECT 1 FROM submission INDEXED BY submission_handover CROSS JOIN job USING (number)"
-                " WHERE handover <> '' AND stage <> 'ended' AND state = 'queued' AND not_before BETWEEN ? AND ?"
-                f" AND {self._scope.condition} LIMIT 1",
-                (now - 0.5, now + seconds),
-            )
-        )
+        """Whether a handed-over job that is on no node ends its retry delay within `seconds`, or has just done so."""
+        sql = f"""
+            SELECT 1
+            FROM submission INDEXED BY submission_handover
+            CROSS JOIN job USING (number)
+            WHERE handover <> ''
+              AND stage <> 'ended'
+              AND state = 'queued'
+              AND not_before BETWEEN ? AND ?
+              AND {self._scope.condition}
+            LIMIT 1
+        """
+        return bool(self._database.value(sql, (now - 0.5, now + seconds)))
 
     def list_unconfirmed(self, number: int) -> set[JobId]:
         """Return the jobs that were sent to nodes and have no answer yet."""
-        sql = (
-            "SELECT element FROM job WHERE number = ? AND state IN ('starting', 'engine_queued')"
-            f" AND (state = 'starting' OR {attempt_column('is_sending')})"
-        )
+        is_sending = attempt_column("is_sending")
+        sql = f"""
+            SELECT element
+            FROM job
+            WHERE number = ?
+              AND state IN ('starting', 'engine_queued')
+              AND (state = 'starting' OR {is_sending})
+        """
         return {job_id(number, element) for (element,) in self._database.rows(sql, (number,))}

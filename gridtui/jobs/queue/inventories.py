@@ -1,7 +1,12 @@
 """The inventories for which jobs were submitted, each with the machines and logins that its jobs may use.
 
-Every submission belongs to one of them. Each has its own dispatcher, and its own id in the keys of attempts, so that nodes and schedulers
-treat two inventories like two controllers. An inventory is known by its files, and its jobs follow when these are edited.
+Every submission belongs to one of them. Each has its own dispatcher, and its own id in the keys of attempts, so that
+nodes and schedulers treat two inventories like two controllers. An inventory is known by its files, and its jobs follow
+when these are edited.
+
+The *loaded* inventory is the one that this process has read; a *stored* one is in the queue. The *first* inventory has
+the id of the queue itself, and with it the jobs of earlier releases, which stored no inventory. The queue is *mixed* if
+these jobs belong to several fleets; see `earlier.py`.
 """
 
 from __future__ import annotations
@@ -45,24 +50,36 @@ class NodeIdentity(NamedTuple):
 
 
 def identify_node(node: Node, settings: SshSettings) -> NodeIdentity:
-    """Reads ssh_config, but runs none of its `Match` conditions: a laptop's jobs must not depend on its current network."""
+    """Return digests of the address, the machine and the login that a node's name stands for.
+
+    This reads ssh_config, but runs none of its `Match` conditions: a laptop's jobs must not depend on its current
+    network.
+    """
     address: list[object] = ["local"]
     machine = address
     user = node.for_jobs().user
     if not node.local:
         configured, proxies = _read_ssh_config(node, settings)
         address = [node.address]
-        hostname = configured.get("hostname", "%h").replace("%h", node.address)
+        hostname = configured.get("hostname", "%h").replace("%h", node.address)  # %h stands for the address
+        port = int(configured.get("port", node.port or 22))
         options = proxies | dict(node.ssh_options)
-        machine = [hostname, int(configured.get("port", node.port or 22)), *map(options.get, _ROUTE_OPTIONS)]
+        route = [options.get(name) for name in _ROUTE_OPTIONS]
+        machine = [hostname, port, *route]
         user = user or configured.get("user")
     login = [*machine, user, node.ssh_options.get("user")]
-    length = 5 if node.encrypted else 16  # too short to tell an encrypted address or user
+
+    # If the inventory encrypts the address or the user, the digests must be too short to confirm a guess.
+    length = 5 if node.encrypted else 16
     return NodeIdentity(_digest(address)[:length], _digest(machine)[:length], _digest(login)[:length])
 
 
 def _read_ssh_config(node: Node, settings: SshSettings) -> tuple[Mapping[str, str], dict[str, str]]:
-    """Return a node's first `hostname`, `port` and `user`, and its first `proxyjump` and `proxycommand`, as far as it has them."""
+    """Return two sets of options that ssh_config has for a node.
+
+    The first has `hostname`, `port` and `user`, and the second `proxyjump` and `proxycommand`. Options that are not set
+    are missing. As in OpenSSH, the first value of each counts.
+    """
     from ...ssh.config import build_query
 
     try:
@@ -95,8 +112,10 @@ class StoredInventory:
 
     @classmethod
     def describe(cls, sources: Sequence[Path], nodes: Mapping[str, Node], settings: SshSettings) -> StoredInventory:
+        """Describe a loaded inventory. The result has no id."""
         identities = {name: identify_node(node, settings) for name, node in nodes.items()}
-        return cls("", tuple(str(source.absolute()) for source in sources), resolve_sources(sources), identities)
+        absolute_paths = tuple(str(source.absolute()) for source in sources)
+        return cls("", absolute_paths, resolve_sources(sources), identities)
 
     @property
     def is_gone(self) -> bool:
@@ -112,7 +131,9 @@ class StoredInventory:
 
     def list_shared(self, other: StoredInventory) -> set[str]:
         """Return the nodes that have the same name, machine and login in both."""
-        return {name for name, _ in (self.nodes or {}).items() & (other.nodes or {}).items()}
+        own_nodes = self.nodes or {}
+        other_nodes = other.nodes or {}
+        return {name for name, _ in own_nodes.items() & other_nodes.items()}
 
     def measure_overlap(self, other: StoredInventory) -> int:
         """Count the nodes that an edit may have kept: the same machine, or the same name and address.
@@ -128,24 +149,30 @@ class StoredInventory:
     def translate(self, name: str, other: StoredInventory) -> list[str]:
         """Return the names that the machine of one of its nodes has in another inventory."""
         node = (self.nodes or {}).get(name)
-        return [alias for alias, known in (other.nodes or {}).items() if node and known.machine == node.machine]
+        if not node or not other.nodes:
+            return []
+        return [alias for alias, other_node in other.nodes.items() if other_node.machine == node.machine]
 
     def format_command(self, words: str) -> str:
         """Return a gridtui command that uses this inventory."""
         from ...inventory.host_list import find_host_list, is_host_list
 
-        sources = self.find_sources()
-        values = [find_host_list([path]) if is_host_list(path) else str(path) for path in sources]
-        options = [f"-i {shlex.quote(value)}" for value in values] or ["-i FILE"]
-        return clean(f"gridtui {' '.join(options)} {words}", 1000)
+        options = []
+        for path in self.find_sources():
+            # `-i HOST,HOST,` is stored as a file. Show it as the user has typed it.
+            value = find_host_list([path]) if is_host_list(path) else str(path)
+            options.append(f"-i {shlex.quote(value)}")
+        inventory_options = " ".join(options) or "-i FILE"
+        return clean(f"gridtui {inventory_options} {words}", 1000)
 
 
 def resolve_sources(sources: Iterable[Path | str]) -> tuple[str, ...]:
+    """Return the real paths of an inventory's files, sorted, so that two spellings compare as equal."""
     return tuple(sorted(map(os.path.realpath, sources)))
 
 
 class InventoryRecords:
-    """`Queue.inventories`. Methods raise StateError."""
+    """`Queue.inventories`: stores inventories, and recognises a loaded one among them. Methods raise StateError."""
 
     def __init__(self, database: Database, first_id: str) -> None:
         self._database = database
@@ -156,10 +183,12 @@ class InventoryRecords:
         return [id for (id,) in self._database.rows("SELECT id FROM inventory ORDER BY rowid")]
 
     def list_active(self) -> list[str]:
-        """Return the ids of those that have unfinished jobs."""
-        sql = (
-            "SELECT id FROM inventory WHERE EXISTS (SELECT 1 FROM submission WHERE inventory = id AND stage <> 'ended')"
-        )
+        """Return the ids of the inventories that have unfinished jobs."""
+        sql = """
+            SELECT id
+            FROM inventory
+            WHERE EXISTS (SELECT 1 FROM submission WHERE inventory = id AND stage <> 'ended')
+        """
         return [id for (id,) in self._database.rows(sql)]
 
     def find_owner(self, number: int) -> str:
@@ -170,55 +199,84 @@ class InventoryRecords:
         return id
 
     def get(self, id: str) -> StoredInventory:
-        """An inventory that is not stored yet has no files and no nodes."""
+        """Return the stored inventory with this id. If it is not stored yet, its `nodes` are None.
+
+        It then has no files either, unless it is the first and an earlier release has noted them.
+        """
         body = self._database.value("SELECT body FROM inventory WHERE id = ?", (id,))
         if body:
             return _decode(id, body)
-        sources = self._read_earlier_sources() if id == self.first_id and not self.earlier.is_mixed else ()
+        sources: tuple[str, ...] = ()
+        if id == self.first_id and not self.earlier.is_mixed:
+            sources = self._read_earlier_sources()
         return StoredInventory(id, sources, resolve_sources(sources), None)
 
     def find(self, loaded: StoredInventory, previous: str = "") -> str:
-        """Return the id that a loaded inventory has, or would get. `previous` is its id before this process reloaded it."""
+        """Return the id that a loaded inventory has, or would get.
+
+        `previous` is its id before this process reloaded it.
+        """
         id = self._match(loaded, previous, self.list_ids())
         if id == self.first_id and not self._can_be_first(loaded):
-            return self._match(loaded, previous, [other for other in self.list_ids() if other != id])
+            other_ids = [other for other in self.list_ids() if other != id]
+            return self._match(loaded, previous, other_ids)
         return id
 
     def _match(self, loaded: StoredInventory, previous: str, ids: Sequence[str]) -> str:
-        known = [self.get(id) for id in reversed(ids)]
-        same_files = [
-            stored for stored in known if stored.files == loaded.files and (loaded.files or stored.id == previous)
-        ]
+        """Return the id, among `ids`, of the stored inventory that a loaded one continues, or else a new id."""
+        newest_first = [self.get(id) for id in reversed(ids)]
+
+        # 1. It has the same files, and they have not been filled with another fleet.
+        same_files = [stored for stored in newest_first if stored.files == loaded.files]
+        if not loaded.files:  # inventories without files can be told apart only by the id that they had
+            same_files = [stored for stored in same_files if stored.id == previous]
         if same_files:
             best = max(same_files, key=loaded.measure_overlap)
-            if loaded.measure_overlap(best) or not (loaded.nodes and best.nodes):
+            can_compare = loaded.nodes and best.nodes
+            if loaded.measure_overlap(best) or not can_compare:
                 return best.id
-        for stored in known:
-            if stored.nodes == loaded.nodes and stored.is_gone:  # it has moved
+
+        # 2. It has the same nodes, and its files have moved.
+        for stored in newest_first:
+            if stored.nodes == loaded.nodes and stored.is_gone:
                 return stored.id
+
+        # 3. It takes the place of the first inventory, which is still unknown.
         first = self.get(self.first_id)
-        if first.id in ids and first.nodes is None and self._may_be_first(first, loaded):
+        if first.id in ids and first.nodes is None and self._resembles_first(first, loaded):
             return first.id
-        return _digest([self.first_id, len(self.list_ids()), loaded.files, sorted((loaded.nodes or {}).items())])[:8]
+
+        # 4. It is new. Every process derives the same id for it.
+        nodes = sorted((loaded.nodes or {}).items())
+        return _digest([self.first_id, len(self.list_ids()), loaded.files, nodes])[:8]
 
     def store(self, loaded: StoredInventory, previous: str = "") -> str:
         """Add or update a loaded inventory, and return its id."""
         id = self.find(loaded, previous)
         stored = self.get(id)
+        # An inventory that suddenly has no nodes is probably being saved by an editor.
         is_being_written = not loaded.nodes and stored.nodes is not None
         if is_being_written or stored == replace(loaded, id=id):
             return id
+
         with self._database.write():
             id = self.find(loaded, previous)  # another process may have been faster
-            if id != self.first_id == self._match(loaded, previous, self.list_ids()) and loaded.nodes:
-                self.earlier.mark_mixed()  # it resembles the first, but lacks some of its nodes
+            if id != self.first_id:
+                resembles_first = self._match(loaded, previous, self.list_ids()) == self.first_id
+                if resembles_first and loaded.nodes:  # but it lacks some of the first inventory's nodes
+                    self.earlier.mark_mixed()
             self.replace(id, loaded)
         return id
 
     def replace(self, id: str, loaded: StoredInventory) -> None:
+        """Store the files and nodes of a loaded inventory under an id, which may be new."""
         body = json.dumps({"sources": loaded.sources, "files": loaded.files, "nodes": loaded.nodes})
         self._database.rows(
-            "INSERT INTO inventory (id, body) VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET body = excluded.body",
+            """
+            INSERT INTO inventory (id, body)
+            VALUES (?, ?)
+            ON CONFLICT (id) DO UPDATE SET body = excluded.body
+            """,
             (id, body),
         )
 
@@ -229,63 +287,95 @@ class InventoryRecords:
         from ...inventory import load
 
         first = self.get(self.first_id)
-        if first.nodes is None and (sources := first.find_sources()):
-            with contextlib.suppress(GridtuiError, OSError):  # only its own files serve these jobs then
-                loaded = StoredInventory.describe(sources, load(list(sources)).nodes, settings)
-                if self._can_be_first(loaded):
-                    self.replace(first.id, loaded)
-                elif loaded.nodes:
-                    self.earlier.mark_mixed()
+        if first.nodes is not None:
+            return
+        sources = first.find_sources()
+        if not sources:
+            return
+
+        with contextlib.suppress(GridtuiError, OSError):  # only its own files serve these jobs then
+            loaded = StoredInventory.describe(sources, load(list(sources)).nodes, settings)
+            if self._can_be_first(loaded):
+                self.replace(first.id, loaded)
+            elif loaded.nodes:
+                self.earlier.mark_mixed()
 
     def require_retry(self, numbers: Iterable[int]) -> None:
         """Raise UsageError for a job that an earlier release has run with another `-i HOST,HOST,` than its last."""
         document = self._read_earlier_file()
-        changes = document.get("firsts", [])[::-1]
-        last_unbound = self._database.value("SELECT last_unbound FROM queue")
+        last_hosts = document.get("list", "")
+        last_earlier_number = self._database.value("SELECT last_unbound FROM queue")
         for number in numbers:
-            hosts = next((hosts for first, hosts in changes if first <= number), "")
-            if number <= last_unbound and hosts != document.get("list", ""):
+            hosts = _find_earlier_hosts(document, number)
+            if number <= last_earlier_number and hosts != last_hosts:
                 raise UsageError(
                     f"cannot retry job {number}: an earlier gridtui has run it with another inventory",
                     hint=f"submit it again; `gridtui job show --yaml {number}` prints it as a job file",
                 )
 
     def _can_be_first(self, loaded: StoredInventory) -> bool:
-        """An inventory that lacks a node would take the jobs there for lost."""
+        """Whether a loaded inventory may have the id of the first, and with it the jobs of earlier releases.
+
+        While the first is unknown, it needs all nodes that these jobs use. Otherwise it would take the jobs there for
+        lost.
+        """
         if self.get(self.first_id).nodes is not None:
             return True
         evidence = self.earlier.read_evidence()
         return not evidence.is_mixed and set(evidence.required).issubset(loaded.nodes or ())
 
-    def _may_be_first(self, first: StoredInventory, loaded: StoredInventory) -> bool:
-        """Without the files of the first inventory, the only evidence is where its jobs have run."""
+    def _resembles_first(self, first: StoredInventory, loaded: StoredInventory) -> bool:
+        """Whether the files of the first inventory are gone, and a loaded one could be the same fleet.
+
+        The only evidence is where the jobs of the first have run: on one of the loaded nodes, or nowhere yet.
+        """
         if not first.is_gone:
             return False
         rows = self._database.rows(
-            "SELECT DISTINCT node FROM attempt JOIN submission USING (number)"
-            " WHERE inventory = ? AND engine IN ('ssh', '') AND node <> ''",
+            """
+            SELECT DISTINCT node
+            FROM attempt
+            JOIN submission USING (number)
+            WHERE inventory = ? AND engine IN ('ssh', '') AND node <> ''
+            """,
             (first.id,),
         )
-        return not rows or any(node in (loaded.nodes or {}) for (node,) in rows)
+        used_nodes = {node for (node,) in rows}
+        return not used_nodes or not used_nodes.isdisjoint(loaded.nodes or ())
 
     def _read_earlier_sources(self) -> tuple[str, ...]:
+        """Return the paths of the inventory that an earlier release last used, or () if they are unknown."""
         from ...inventory.host_list import store_host_list
 
         document = self._read_earlier_file()
         hosts = document.get("list")
-        if hosts:
+        if hosts:  # it was given as `-i HOST,HOST,`
             return (str(store_host_list(hosts)),)
         return tuple(self.earlier.read_evidence().sources or document.get("sources") or document.get("files", ()))
 
     def _read_earlier_file(self) -> dict[str, Any]:
+        """Return what an earlier release has noted about its inventory, or {} if it has no jobs in this queue."""
         if not self._database.value("SELECT last_unbound FROM queue"):
             return {}  # the file is that of a deleted queue
         document = files.read_json(self._database.path.with_name(_EARLIER_FILE))
         return document if isinstance(document, dict) else {}
 
 
+def _find_earlier_hosts(document: Mapping[str, Any], number: int) -> str:
+    """Return the `-i HOST,HOST,` with which an earlier release took a submission, or "" if it used no such list.
+
+    `document` is the content of `_EARLIER_FILE`. It has the first submission's number for each change of the list.
+    """
+    changes: list[tuple[int, str]] = document.get("firsts", [])
+    for first_number, hosts in reversed(changes):
+        if first_number <= number:
+            return hosts
+    return ""
+
+
 @lru_cache(32)
 def _decode(id: str, body: str) -> StoredInventory:
+    """Parse the stored form of an inventory. Raises StateError."""
     try:
         document = json.loads(body)
         nodes = {name: NodeIdentity(*digests) for name, digests in document["nodes"].items()}

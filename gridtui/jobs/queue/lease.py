@@ -1,8 +1,11 @@
 """The lease that allows one dispatcher for each inventory, and the socket that wakes it.
 
-The kernel releases `dispatcher.lock` when its holder dies. `dispatcher.json` only describes the holder. A datagram to `dispatcher.wake`
-makes new jobs start at once; if it is lost, the dispatcher notices them within a second. `Scope.lease_name` has the names for
-further inventories. Times never decide who holds a lease.
+The *dispatcher* is the process that starts and follows jobs. It holds the *lease*, which is a lock on the file
+`dispatcher.lock`. The kernel releases that when its holder dies; times never decide who holds a lease.
+`dispatcher.json` only describes the holder, and its modification time is the holder's *heartbeat*.
+
+A datagram to `dispatcher.wake` makes new jobs start at once; if it is lost, the dispatcher notices them within a
+second. `Scope.lease_name` has the file names for further inventories.
 """
 
 from __future__ import annotations
@@ -29,6 +32,10 @@ NAME = "dispatcher"
 _HEARTBEAT_TIMEOUT = 60.0
 """Seconds without a heartbeat after which a dispatcher on another machine counts as gone."""
 _STALL_TIMEOUT = 15.0
+"""Seconds without a heartbeat after which users are told that the dispatcher is stopped or hangs."""
+_MAX_MESSAGE = 64 << 10
+_WAKE_UP = b"\0"
+"""The datagram that only wakes the dispatcher, and has no message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,10 +58,14 @@ class DispatcherInfo:
 
     @property
     def silence(self) -> float:
-        """Seconds since the last heartbeat. One from the future is as old: the holder has not run since the clock was set back."""
+        """Seconds since the last heartbeat.
+
+        A heartbeat in the future counts as equally old: the holder has not run since the clock was set back.
+        """
         return abs(time.time() - self.beat)
 
     def describe_stall(self) -> str:
+        """Return a warning if the dispatcher has shown no sign of life for a while, or else ""."""
         is_stalled = self.silence > _STALL_TIMEOUT
         return f"the dispatcher, process {self.pid}, is stopped or hangs" if is_stalled else ""
 
@@ -79,7 +90,10 @@ class DispatcherLease:
         return read_holder(self._folder, name)
 
     def read_last_heartbeat(self) -> float | None:
-        """Return when a dispatcher last ran. A killed one leaves its file behind; the others touch the lock."""
+        """Return when a dispatcher last ran, or None if none ever did.
+
+        A running or killed one has its `.json` file. One that ends normally removes that, and touches the `.lock` file.
+        """
         for suffix in ("json", "lock"):
             with contextlib.suppress(OSError):
                 return (self._folder / f"{self._name}.{suffix}").stat().st_mtime
@@ -109,7 +123,7 @@ class DispatcherLease:
         self._update_holder(fleeting=dict(reasons))
 
     def set_backlog_problems(self, volatile: Collection[str], silent: Collection[str]) -> None:
-        """Publish these fields of `DispatcherInfo`. Raises StateError."""
+        """Publish the fields `volatile` and `silent` of `DispatcherInfo`. Raises StateError."""
         self._update_holder(volatile=sorted(volatile), silent=sorted(silent))
 
     def _update_holder(self, **values: object) -> None:
@@ -118,6 +132,7 @@ class DispatcherLease:
         files.write_json(path, {**document, **values})
 
     def _name_lease(self, inventory: str) -> str:
+        """Return the name of an inventory's lease files, without a suffix."""
         is_first = inventory == self._inventories.first_id
         return Scope(inventory, is_first).lease_name
 
@@ -131,6 +146,7 @@ def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterato
             "host": socket.gethostname(),
             "since": time.time(),
             "born": platform.read_start_time(os.getpid()),
+            # The features that this version supports; see `require_support`.
             "engines": True,
             "projects": True,
             "cards": True,
@@ -156,29 +172,34 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
         document = files.read_json(path)
         heartbeat = path.stat().st_mtime
         reasons = {str(node): str(reason) for node, reason in document.get("fleeting", {}).items()}
-        volatile, silent = (frozenset(map(str, document.get(key, ()))) for key in ("volatile", "silent"))
         dispatcher = DispatcherInfo(
-            int(document["pid"]),
-            str(document["host"]),
-            float(document["since"]),
-            heartbeat,
-            reasons,
-            volatile,
-            silent,
-            bool(document.get("stand_in")),
+            pid=int(document["pid"]),
+            host=str(document["host"]),
+            since=float(document["since"]),
+            beat=heartbeat,
+            fleeting=reasons,
+            volatile=frozenset(map(str, document.get("volatile", ()))),
+            silent=frozenset(map(str, document.get("silent", ()))),
+            is_stand_in=bool(document.get("stand_in")),
         )
     except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
         return None
+
     if dispatcher.host == socket.gethostname():
         # A killed process leaves the file behind. The start time detects a reused pid.
-        return dispatcher if platform.read_start_time(dispatcher.pid) == document.get("born") else None
-    return dispatcher if dispatcher.silence < _HEARTBEAT_TIMEOUT else None
+        is_alive = platform.read_start_time(dispatcher.pid) == document.get("born")
+    else:
+        is_alive = dispatcher.silence < _HEARTBEAT_TIMEOUT
+    return dispatcher if is_alive else None
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
     """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists."""
     holder = read_holder(directory, NAME)
-    if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
+    if not holder:
+        return
+    document = files.read_json(directory / f"{NAME}.json")
+    if document and feature not in document:
         raise UsageError(
             f"cannot {action}: the dispatcher (pid {holder.pid} on {holder.host}) is an older gridtui",
             hint="restart it; running jobs continue",
@@ -186,19 +207,22 @@ def require_support(directory: Path, feature: str, action: str) -> None:
 
 
 def identify_process() -> str:
-    """Return a name for this process that no later one has."""
-    return f"{socket.gethostname()} {os.getpid()} {platform.read_start_time(os.getpid())}"
+    """Return a name for this process that no later one has: `HOST PID START_TIME`."""
+    host = socket.gethostname()
+    pid = os.getpid()
+    start_time = platform.read_start_time(pid)
+    return f"{host} {pid} {start_time}"
 
 
 def is_process_gone(identity: str) -> bool:
-    """Whether a process of `identify_process` has ended. One on another machine that shares the state directory cannot be seen."""
+    """Whether the process that a result of `identify_process` names has ended. An invalid name counts as ended."""
     match = re.fullmatch(r"(.*) ([0-9]+) (-?[0-9]+)", identity)
     if match is None:
         return True
-    return match[1] == socket.gethostname() and platform.read_start_time(int(match[2])) != int(match[3])
-
-
-_MAX_MESSAGE = 64 << 10
+    host, pid, start_time = match.groups()
+    if host != socket.gethostname():
+        return False  # that machine shares the state directory, but its processes cannot be seen
+    return platform.read_start_time(int(pid)) != int(start_time)
 
 
 def wake_dispatcher(directory: Path, name: str, message: bytes = b"") -> None:
@@ -210,9 +234,8 @@ def wake_dispatcher(directory: Path, name: str, message: bytes = b"") -> None:
         sender.settimeout(0.2 if message else 0)
         if message:
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * _MAX_MESSAGE)  # macOS allows 2 kB
-        platform.call_with_socket_path(
-            str(directory), f"{name}.wake", lambda path: sender.sendto(message or b"\0", path)
-        )
+        datagram = message or _WAKE_UP
+        platform.call_with_socket_path(str(directory), f"{name}.wake", lambda path: sender.sendto(datagram, path))
 
 
 class WakeSocket:
@@ -241,12 +264,12 @@ class WakeSocket:
             self._path.unlink()
 
     def drain(self) -> bool:
-        """Consume all wake-ups, and return whether there were any."""
+        """Consume all wake-ups, and return whether there were any. Messages among them go to `on_message`."""
         woken = False
         with contextlib.suppress(BlockingIOError):
             while message := self._socket.recv(_MAX_MESSAGE):
                 woken = True
-                if message != b"\0":
+                if message != _WAKE_UP:
                     self.on_message(message)
         return woken
 

@@ -11,6 +11,7 @@ from ...model.engines import features_of
 from ..model import After, Attempt, AttemptKey, JobId, JobState, SubmissionStage
 
 MAX_WRONG_RESULTS = 3
+"""With this many results that other nodes have refuted, a node stays in quarantine until it is undrained."""
 
 
 class PageQuery(TypedDict, total=False):
@@ -24,6 +25,8 @@ class PageQuery(TypedDict, total=False):
 
 
 class JobQuery(PageQuery, total=False):
+    """The filters of `Queue.jobs`."""
+
     states: Collection[JobState]
     name: str
     user: str
@@ -31,6 +34,8 @@ class JobQuery(PageQuery, total=False):
 
 
 class SubmissionQuery(PageQuery, total=False):
+    """The filters of `Queue.progress`."""
+
     group: SubmissionStage | None
     words: Collection[str]
     """Each must be the number, or occur in the name, user, labels (`key=value`) or states. ASCII case is ignored."""
@@ -93,6 +98,7 @@ class PlacedAttempt:
 
     @property
     def is_in_backlog(self) -> bool:
+        """Whether the attempt waits in its node's own list of jobs, which the node runs without the controller."""
         return self.state is JobState.QUEUED and features_of(self.attempt.engine).has_backlogs
 
 

@@ -1,9 +1,13 @@
 """Drained nodes, and the quarantine of nodes on which jobs keep failing.
 
-The job itself may be at fault. So a failure counts against the node only if the submission's recent jobs have all failed there, and have all
-succeeded on another node.
+A node gets no new jobs while a user has *drained* it, or while it is in *quarantine*, which the queue imposes for a
+time.
 
-Both are stored under the node's name in one inventory. A drain is about the machine, so it holds in every inventory that has that machine.
+The job itself may be at fault. So a failure counts against the node only if the submission's recent jobs have all
+failed there, and have all succeeded on another node.
+
+Both are stored under a *qualified* name, which is the node's name in one inventory. A drain is about the machine, so it
+holds in every inventory that has that machine.
 """
 
 from __future__ import annotations
@@ -28,24 +32,38 @@ FIRST_QUARANTINE = 300.0
 MAX_QUARANTINE = 4 * 3600.0
 
 NODE_FAULTS = frozenset({None, Cause.EXIT, Cause.DISK})
-"""Exceeding a time or memory limit is the job's own fault."""
+"""The causes for which a node may be blamed. Exceeding a time or memory limit is the job's own fault."""
 EX_DATAERR = 65
 """The exit status for invalid input (sysexits.h), which is not the node's fault."""
 
 _COUNT_CHANGE = "UPDATE queue SET changes = changes + 1 WHERE changes > 0"
-"""So that replicas get a new copy, unless the queue has never had a job."""
+"""Marks the queue as changed, so that replicas get a new copy, unless the queue has never had a job."""
 
 
 def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | None, reason: str) -> None:
+    """Count a failed job of the submission `number` against its node, if the node seems to be at fault."""
     if not node or cause not in NODE_FAULTS:
         return
-    results = tx.cursor.execute(
-        "SELECT node, min(ok), max(ok) FROM (SELECT node, exit = 0 AS ok FROM attempt"
-        " WHERE number = ? AND exit IS NOT NULL AND coalesce(cause, 'exit') = 'exit' ORDER BY element DESC LIMIT ?) GROUP BY node",
+
+    recent_results = tx.cursor.execute(
+        """
+        SELECT node, min(ok), max(ok)
+        FROM (
+            SELECT node, exit = 0 AS ok
+            FROM attempt
+            WHERE number = ? AND exit IS NOT NULL AND coalesce(cause, 'exit') = 'exit'
+            ORDER BY element DESC
+            LIMIT ?
+        )
+        GROUP BY node
+        """,
         (number, RECENT_ATTEMPTS),
     ).fetchall()
-    works_elsewhere = any(name != node and always for name, always, _ in results)
-    if cause is Cause.DISK or (works_elsewhere and not any(name == node and ever for name, _, ever in results)):
+    always_works_on = {name for name, have_all_succeeded, _ in recent_results if have_all_succeeded}
+    ever_works_on = {name for name, _, has_any_succeeded in recent_results if has_any_succeeded}
+
+    fails_only_here = node not in ever_works_on and bool(always_works_on)
+    if cause is Cause.DISK or fails_only_here:
         _count_failure(tx, node, "failures", MAX_FAILURES, reason)
 
 
@@ -55,28 +73,36 @@ def record_sandbox_failure(tx: QueueTransaction, node: str, reason: str) -> None
 
 
 def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, reason: str) -> None:
-    node = tx.scope.qualify(node)
-    tx.cursor.execute("INSERT OR IGNORE INTO node (name) VALUES (?)", (node,))
+    """Add one to the node's counter `column`, and put the node into quarantine if that reaches `limit`."""
+    stored_name = tx.scope.qualify(node)
+    tx.cursor.execute("INSERT OR IGNORE INTO node (name) VALUES (?)", (stored_name,))
     count, until, quarantines = tx.cursor.execute(
-        f"SELECT {column}, quarantined, quarantines FROM node WHERE name = ?", (node,)
+        f"SELECT {column}, quarantined, quarantines FROM node WHERE name = ?", (stored_name,)
     ).fetchone()
+
     count += 1
     until = check_quarantine(until, tx.now)
     if count >= limit and until <= tx.now:
-        until = tx.now + min(MAX_QUARANTINE, FIRST_QUARANTINE * 2 ** min(quarantines, 10))
+        duration = FIRST_QUARANTINE * 2 ** min(quarantines, 10)
+        until = tx.now + min(MAX_QUARANTINE, duration)
         quarantines += 1
-    # After a quarantine, a single failure starts the next one.
+    if until > tx.now:
+        count = min(count, limit - 1)  # after the quarantine, a single failure starts the next one
+
     tx.cursor.execute(
         f"UPDATE node SET {column} = ?, why = ?, quarantined = ?, quarantines = ? WHERE name = ?",
-        (min(count, limit - 1) if until > tx.now else count, clean(reason, 200), until, quarantines, node),
+        (count, clean(reason, 200), until, quarantines, stored_name),
     )
 
 
 def record_success(tx: QueueTransaction, node: str) -> None:
     """Reset the node's failure counts and quarantine."""
     tx.cursor.execute(
-        "UPDATE node SET failures = 0, broken = 0, quarantines = 0, quarantined = 0, why = ''"
-        " WHERE name = ? AND (failures > 0 OR broken > 0 OR quarantines > 0)",
+        """
+        UPDATE node
+        SET failures = 0, broken = 0, quarantines = 0, quarantined = 0, why = ''
+        WHERE name = ? AND (failures > 0 OR broken > 0 OR quarantines > 0)
+        """,
         (tx.scope.qualify(node),),
     )
 
@@ -87,11 +113,17 @@ def check_quarantine(until: float, now: float) -> float:
 
 
 def drain(tx: QueueTransaction, node: str, why: str, process: str) -> None:
-    """The drain ends with `process`, if that is not empty."""
+    """Stop placing jobs on a node, and store a request to drain it in the engines too.
+
+    The drain ends with `process`, a result of `identify_process`. If that is empty, it lasts until `undrain`.
+    """
     stored = tx.scope.qualify(node)
     tx.cursor.execute(
-        "INSERT INTO node (name, drained, drained_why, drained_by) VALUES (?1, 1, ?2, ?3)"
-        " ON CONFLICT (name) DO UPDATE SET drained = 1, drained_why = ?2, drained_by = ?3",
+        """
+        INSERT INTO node (name, drained, drained_why, drained_by)
+        VALUES (?1, 1, ?2, ?3)
+        ON CONFLICT (name) DO UPDATE SET drained = 1, drained_why = ?2, drained_by = ?3
+        """,
         (stored, clean(why, 200), process),
     )
     tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (stored, clean(why, 200)))
@@ -99,7 +131,7 @@ def drain(tx: QueueTransaction, node: str, why: str, process: str) -> None:
 
 
 def undrain(tx: QueueTransaction, stored: str) -> None:
-    """`stored` is the qualified name."""
+    """End the drain and the quarantine of the node with the qualified name `stored`, and have the engines told."""
     tx.cursor.execute("DELETE FROM node WHERE name = ?", (stored,))
     tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 0, '')", (stored,))
     tx.cursor.execute(_COUNT_CHANGE)
@@ -114,6 +146,7 @@ class NodeRecords:
         self._inventories = inventories
 
     def read_restrictions(self) -> dict[str, NodeRestriction]:
+        """Return the nodes that are drained, failing or in quarantine, sorted by name."""
         restrictions = self._read_failures()
         for stored, why, process in self._read_drains():
             if process and is_process_gone(process):
@@ -140,21 +173,32 @@ class NodeRecords:
         return self._inventories.get(inventory).translate(name, self._inventories.get(self._scope.id))
 
     def _translate_stored(self, stored: str) -> list[str]:
-        return self.translate(*split_name(stored, self._inventories.first_id))
+        """Return the names that the node with a qualified name has in this inventory."""
+        inventory, name = split_name(stored, self._inventories.first_id)
+        return self.translate(inventory, name)
 
     def _read_drains(self) -> list[tuple[str, str, str]]:
-        """Return name, reason and process of each. Those of people come last, and so prevail."""
+        """Return the qualified name, the reason and the process of each drain.
+
+        The drains that people have asked for have no process. They come last, and so prevail.
+        """
         sql = "SELECT name, drained_why, drained_by FROM node WHERE drained ORDER BY drained_by DESC"
         return self._database.rows(sql)
 
     def _read_failures(self) -> dict[str, NodeRestriction]:
+        """Return this inventory's nodes that have had failures or wrong results, or are in quarantine."""
         restrictions = {}
-        sql = "SELECT name, why, quarantined, failures, broken, quarantines FROM node WHERE quarantined OR failures OR broken"
+        sql = """
+            SELECT name, why, quarantined, failures, broken, quarantines
+            FROM node
+            WHERE quarantined OR failures OR broken
+        """
         for stored, why, until, failures, broken, quarantines in self._database.rows(sql):
             name = self._scope.find_name(stored)
             if name:
                 quarantined = check_quarantine(until, time.time())
                 restrictions[name] = NodeRestriction(name, False, why, quarantined, failures, broken, quarantines)
+
         sql = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0"
         for stored, wrong, job, unchecked in self._database.rows(sql):
             name = self._scope.find_name(stored)

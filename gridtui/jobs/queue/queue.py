@@ -1,5 +1,9 @@
 """The interface to `queue.db`. `Queue` submits and lists jobs, and has one attribute for each further topic.
 
+A *submission* has a number, and is a single job or an array of jobs. An *attempt* is one start of a job. The
+*dispatcher* is the process that starts and follows the jobs of one inventory. The *first* inventory has the id of the
+queue itself, and the jobs of earlier releases.
+
 Each method is one short transaction, and synchronous because a thread would cost more than the call. Methods raise
 StateError, and UsageError for unknown jobs.
 """
@@ -84,7 +88,11 @@ class Queue:
 
     @classmethod
     def open(cls, folder: Path | None = None, inventory: str = "", claimed_by: str = "") -> Self:
-        """Open or create the queue, by default in the state directory. `inventory` is an id of `inventories`; see `Scope`."""
+        """Open or create the queue, by default in the state directory.
+
+        `inventory` is the id of the inventory to act for. With `claimed_by`, the queue has only those jobs of earlier
+        releases that the inventory with that id has claimed.
+        """
         folder = folder or files.ensure_state_dir()
         return cls(Database.open(NAME, MIGRATIONS, folder), folder, inventory, claimed_by)
 
@@ -129,7 +137,11 @@ class Queue:
     def submit_all(
         self, batch: Sequence[Submission], *, user: str = "", now: float | None = None, detach: bool = False
     ) -> list[int]:
-        """Submit all or nothing, and return the numbers. `follows` may name earlier entries. `detach` hands them over."""
+        """Submit all entries or none, and return their numbers.
+
+        An entry may depend on earlier ones, which it names by their `key`. With `detach`, they are handed over to the
+        nodes.
+        """
         lease.require_support(self._directory, "inventories", "submit")
         user = user or _login()
         numbers: dict[str, int] = {}
@@ -148,12 +160,17 @@ class Queue:
                 )
                 numbers[submission.key] = number
                 submitted.append(number)
-            handovers.set_mode(tx, submitted if detach else (), "detached")
+            if detach:
+                handovers.set_mode(tx, submitted, "detached")
         self.wake()
         return submitted
 
     def claim(self, numbers: Collection[int], inventory: str) -> None:
-        """Give submissions of an earlier release to an inventory. Those with attempts stay in the first, whose id is in their keys."""
+        """Give submissions of an earlier release to an inventory.
+
+        Those that have attempts are only marked as claimed. They stay in the first inventory, whose id is in their
+        keys.
+        """
         never_placed = "NOT EXISTS (SELECT 1 FROM attempt WHERE number = ?2)"
         with self._connection.transaction() as tx:
             for number in numbers:
@@ -204,11 +221,12 @@ class Queue:
     def groups(self, words: Collection[str] = ()) -> dict[SubmissionStage, int]:
         """Count submissions by stage. Reads stored totals, unless `words` requires a scan."""
         if words:
-            chosen, values = queries.build_word_filter(words)
-            rows = self._database.rows(f"SELECT stage, count(*) FROM submission WHERE {chosen} GROUP BY stage", values)
+            condition, values = queries.build_word_filter(words)
+            sql = f"SELECT stage, count(*) FROM submission WHERE {condition} GROUP BY stage"
+            rows = self._database.rows(sql, values)
             return {SubmissionStage(stage): count for stage, count in rows}
         totals = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "submissions")
-        return {SubmissionStage(word): count for word, count in totals.items()}
+        return {SubmissionStage(stage): count for stage, count in totals.items()}
 
     def counts(self) -> dict[JobState, int]:
         """Count jobs by state, from stored totals."""
@@ -223,15 +241,21 @@ class Queue:
         return self._database.value("SELECT queued FROM submission WHERE number = ?", (number,)) or 0
 
     def has_active_jobs(self) -> bool:
+        """Whether any job has not ended yet."""
         return bool(self.list_unfinished(limit=1))
 
     def list_unfinished(self, *, limit: int = -1, with_held: bool = True) -> list[int]:
-        """Return the numbers of the submissions that have not ended. Without `with_held`, omit those that only have held jobs."""
-        jobs = "1" if with_held else "queued + starting + running + frozen + engine_queued > 0"
-        sql = (
-            "SELECT number FROM submission INDEXED BY submission_inventory"
-            f" WHERE stage <> 'ended' AND {self._scope.condition} AND {jobs} LIMIT ?"
-        )
+        """Return the numbers of the submissions that have not ended.
+
+        Without `with_held`, omit those that only have held jobs.
+        """
+        has_wanted_jobs = "1" if with_held else "queued + starting + running + frozen + engine_queued > 0"
+        sql = f"""
+            SELECT number
+            FROM submission INDEXED BY submission_inventory
+            WHERE stage <> 'ended' AND {self._scope.condition} AND {has_wanted_jobs}
+            LIMIT ?
+        """
         return [number for (number,) in self._database.rows(sql, (limit,))]
 
     def placed(self) -> list[PlacedAttempt]:
@@ -240,7 +264,10 @@ class Queue:
             return queries.select_placed(cursor, self._scope)
 
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
-        """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""
+        """Return the jobs that are on nodes, by engine and node.
+
+        Opens its own connection, so that it can run in a thread.
+        """
         with self.reopen() as queue, queue._database.read() as cursor:
             return queries.select_by_node(cursor, queue.nodes.translate)
 
@@ -259,6 +286,7 @@ class Queue:
 
 
 def _login() -> str:
+    """Return the name of the current user, or "" if it is unknown."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):

@@ -1,7 +1,8 @@
 """Keep attempts with their machines when an edit of the inventory renames nodes, or swaps their addresses.
 
-An attempt knows only its node's name. So the holder of the lease stores which machine it means by each name, and the next one compares.
-If a name now leads to a machine that does not know its attempts, they get a name that no inventory has, until the old address returns.
+An attempt, which is one start of a job, knows only its node's name. So each dispatcher stores which machine it means by
+each name, and the next one compares. If a name now leads to a machine that does not know its attempts, they get a name
+that no inventory has, until the old address returns.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ Nodes = Mapping[str, NodeIdentity]
 
 
 class NewAddresses(NamedTuple):
-    """What the nodes with a new address have said about their attempts. Those that know them are the same machines as before."""
+    """What the nodes with a new address have said about their attempts.
+
+    A node that knows its attempts is the same machine as before, and is not listed here.
+    """
 
     replaced: frozenset[str] = frozenset()
     """They know none, so the name now means another machine."""
@@ -49,18 +53,21 @@ class RenameRecords:
     def list_readdressed(self, current: Nodes) -> set[str]:
         """Return the nodes with an active attempt that have a new address among the `current` nodes."""
         readdressed = find_readdressed(read_dispatched(self._database, self._scope.id), current)
-        return readdressed & self._list_busy_nodes() if readdressed else set()
+        if not readdressed:
+            return set()
+        return readdressed & self._list_busy_nodes()
 
     def record_nodes(self, current: Nodes, answers: NewAddresses) -> None:
         """Store the nodes that the dispatcher has, and give each attempt its machine's current name."""
         before = read_dispatched(self._database, self._scope.id)
-        if not current.items() <= before.items() or find_renames(before, current):
+        are_all_known = current.items() <= before.items()
+        if not are_all_known or find_renames(before, current):
             with self._connection.transaction() as tx:
                 _record_nodes(tx, before, current, answers)
 
 
 def read_dispatched(database: Database, inventory: str) -> dict[str, NodeIdentity]:
-    """Return what the names in an inventory's attempts mean. Raises StateError."""
+    """Return the machine that an inventory's last dispatcher meant by each node name. Raises StateError."""
     text = database.value("SELECT dispatched FROM inventory WHERE id = ?", (inventory,))
     try:
         return {name: NodeIdentity(*digests) for name, digests in json.loads(text or "{}").items()}
@@ -76,6 +83,7 @@ def find_renames(before: Nodes, nodes: Nodes) -> dict[str, str]:
     for name, old in before.items():
         has_stayed = name in nodes and nodes[name].machine == old.machine
         if not has_stayed and old.machine in by_machine:
+            # If the machine has several names, prefer the one with the same login.
             renames[name] = by_login.get(old.login, by_machine[old.machine])
     return renames
 
@@ -87,33 +95,48 @@ def find_readdressed(before: Nodes, nodes: Nodes) -> set[str]:
 
 
 def _record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: NewAddresses) -> None:
-    """Give the attempts their machines' names in `nodes`. A node that is missing is remembered, because it may return."""
+    """Give the attempts the names that their machines have in `nodes`, and store what each name means now."""
     former_names = {name: f"{name} (old address)" for name in answers.replaced}
     renames = find_renames(before, nodes) | former_names
     if renames:
         _rename_attempts(tx, renames)
-    known = {name: node for name, node in before.items() if name not in renames} | dict(nodes)
+
+    # A node that is missing in `nodes` is remembered, because it may return.
+    known = {name: node for name, node in before.items() if name not in renames}
+    known |= nodes
     known |= {former: before[name] for name, former in former_names.items()}
+    # A node that has not answered keeps its old meaning, so that it is asked again.
     known |= {name: before[name] for name in answers.silent}
     tx.cursor.execute("UPDATE inventory SET dispatched = ? WHERE id = ?", (json.dumps(known), tx.scope.id))
 
 
 def _rename_attempts(tx: QueueTransaction, renames: Mapping[str, str]) -> None:
-    """Only those that may still have something on their nodes. The others keep the name under which they ran."""
+    """Replace node names in the attempts that are active, are lost, or have left files on their nodes.
+
+    The others keep the name under which they ran. `renames` has the new name for each old one.
+    """
     rows = tx.cursor.execute(
-        "SELECT number, element, a.attempt, a.node, a.peers, a.destination"
-        " FROM attempt a JOIN job j USING (number, element) JOIN submission USING (number)"
-        f" WHERE {tx.scope.condition} AND NOT a.self_placed"
-        f" AND (a.kept <> '' OR a.lost OR a.attempt = j.attempt AND j.state IN ({ACTIVE_SQL}))"
+        f"""
+        SELECT number, element, a.attempt, a.node, a.peers, a.destination
+        FROM attempt a
+        JOIN job j USING (number, element)
+        JOIN submission USING (number)
+        WHERE {tx.scope.condition}
+          AND NOT a.self_placed
+          AND (a.kept <> '' OR a.lost OR a.attempt = j.attempt AND j.state IN ({ACTIVE_SQL}))
+        """
     ).fetchall()
     for number, element, attempt, node, stored_peers, destination in rows:
         peers = decode_peers(job_id(number, element), stored_peers)
         peers = tuple(replace(peer, node=renames.get(peer.node, peer.node)) for peer in peers)
-        name = renames.get(node, node)
-        key = "number = ? AND element = ? AND attempt = ?"
+        new_node = renames.get(node, node)
+        new_destination = renames.get(destination, destination)
+
+        key = (number, element, attempt)
+        has_key = "number = ? AND element = ? AND attempt = ?"
         tx.cursor.execute(
-            f"UPDATE attempt SET node = ?, peers = ?, destination = ? WHERE {key}",
-            (name, encode_peers(peers), renames.get(destination, destination), number, element, attempt),
+            f"UPDATE attempt SET node = ?, peers = ?, destination = ? WHERE {has_key}",
+            (new_node, encode_peers(peers), new_destination, *key),
         )
-        tx.cursor.execute(f"UPDATE job SET node = ? WHERE {key} AND node = ?", (name, number, element, attempt, node))
+        tx.cursor.execute(f"UPDATE job SET node = ? WHERE {has_key} AND node = ?", (new_node, *key, node))
         tx.touch(number)

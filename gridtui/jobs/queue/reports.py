@@ -1,8 +1,12 @@
 """Apply the reports of engines to the queue.
 
-Fencing: each job has one current attempt, normally the newest. A lost attempt becomes current again if its node returns with a successful
-result, or with the attempt still running while the job waits. Any other attempt is terminated and removed, and its outputs are never
-fetched.
+Each job has one *current* attempt, normally the newest. An attempt is *lost* if its node has rebooted or stopped
+answering. It becomes current again if the node returns with a successful result, or with the attempt still running
+while the job waits. Any other attempt is terminated and removed, and its outputs are never fetched.
+
+A *self-placed* attempt is one whose node a scheduler such as Slurm chooses. A *backlog* is a node's own list of waiting
+attempts. A job on several nodes has one *rank* on each, and the nodes after the first are its *peers*. *Survivors* are
+processes of an attempt that its node could not stop.
 """
 
 from __future__ import annotations
@@ -36,6 +40,8 @@ OCCUPIED = 75
 
 MAX_EARLIER_NODES = 20
 MIN_SANDBOX_MEMORY = 16 << 20
+"""Bytes. With a lower memory limit, a sandbox may be unable to start."""
+_MAX_NAME_LENGTH = 255
 
 _ALIVE: dict[Phase, StoredState] = {
     Phase.WAITING: PendingState.QUEUED,
@@ -46,49 +52,85 @@ _ALIVE: dict[Phase, StoredState] = {
 
 
 def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine: str) -> ReportActions:
-    """Apply reports, which may arrive in any order and more than once."""
+    """Apply reports, which may arrive in any order and more than once. Return what the dispatcher must do next."""
     actions = ReportActions()
     for report in reports:
-        key = report.key
-        if key.queue != tx.queue:
-            continue  # belongs to another controller
-        row = None if key.rank else load_row(tx, key.id)  # the dispatcher combines the ranks of current attempts
-        current = row is not None and row.attempt == key.attempt and row.state in ACTIVE
-        if row and current and row.engine not in ("", engine):
-            continue  # two engines may see the same nodes
-        if row and not current and (lost := _find_lost(tx, row, key)):
-            node, started = lost
-            if node and report.node not in ("", node):
-                continue  # wrong node (shared home, or untrusted); the right one may still report
-            if _should_reinstate(report, row):
-                _reinstate(tx, row, key, node, started, actions)
-                row = load_row(tx, key.id)
-                current = True
-        if row is None or not current:
-            if row and report.survivors:
-                _record_late_survivors(tx, row, report)
-            if report.phase is not Phase.UNKNOWN:
-                # With stored files, RUNNING is outdated: the reply to a start may arrive after the end.
-                has_files = report.phase is not Phase.LOST and not key.rank and _has_files(tx, key)
-                (actions.keep if has_files else actions.remove).append(key)
-        elif row.ended is not None:
-            # Ended but not published, and reported again after a dispatcher restart.
-            if report.phase is Phase.ENDED:
-                actions.fetch.append(key)
-            elif report.phase is Phase.LOST:
-                record_loss(tx, row, report.why or "lost with its node before the outputs were fetched")
-        else:
-            _apply_report(tx, row, report, actions)
+        if report.key.queue == tx.queue:  # otherwise it belongs to another controller
+            _apply_report(tx, report, engine, actions)
     return actions
 
 
+def _apply_report(tx: QueueTransaction, report: AttemptReport, engine: str, actions: ReportActions) -> None:
+    """Apply one report, depending on whether its attempt is current, lost or outdated. Adds to `actions`."""
+    key = report.key
+    # The dispatcher combines the ranks of a current attempt into one report, so a further rank is outdated.
+    row = None if key.rank else load_row(tx, key.id)
+
+    if row and row.attempt == key.attempt and row.state in ACTIVE:
+        if row.engine in ("", engine):  # two engines may see the same nodes
+            _apply_to_current(tx, row, report, actions)
+        return
+
+    lost = _find_lost(tx, row, key) if row else None
+    if row and lost:
+        node, started = lost
+        if node and report.node not in ("", node):
+            return  # another node has sent it, which shares the home or lies; the right one may still report
+        if _should_reinstate(report, row):
+            _reinstate(tx, row, key, node, started, actions)
+            row = load_row(tx, key.id)
+            if row:
+                _apply_to_current(tx, row, report, actions)
+                return
+
+    if row and report.survivors:
+        _record_late_survivors(tx, row, report)
+    _dispose_of_outdated(tx, report, actions)
+
+
+def _dispose_of_outdated(tx: QueueTransaction, report: AttemptReport, actions: ReportActions) -> None:
+    """Have an attempt that is not current removed from its node, unless the queue lists files of it there."""
+    if report.phase is Phase.UNKNOWN:
+        return  # the node does not have it
+    key = report.key
+    # If the queue lists files, the attempt has ended even if the report says RUNNING: the reply to a start may be late.
+    if report.phase is not Phase.LOST and not key.rank and _has_files(tx, key):
+        actions.keep.append(key)
+    else:
+        actions.remove.append(key)
+
+
+def _apply_to_current(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
+    """Apply a report on the job's current attempt."""
+    if row.ended is None:
+        _apply_to_unfinished(tx, row, report, actions)
+        return
+
+    # The attempt has ended, but its outputs are not fetched. It is reported again after a restart of the dispatcher.
+    if report.phase is Phase.ENDED:
+        actions.fetch.append(report.key)
+    elif report.phase is Phase.LOST:
+        record_loss(tx, row, report.why or "lost with its node before the outputs were fetched")
+
+
+def _is_in_backlog(row: JobRow) -> bool:
+    return row.state is PendingState.QUEUED and not row.self_placed
+
+
 def _find_lost(tx: QueueTransaction, row: JobRow, key: AttemptKey) -> tuple[str, float | None] | None:
-    """Return the node and start time of a lost attempt, unless the job has succeeded or was cancelled."""
+    """Return the node and the start time of the attempt `key`, if it was lost and could become current again.
+
+    Returns None otherwise, and also if the job has succeeded or was cancelled. The node is "" if a scheduler has chosen
+    it.
+    """
     if row.state in (JobState.SUCCEEDED, JobState.CANCELLED):
         return None
     lost: tuple[str, float | None] | None = tx.cursor.execute(
-        "SELECT CASE WHEN self_placed THEN '' ELSE node END, started FROM attempt"
-        " WHERE number = ? AND element = ? AND attempt = ? AND lost = 1",
+        """
+        SELECT CASE WHEN self_placed THEN '' ELSE node END, started
+        FROM attempt
+        WHERE number = ? AND element = ? AND attempt = ? AND lost = 1
+        """,
         (row.number, row.element, key.attempt),
     ).fetchone()
     return lost
@@ -97,40 +139,52 @@ def _find_lost(tx: QueueTransaction, row: JobRow, key: AttemptKey) -> tuple[str,
 def _should_reinstate(report: AttemptReport, row: JobRow) -> bool:
     """Whether a lost attempt should become current: it succeeded first, or still runs while the job waits."""
     if report.phase is Phase.ENDED:
-        done = row.state in ACTIVE and row.ended is not None and is_success(row.exit, row.cause)
-        return is_success(report.exit, report.cause) and not done
-    is_in_backlog = row.state is PendingState.QUEUED and not row.self_placed
-    return report.phase in _ALIVE and (is_in_backlog or row.state in (JobState.QUEUED, JobState.HELD, JobState.LOST))
+        has_current_succeeded = row.state in ACTIVE and row.ended is not None and is_success(row.exit, row.cause)
+        return is_success(report.exit, report.cause) and not has_current_succeeded
+    is_job_waiting = _is_in_backlog(row) or row.state in (JobState.QUEUED, JobState.HELD, JobState.LOST)
+    return report.phase in _ALIVE and is_job_waiting
 
 
 def _reinstate(
     tx: QueueTransaction, row: JobRow, key: AttemptKey, node: str, started: float | None, actions: ReportActions
 ) -> None:
-    """Make a lost attempt the current one."""
+    """Make the lost attempt `key` the current one again. An attempt that has replaced it is closed and removed."""
     if row.state in ACTIVE:
-        outcome = "is back" if row.state is PendingState.QUEUED and not row.self_placed else "already succeeded"
+        outcome = "is back" if _is_in_backlog(row) else "already succeeded"
         close_attempt(tx, row, None, f"attempt {key.attempt} {outcome}", bad=False)
         actions.remove.append(tx.key(row.number, row.element, row.attempt))
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)
+
+    # The audit log lacks at least the attempt's new end (unaudited = 1).
     tx.cursor.execute(
-        "UPDATE attempt SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0, unaudited = max(1, unaudited),"
-        " is_abandoned = 0, has_survivors = 0, is_sending = 0 WHERE number = ? AND element = ? AND attempt = ?",
+        """
+        UPDATE attempt
+        SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0, unaudited = max(1, unaudited),
+            is_abandoned = 0, has_survivors = 0, is_sending = 0
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
         (row.number, row.element, key.attempt),
     )
+    # A held job is running after all, so the dispatcher has to freeze it.
+    request = "hold" if row.state is JobState.HELD else row.request
     tx.cursor.execute(
-        "UPDATE job SET state = ?, attempt = ?, node = ?, started = ?, exit = NULL, why = '', ended = NULL, not_before = 0,"
-        " losses = max(0, losses - 1), wish = ? WHERE number = ? AND element = ?",
-        (
-            *(JobState.STARTING, key.attempt, node, started),
-            *("hold" if row.state is JobState.HELD else row.request, row.number, row.element),
-        ),
+        """
+        UPDATE job
+        SET state = ?, attempt = ?, node = ?, started = ?, exit = NULL, why = '', ended = NULL, not_before = 0,
+            losses = max(0, losses - 1), wish = ?
+        WHERE number = ? AND element = ?
+        """,
+        (JobState.STARTING, key.attempt, node, started, request, row.number, row.element),
     )
     tx.count_change(row.number, row.state, JobState.STARTING)
 
 
 def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> None:
-    """Add the warning to a lost attempt that its node is stopping, and to the job if that was cancelled."""
+    """Add the report's warning of surviving processes to a lost attempt that its node is stopping.
+
+    If the job was cancelled, its reason gets the warning too. The warning is added only once.
+    """
     attempt = row.number, row.element, report.key.attempt
     where = "number = ? AND element = ? AND attempt = ?"
     stored = tx.cursor.execute(
@@ -138,9 +192,11 @@ def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptRep
     ).fetchone()
     if stored is None:
         return
+
+    (old_reason,) = stored
     tx.cursor.execute(
         f"UPDATE attempt SET why = ?, has_survivors = 1 WHERE {where}",
-        (join_reasons(stored[0], report.survivors), *attempt),
+        (join_reasons(old_reason, report.survivors), *attempt),
     )
     if row.state is JobState.CANCELLED:
         tx.cursor.execute(
@@ -151,6 +207,7 @@ def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptRep
 
 
 def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
+    """Whether the queue lists files that the attempt has left on its node."""
     row = tx.cursor.execute(
         "SELECT kept FROM attempt WHERE number = ? AND element = ? AND attempt = ?",
         (key.id.number, element_of(key.id), key.attempt),
@@ -158,13 +215,15 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
     return bool(row and row[0])
 
 
-def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
-    before = row
+def _apply_to_unfinished(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
+    """Apply a report on a current attempt that has not ended according to the queue."""
+    previous_node = row.node
     row = _record_location(tx, row, report)
     if report.is_continued:
         row = row._replace(continued=_accept_successor(tx, row))
+
     if report.phase is Phase.ENDED:
-        if row.peers:
+        if row.peers:  # note which of its nodes has ended it
             tx.cursor.execute(
                 "UPDATE attempt SET culprit = ? WHERE number = ? AND element = ? AND attempt = ?",
                 (report.node, row.number, row.element, row.attempt),
@@ -180,51 +239,84 @@ def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, acti
         elif row.state is not JobState.STARTING:
             record_loss(tx, row, report.why or "the node has no record of the attempt")
     else:
-        _record_alive(tx, row, report, row.node != before.node)
+        _record_alive(tx, row, report, has_moved=row.node != previous_node)
 
 
 def _accept_successor(tx: QueueTransaction, row: JobRow) -> bool:
-    """Not if a later attempt has run elsewhere while this one counted as lost."""
+    """Record that the node has put the job's next attempt into its backlog, and return whether the queue accepts it.
+
+    It does so only if the submission is handed over to the nodes, and no later attempt has started elsewhere while this
+    one counted as lost.
+    """
     tx.cursor.execute(
-        "UPDATE attempt SET continued = 1 WHERE number = ?1 AND element = ?2 AND attempt = ?3"
-        " AND (SELECT handover FROM submission WHERE number = ?1) <> ''"
-        " AND NOT EXISTS (SELECT 1 FROM attempt WHERE number = ?1 AND element = ?2 AND attempt > ?3 AND started IS NOT NULL)",
+        """
+        UPDATE attempt
+        SET continued = 1
+        WHERE number = ?1
+          AND element = ?2
+          AND attempt = ?3
+          AND (SELECT handover FROM submission WHERE number = ?1) <> ''
+          AND NOT EXISTS (
+              SELECT 1
+              FROM attempt
+              WHERE number = ?1 AND element = ?2 AND attempt > ?3 AND started IS NOT NULL
+          )
+        """,
         (row.number, row.element, row.attempt),
     )
     return bool(tx.cursor.rowcount)
 
 
 def _record_location(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> JobRow:
-    """Record the engine's id, and the node that a self-placing engine chose, also after a requeue."""
-    new = row._replace(engine_id=clean(report.engine_id, 255)) if report.engine_id else row
+    """Store the engine's id for the attempt, and the node that its scheduler has chosen. Return the updated row."""
+    new = row
+    if report.engine_id:
+        new = new._replace(engine_id=clean(report.engine_id, _MAX_NAME_LENGTH))
+
     if row.self_placed:
-        pending = report.phase in (Phase.WAITING, Phase.HELD)
-        new = new._replace(node=clean(report.node, 255) or ("" if pending else row.node))
-        if row.node and row.started is not None and (pending or new.node != row.node):
-            earlier = [*json.loads(row.earlier_nodes), row.node][-MAX_EARLIER_NODES:]
-            new = new._replace(earlier_nodes=json.dumps(earlier), started=None)
+        is_pending = report.phase in (Phase.WAITING, Phase.HELD)
+        node = clean(report.node, _MAX_NAME_LENGTH)
+        if not node and not is_pending:
+            node = row.node
+        new = new._replace(node=node)
+
+        had_started = row.node and row.started is not None
+        if had_started and (is_pending or node != row.node):  # the scheduler has requeued it
+            earlier_nodes = [*json.loads(row.earlier_nodes), row.node]
+            new = new._replace(earlier_nodes=json.dumps(earlier_nodes[-MAX_EARLIER_NODES:]), started=None)
+
     if new != row:
         tx.cursor.execute(
-            "UPDATE attempt SET node = ?, started = ?, engine_id = ?, earlier_nodes = ?"
-            " WHERE number = ? AND element = ? AND attempt = ?",
+            """
+            UPDATE attempt
+            SET node = ?, started = ?, engine_id = ?, earlier_nodes = ?
+            WHERE number = ? AND element = ? AND attempt = ?
+            """,
             (new.node, new.started, new.engine_id, new.earlier_nodes, row.number, row.element, row.attempt),
         )
     return new
 
 
-def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, moved: bool) -> None:
+def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, has_moved: bool) -> None:
     """Record a waiting, held, running or frozen attempt. Writes only on change."""
     state = _ALIVE[report.phase]
-    pending = isinstance(state, PendingState)
-    reason = clean(report.why, 300) if row.self_placed else report.survivors
-    if state is row.state is PendingState.QUEUED and not row.self_placed:
-        _confirm_handover(tx, row)
-    if (pending and not row.self_placed) or (state is row.state and reason == row.why and not moved):
+    is_pending = isinstance(state, PendingState)
+    if is_pending and not row.self_placed:  # it waits in a node's backlog
+        if state is PendingState.QUEUED and row.state is PendingState.QUEUED:
+            _confirm_handover(tx, row)
         return
-    started = None if pending else _record_start(tx, row, report)
+
+    reason = clean(report.why, 300) if row.self_placed else report.survivors
+    if state is row.state and reason == row.why and not has_moved:
+        return
+
+    started = None if is_pending else _record_start(tx, row, report)
     tx.cursor.execute(
-        "UPDATE attempt SET started = ?, why = ?, has_survivors = ?, level = coalesce(?, level), is_sending = 0"
-        " WHERE number = ? AND element = ? AND attempt = ?",
+        """
+        UPDATE attempt
+        SET started = ?, why = ?, has_survivors = ?, level = coalesce(?, level), is_sending = 0
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
         (started, reason, bool(report.survivors), report.level, row.number, row.element, row.attempt),
     )
     _update_active_job(tx, row, state, started, reason)
@@ -233,7 +325,11 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
 def _confirm_handover(tx: QueueTransaction, row: JobRow) -> None:
     """Record that the node has the attempt in its backlog. A job that waits for a retry keeps its reason."""
     was_sending = tx.cursor.execute(
-        "UPDATE attempt SET is_sending = 0 WHERE number = ? AND element = ? AND attempt = ? AND is_sending",
+        """
+        UPDATE attempt
+        SET is_sending = 0
+        WHERE number = ? AND element = ? AND attempt = ? AND is_sending
+        """,
         (row.number, row.element, row.attempt),
     ).rowcount
     tx.cursor.execute(
@@ -245,14 +341,18 @@ def _confirm_handover(tx: QueueTransaction, row: JobRow) -> None:
 def _update_active_job(
     tx: QueueTransaction, row: JobRow, state: StoredState, started: float | None, reason: str = ""
 ) -> None:
+    """Store the state, node, start time and reason of a job that an engine has."""
     tx.cursor.execute(
         "UPDATE job SET state = ?, node = ?, started = ?, why = ? WHERE number = ? AND element = ?",
         (state, row.node, started, reason, row.number, row.element),
     )
-    if row.self_placed:  # it holds no CPUs while it waits
+    if row.self_placed:  # the attempt holds the submission's CPUs once it has started, and none while it waits
         tx.cursor.execute(
-            "UPDATE attempt SET cpus = (started IS NOT NULL) * (SELECT cpus FROM submission WHERE number = ?1)"
-            " WHERE number = ?1 AND element = ?2 AND attempt = ?3",
+            """
+            UPDATE attempt
+            SET cpus = CASE WHEN started IS NULL THEN 0 ELSE (SELECT cpus FROM submission WHERE number = ?1) END
+            WHERE number = ?1 AND element = ?2 AND attempt = ?3
+            """,
             (row.number, row.element, row.attempt),
         )
     if state is not row.state:
@@ -264,60 +364,118 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
     """Record and return the start time on the controller's clock. Nodes report only durations."""
     if row.started is not None:
         return row.started
-    started = max(row.placed, min(tx.now, tx.now - (report.age or report.elapsed or 0.0)))
+
+    seconds_ago = report.age or report.elapsed or 0.0
+    started = min(tx.now, tx.now - seconds_ago)  # not in the future
+    started = max(started, row.placed)  # and not before the placement
     tx.record_start(row.number, started)
-    if row.attempt > 1:  # a node may have replaced a lost attempt long before the queue heard of that
-        job = "number = ?1 AND element = ?2"
-        values = (row.number, row.element, row.attempt, started)
-        sql = f"UPDATE attempt SET ended = ?4 WHERE {job} AND attempt < ?3 AND continued AND ended > ?4"
-        if tx.cursor.execute(sql, values).rowcount:
-            tx.cursor.execute(f"UPDATE attempt SET placed = ?4 WHERE {job} AND attempt = ?3", values)
+    if row.attempt > 1:
+        _backdate_succession(tx, row, started)
     return started
 
 
+def _backdate_succession(tx: QueueTransaction, row: JobRow, started: float) -> None:
+    """Make the earlier attempts that the node has continued end when this one started, if their end is later.
+
+    A node may have replaced a lost attempt long before the queue heard of that.
+    """
+    values = (row.number, row.element, row.attempt, started)
+    corrected = tx.cursor.execute(
+        """
+        UPDATE attempt
+        SET ended = ?4
+        WHERE number = ?1
+          AND element = ?2
+          AND attempt < ?3
+          AND continued
+          AND ended > ?4
+        """,
+        values,
+    ).rowcount
+    if corrected:
+        tx.cursor.execute("UPDATE attempt SET placed = ?4 WHERE number = ?1 AND element = ?2 AND attempt = ?3", values)
+
+
 def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
+    """Record an attempt that has ended. If it has run, its outputs are to be fetched; otherwise it is to be removed."""
     key = tx.key(row.number, row.element, row.attempt)
-    reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
+    reason = _describe_end(report)
     row = row._replace(has_survivors=bool(report.survivors))
-    if row.has_survivors:
-        if not (reason or is_success(report.exit, report.cause)):
-            reason = describe_exit(report.exit)
-        reason = join_reasons(reason, report.survivors)
-    has_run = report.cause is Cause.EVICTED and not row.self_placed  # it is queued again once its files have arrived
+
+    # An attempt that was evicted from its node has run. Its job is queued again once its files have arrived.
+    has_run = report.cause is Cause.EVICTED and not row.self_placed
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.remove.append(key)
         if report.cause is Cause.BROKEN and not _shapes_sandbox(tx, row.number):
-            nodes.record_sandbox_failure(tx, report.node if row.peers else row.node, reason)
+            node = report.node if row.peers else row.node
+            nodes.record_sandbox_failure(tx, node, reason)
         occupied = report.cause is Cause.REFUSED and report.exit == OCCUPIED
         record_rejection(tx, row, report.cause, reason, occupied=occupied)
         return
-    if report.cause is Cause.CANCELLED and not (row.node or row.started or report.elapsed or report.output):
-        actions.remove.append(key)  # it never left the engine's queue, so there is nothing to fetch
+
+    has_left_engine_queue = row.node or row.started or report.elapsed or report.output
+    if report.cause is Cause.CANCELLED and not has_left_engine_queue:
+        actions.remove.append(key)  # there is nothing to fetch
         close_attempt(tx, row, report.cause, reason, bad=False, has_survivors=row.has_survivors)
         finish_job(tx, row, JobState.CANCELLED, "cancelled" if row.request == "cancel" else reason)
         return
+
+    _record_result(tx, row, report, reason)
+    actions.fetch.append(key)
+
+
+def _describe_end(report: AttemptReport) -> str:
+    """Return the reason to store for an ended attempt. It is "" if the exit status says everything."""
+    reason = clean(report.why, 500)
+    if not reason and report.cause:
+        reason = REASONS.get(report.cause, "")
+    if not report.survivors:
+        return reason
+
+    if not reason and not is_success(report.exit, report.cause):
+        reason = describe_exit(report.exit)
+    return join_reasons(reason, report.survivors)
+
+
+def _record_result(tx: QueueTransaction, row: JobRow, report: AttemptReport, reason: str) -> None:
+    """Store the times, exit status and usage of an attempt. Its job stays `running` until the outputs are fetched."""
     started = _record_start(tx, row, report)
-    # The attempt may have ended long ago, while no dispatcher was running.
-    ended = (
-        tx.now
-        if report.elapsed is None or (row.started is None and not report.age)
-        else min(tx.now, started + report.elapsed)
-    )
+    is_start_known = row.started is not None or report.age
+    ended = tx.now
+    if report.elapsed is not None and is_start_known:
+        # The attempt may have ended long ago, while no dispatcher was running.
+        ended = min(ended, started + report.elapsed)
     ended = max(started, ended)
     tx.record_duration(ended - row.placed)
+
     tx.cursor.execute(
-        "UPDATE attempt SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level),"
-        " cpu = ?, memory = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
+        """
+        UPDATE attempt
+        SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level), cpu = ?, memory = ?,
+            has_survivors = ?
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
         (
-            *(started, ended, report.exit, report.cause, reason),
-            *(report.level, report.cpu, report.memory, row.has_survivors, row.number, row.element, row.attempt),
+            started,
+            ended,
+            report.exit,
+            report.cause,
+            reason,
+            report.level,
+            report.cpu,
+            report.memory,
+            row.has_survivors,
+            row.number,
+            row.element,
+            row.attempt,
         ),
     )
     _update_active_job(tx, row, JobState.RUNNING, started)
-    actions.fetch.append(key)
 
 
 def _shapes_sandbox(tx: QueueTransaction, number: int) -> bool:
     """Whether the job's own options could keep a sandbox from starting."""
-    spec = decode_spec(tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()[0])
-    return bool(spec.sandbox.mounts or spec.sandbox.image) or 0 < spec.needs.memory < MIN_SANDBOX_MEMORY
+    (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()
+    spec = decode_spec(body)
+    has_too_little_memory = 0 < spec.needs.memory < MIN_SANDBOX_MEMORY
+    return bool(spec.sandbox.mounts or spec.sandbox.image) or has_too_little_memory

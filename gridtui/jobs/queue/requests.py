@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
-from ..model import (
-    AttemptKey,
-    JobId,
-)
+from ..model import AttemptKey, JobId
 from . import control, handovers, nodes, queries
 from .connection import QueueConnection
 from .inventories import InventoryRecords
 from .lease import DispatcherLease, identify_process
 from .transaction import QueueTransaction
-
-if TYPE_CHECKING:
-    pass
 
 
 class UserRequests:
@@ -48,7 +41,10 @@ class UserRequests:
         return self._change(lambda tx: control.cancel(tx, ids, "interrupt"), None)
 
     def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
-        """Requeue failed, lost or cancelled jobs with all retries, and end retry delays. Raises UsageError for a failed dependency."""
+        """Requeue failed, lost or cancelled jobs with all retries, and end retry delays.
+
+        Raises UsageError for a failed dependency.
+        """
         self._inventories.require_retry({id.number for id in ids})
         return self._change(lambda tx: control.retry(tx, ids), now)
 
@@ -57,6 +53,7 @@ class UserRequests:
         return self._change(lambda tx: control.hold(tx, ids))
 
     def release(self, ids: Sequence[JobId]) -> list[JobId]:
+        """Undo `hold`: queue held jobs again, and let frozen ones continue."""
         return self._change(lambda tx: control.release(tx, ids))
 
     def prioritise(self, ids: Sequence[JobId], priority: int) -> list[JobId]:
@@ -70,9 +67,13 @@ class UserRequests:
         self._lease.wake_all()
 
     def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
-        """Resume placing jobs on a node, and end its quarantine. Without `clear_quarantine`, its wrong results still count."""
+        """Resume placing jobs on a node, and end its quarantine.
+
+        Without `clear_quarantine`, its wrong results still count.
+        """
         own = self._scope.qualify(node)
         with self._connection.transaction() as tx:
+            # Other inventories may have drained the same machine under their own names.
             for stored in {own, *self._nodes.list_drains(node)}:
                 nodes.undrain(tx, stored)
             if clear_quarantine:
@@ -80,13 +81,14 @@ class UserRequests:
         self._lease.wake_all()
 
     def hand_over(self, numbers: Sequence[int]) -> None:
-        """Hand submissions over explicitly."""
+        """Ask the dispatcher to give the jobs of these submissions to the nodes, as `gridtui job handover` does."""
         self._lease.require_backlogs()
         with self._connection.transaction() as tx:
             handovers.set_mode(tx, numbers, "explicit")
         self._lease.wake_all()
 
     def list_cancels(self) -> list[AttemptKey]:
+        """Return the active attempts that are to be cancelled or interrupted."""
         with self._database.read() as cursor:
             return queries.select_requests(cursor, self._scope, "cancel", "interrupt")
 
@@ -103,13 +105,18 @@ class UserRequests:
             return queries.select_requests(cursor, self._scope, "release")
 
     def end_abandoned_drains(self) -> None:
-        """Undrain the nodes whose temporary drain has lost its process. They count as open already, but not yet in their engines."""
+        """Undrain the nodes whose temporary drain has lost its process.
+
+        The queue already treats them as open, but their engines have not been told yet.
+        """
         if self._nodes.list_abandoned_drains():
             with self._connection.transaction() as tx:
-                for stored in self._nodes.list_abandoned_drains():  # again, because a person may have drained one since
+                # List them again, because a person may have drained one since.
+                for stored in self._nodes.list_abandoned_drains():
                     nodes.undrain(tx, stored)
 
     def _change(self, request: Callable[[QueueTransaction], list[JobId]], now: float | None = None) -> list[JobId]:
+        """Run `request` in a transaction, and return the jobs that it has changed. If any, wake the dispatchers."""
         with self._connection.transaction(now) as tx:
             changed = request(tx)
         if changed:

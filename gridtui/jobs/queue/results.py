@@ -3,25 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING
 
-from ..model import (
-    Attempt,
-    AttemptKey,
-    JobId,
-    UnfetchedFiles,
-)
+from ..model import Attempt, AttemptKey, JobId, UnfetchedFiles
 from . import queries, transitions, verification
 from .connection import QueueConnection
-from .model import (
-    JobUsage,
-    SubmissionProgress,
-)
+from .model import JobUsage, SubmissionProgress
 from .transaction import element_of
 from .verification import Vote
-
-if TYPE_CHECKING:
-    pass
 
 
 class ResultRecords:
@@ -44,7 +32,9 @@ class ResultRecords:
     def votes(self, key: AttemptKey, node: str) -> tuple[list[Vote], bool]:
         """Return the unconfirmed results of an attempt's job, and whether `node` is reliable."""
         with self._database.read() as cursor:
-            return verification.select_votes(cursor, key), verification.is_reliable(cursor, self._scope.qualify(node))
+            votes = verification.select_votes(cursor, key)
+            is_reliable = verification.is_reliable(cursor, self._scope.qualify(node))
+        return votes, is_reliable
 
     def set_remaining_files(self, key: AttemptKey, kept: UnfetchedFiles | None) -> None:
         """Record the files that remain on an attempt's node."""
@@ -55,19 +45,23 @@ class ResultRecords:
             )
 
     def claim_outputs(self, id: JobId, names: Sequence[bytes]) -> dict[bytes, int | None]:
-        """Claim file names in an array's shared directory. Returns the names that other elements hold, with their indices."""
+        """Reserve file names for one element of an array whose elements share an output directory.
+
+        Returns the names that other elements have reserved before, each with that element's index.
+        """
+        element = element_of(id)
+        taken: dict[bytes, int | None] = {}
         with self._database.write() as cursor:
             cursor.executemany(
                 "INSERT OR IGNORE INTO output (number, name, element) VALUES (?, ?, ?)",
-                [(id.number, name, element_of(id)) for name in names],
+                [(id.number, name, element) for name in names],
             )
-            owners = {
-                name: cursor.execute(
-                    "SELECT element FROM output WHERE number = ? AND name = ?", (id.number, name)
-                ).fetchone()[0]
-                for name in names
-            }
-        return {name: owner for name, owner in owners.items() if owner != element_of(id)}
+            sql = "SELECT element FROM output WHERE number = ? AND name = ?"
+            for name in names:
+                (owner,) = cursor.execute(sql, (id.number, name)).fetchone()
+                if owner != element:
+                    taken[name] = owner
+        return taken
 
 
 class AnnouncementRecords:
@@ -83,24 +77,33 @@ class AnnouncementRecords:
             return queries.select_unaudited(cursor, self._scope, limit)
 
     def mark_audited(self, attempts: Sequence[tuple[AttemptKey, str, str]]) -> None:
+        """Store that the audit log has these results of `list_unaudited` now."""
+        rows = []
+        for key, _, status in attempts:
+            unaudited = 1 if status == "running" else 0  # the log still lacks the end of a running attempt
+            rows.append((unaudited, key.id.number, element_of(key.id), key.attempt))
         with self._database.write() as cursor:
             cursor.executemany(
-                "UPDATE attempt SET unaudited = ? WHERE number = ? AND element = ? AND attempt = ?",
-                [(status == "running", key.id.number, element_of(key.id), key.attempt) for key, _, status in attempts],
+                "UPDATE attempt SET unaudited = ? WHERE number = ? AND element = ? AND attempt = ?", rows
             )
 
     def ended_with_notify(self, after: int) -> tuple[int, list[SubmissionProgress]]:
-        """Return the queue's change number, and the ended submissions with `notify` that changed `after` an earlier one."""
+        """Return the queue's change number, and the ended submissions that ask for a notification.
+
+        Only those are returned that have changed since `after`, which is the change number from an earlier call.
+        """
+        sql = f"""
+            SELECT number
+            FROM submission INDEXED BY submission_changed
+            JOIN spec USING (number)
+            WHERE changed > ? AND stage = 'ended' AND {self._scope.condition} AND instr(body, '"notify":true')
+        """
+        submissions = []
         with self._database.read() as cursor:
             (change,) = cursor.execute("SELECT changes FROM queue").fetchone()
-            rows = cursor.execute(
-                "SELECT number FROM submission INDEXED BY submission_changed JOIN spec USING (number)"
-                f""" WHERE changed > ? AND stage = 'ended' AND {self._scope.condition} AND instr(body, '"notify":true')""",
-                (after,),
-            ).fetchall()
-            return change, [
-                submission for row in rows for submission in queries.select_progress(cursor, {"numbers": row})
-            ]
+            for (number,) in cursor.execute(sql, (after,)).fetchall():
+                submissions += queries.select_progress(cursor, {"numbers": [number]})
+        return change, submissions
 
 
 class UsageRecords:

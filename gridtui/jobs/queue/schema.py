@@ -1,14 +1,16 @@
-"""The tables of `queue.db`, and the stored form of a specification. Never change a released migration; add a new one.
+"""The tables of `queue.db`, and the stored form of a specification.
 
-`element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request: "cancel", "interrupt", "hold" or "release".
-The tables without a submission's number have the names of nodes and engines as `Scope.qualify` returns them.
-`transaction.py` maintains the counts by state, per submission and in `total`.
+Never change a released migration, not even its comments; add a new one.
+
+`element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request:
+"cancel", "interrupt", "hold" or "release". The tables without a submission's number have the names of nodes and engines
+as `Scope.qualify` returns them. `transaction.py` maintains the counts by state, per submission and in `total`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import fields
 from types import MappingProxyType
 from typing import Any
@@ -160,7 +162,8 @@ ALTER TABLE submission ADD COLUMN engine_held INTEGER NOT NULL DEFAULT 0;
 CREATE INDEX submission_active ON submission (number) WHERE stage = 'running' OR engine_queued + engine_held > 0;
 -- A process of an earlier version may still have the file open. It would run these jobs with its own engine.
 CREATE TRIGGER attempt_engine BEFORE INSERT ON attempt WHEN NEW.engine = '' AND (
-  SELECT json_extract(replace(replace(body, 'Infinity', '0'), 'NaN', '0'), '$.engine') FROM spec WHERE number = NEW.number
+  SELECT json_extract(replace(replace(body, 'Infinity', '0'), 'NaN', '0'), '$.engine') \
+FROM spec WHERE number = NEW.number
 ) NOT IN ('', 'ssh') BEGIN
   SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
 END;
@@ -221,7 +224,8 @@ ALTER TABLE attempt ADD COLUMN limits TEXT NOT NULL DEFAULT '';
 """
 
 SEVENTH = """
--- of a job on several nodes: [node, level, GPUs] of each rank after the first, as JSON; and the node whose rank ended it
+-- of a job on several nodes: [node, level, GPUs] of each rank after the first, as JSON; \
+and the node whose rank ended it
 ALTER TABLE attempt ADD COLUMN peers TEXT NOT NULL DEFAULT '';
 ALTER TABLE attempt ADD COLUMN culprit TEXT NOT NULL DEFAULT '';
 -- nodes refuse a controller with a lower epoch than they have seen
@@ -273,7 +277,8 @@ ALTER TABLE submission ADD COLUMN claimed_by TEXT NOT NULL DEFAULT '';
 ALTER TABLE queue RENAME COLUMN adopter TO former_adopter;
 -- placed by a version that knows inventories
 ALTER TABLE attempt ADD COLUMN bound INTEGER NOT NULL DEFAULT 0;
-CREATE TRIGGER attempt_bound BEFORE INSERT ON attempt WHEN NOT NEW.bound AND NEW.number > (SELECT last_unbound FROM queue) BEGIN
+CREATE TRIGGER attempt_bound BEFORE INSERT ON attempt WHEN NOT NEW.bound \
+AND NEW.number > (SELECT last_unbound FROM queue) BEGIN
   SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
 END;
 CREATE TRIGGER submission_bound BEFORE INSERT ON submission WHEN NEW.inventory = '' BEGIN
@@ -311,77 +316,112 @@ MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")
-_PLAIN = tuple(
-    item.name for item in fields(Spec) if item.name not in {*_MAPPINGS, "needs", "sandbox", "inputs", "idle", "verify"}
-)
+_NESTED = ("needs", "sandbox", "inputs", "idle", "verify")
+"""The fields of `Spec` that hold dataclasses."""
+_PLAIN = tuple(field.name for field in fields(Spec) if field.name not in _MAPPINGS + _NESTED)
+"""The fields that JSON can store as they are."""
+_TUPLES = ("outputs", "grid", "checkpoints", "data", "secrets", "secret_files")
+"""Those of the plain fields that JSON returns as lists."""
 
 
 def encode_spec(spec: Spec) -> str:
     """Encode a specification as ASCII JSON, which preserves the surrogates of file names that are not UTF-8."""
     document: dict[str, Any] = {name: getattr(spec, name) for name in _PLAIN}
-    document |= {
-        **{name: dict(getattr(spec, name)) for name in _MAPPINGS},
-        "needs": _shallow_dict(spec.needs),
-        "sandbox": {**_shallow_dict(spec.sandbox), "mounts": [_shallow_dict(mount) for mount in spec.sandbox.mounts]},
-        "inputs": [_shallow_dict(job_input) for job_input in spec.inputs],
-        "idle": _encode_idle(spec.idle) if spec.idle else None,
-        **({"verify": _shallow_dict(spec.verify)} if spec.verify else {}),
-    }
-    if not spec.sandbox.weakest:  # a running process of an earlier version rejects the key
+    for name in _MAPPINGS:
+        document[name] = dict(getattr(spec, name))
+    document["needs"] = _shallow_dict(spec.needs)
+    document["sandbox"] = _shallow_dict(spec.sandbox)
+    document["sandbox"]["mounts"] = [_shallow_dict(mount) for mount in spec.sandbox.mounts]
+    document["inputs"] = [_shallow_dict(job_input) for job_input in spec.inputs]
+    document["idle"] = _encode_idle(spec.idle) if spec.idle else None
+    if spec.verify:
+        document["verify"] = _shallow_dict(spec.verify)
+
+    # A running process of an earlier version rejects these keys, so they are stored only if they are used.
+    if not spec.sandbox.weakest:
         del document["sandbox"]["weakest"]
     if not (spec.needs.gpu_share or spec.needs.gpu_id):
-        del document["needs"]["gpu_share"], document["needs"]["gpu_id"]
+        del document["needs"]["gpu_share"]
+        del document["needs"]["gpu_id"]
     return json.dumps(document, separators=(",", ":"))
 
 
 def _shallow_dict(value: Any) -> dict[str, Any]:
-    """Return a dataclass's fields. The deep copy of `dataclasses.asdict` would take longer than the whole submission."""
+    """Return a dataclass's fields.
+
+    The deep copy of `dataclasses.asdict` would take longer than the whole submission.
+    """
     return {item.name: getattr(value, item.name) for item in fields(value)}
 
 
 def _encode_idle(idle: Idle) -> dict[str, Any]:
-    return {**_shallow_dict(idle), "hours": _shallow_dict(idle.hours) if idle.hours else None}
+    document = _shallow_dict(idle)
+    document["hours"] = _shallow_dict(idle.hours) if idle.hours else None
+    return document
 
 
 def decode_spec(text: str) -> Spec:
     """Decode a specification. Fields from newer versions are ignored, and missing ones get their defaults."""
     document = json.loads(text)
     values = {name: document[name] for name in _PLAIN if name in document}
-    values |= {
-        name: tuple(values.get(name, ()))
-        for name in ("outputs", "grid", "checkpoints", "data", "secrets", "secret_files")
-    }
-    values |= {name: MappingProxyType(document.get(name, {})) for name in _MAPPINGS}
-    sandbox = dict(document["sandbox"])
-    for name in ("least", "most"):
-        sandbox[name] = SandboxLevel(sandbox[name])
-    sandbox["mounts"] = tuple(Mount(**mount) for mount in sandbox["mounts"])
-    idle = document["idle"]
-    if idle is not None:
-        hours = idle["hours"]
-        idle = Idle(**idle | {"hours": Hours(**hours) if hours else None})
+    for name in _TUPLES:
+        values[name] = tuple(values.get(name, ()))
+    for name in _MAPPINGS:
+        values[name] = MappingProxyType(document.get(name, {}))
+
     return Spec(
         **values,
+        sandbox=_decode_sandbox(document["sandbox"]),
+        idle=_decode_idle(document["idle"]),
         needs=Needs(**document["needs"]),
-        sandbox=Sandbox(**sandbox),
         inputs=tuple(Input(**entry) for entry in document["inputs"]),
-        idle=idle,
         verify=Verification(**document["verify"]) if "verify" in document else None,
     )
 
 
+def _decode_sandbox(document: dict[str, Any]) -> Sandbox:
+    values = dict(document)
+    values["least"] = SandboxLevel(document["least"])
+    values["most"] = SandboxLevel(document["most"])
+    values["mounts"] = tuple(Mount(**mount) for mount in document["mounts"])
+    return Sandbox(**values)
+
+
+def _decode_idle(document: dict[str, Any] | None) -> Idle | None:
+    if document is None:
+        return None
+    values = dict(document)
+    values["hours"] = Hours(**document["hours"]) if document["hours"] else None
+    return Idle(**values)
+
+
 def encode_peers(peers: Sequence[Placement]) -> str:
-    return json.dumps([[peer.node, peer.level, peer.gpus] for peer in peers]) if peers else ""
+    """Return the stored form of the further nodes of a job that runs on several, or "" if there are none."""
+    if not peers:
+        return ""
+    return json.dumps([[peer.node, peer.level, peer.gpus] for peer in peers])
 
 
 def decode_peers(id: JobId, text: str) -> tuple[Placement, ...]:
-    return tuple(
-        Placement(id, node, SandboxLevel(level), tuple(gpus)) for node, level, gpus in json.loads(text or "[]")
-    )
+    """Reverse `encode_peers`."""
+    entries = json.loads(text or "[]")
+    return tuple(Placement(id, node, SandboxLevel(level), tuple(gpus)) for node, level, gpus in entries)
 
 
 def name_peers(text: str | None) -> tuple[str, ...]:
-    return tuple(peer[0] for peer in json.loads(text)) if text else ()
+    """Return only the node names from a result of `encode_peers`."""
+    if not text:
+        return ()
+    return tuple(node for node, *_ in json.loads(text))
+
+
+def collect_nodes(rows: Iterable[tuple[Any, ...]]) -> set[str]:
+    """Return all node names in rows that have the columns `node` and `peers` of attempts."""
+    names = set()
+    for node, peers in rows:
+        names.add(node)
+        names.update(name_peers(peers))
+    return names
 
 
 def to_utf8(text: str) -> str:
@@ -391,4 +431,8 @@ def to_utf8(text: str) -> str:
 
 def attempt_column(name: str) -> str:
     """Return SQL for a column of the current attempt, in a statement on the table `job`."""
-    return f"(SELECT a.{name} FROM attempt a WHERE a.number = job.number AND a.element = job.element AND a.attempt = job.attempt)"
+    return f"""(
+        SELECT a.{name}
+        FROM attempt a
+        WHERE a.number = job.number AND a.element = job.element AND a.attempt = job.attempt
+    )"""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from ...errors import StateError
 
 _QUALIFIED = re.compile(r"([0-9a-f]{8})/(.*)", re.DOTALL)
+"""A name with the id of its inventory, such as `0123abcd/node1`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +26,8 @@ class Scope:
 
     def __post_init__(self) -> None:
         # The id becomes part of SQL and of paths, and an adopted queue has come from a node.
-        if not all(re.fullmatch(r"[0-9a-f]{8}", str(id)) for id in (self.id, self.claimed_by or self.id)):
+        ids = [self.id, self.claimed_by] if self.claimed_by else [self.id]
+        if not all(re.fullmatch(r"[0-9a-f]{8}", str(id)) for id in ids):
             raise StateError("the job queue is damaged: invalid id of an inventory")
 
     @property
@@ -37,10 +39,14 @@ class Scope:
 
     @property
     def lease_name(self) -> str:
+        """The name, without a suffix, of the files with which the inventory's dispatcher excludes others."""
         return "dispatcher" if self.is_first else f"dispatcher-{self.id}"
 
     def qualify(self, name: str) -> str:
-        """Return the name under which a node or an engine is stored. Another inventory may use the same name for something else."""
+        """Return the name under which a node or an engine is stored.
+
+        Another inventory may use the same name for something else.
+        """
         return name if self.is_first else f"{self.id}/{name}"
 
     def find_name(self, stored: str) -> str | None:
@@ -48,10 +54,14 @@ class Scope:
         match = _QUALIFIED.fullmatch(stored)
         if match is None:
             return stored if self.is_first else None
-        return match[2] if match[1] == self.id else None
+        inventory, name = match.groups()
+        return name if inventory == self.id else None
 
 
 def split_name(stored: str, first_id: str) -> tuple[str, str]:
     """Return the inventory and the plain name of the result of any scope's `qualify`."""
     match = _QUALIFIED.fullmatch(stored)
-    return (match[1], match[2]) if match else (first_id, stored)
+    if match is None:
+        return first_id, stored
+    inventory, name = match.groups()
+    return inventory, name

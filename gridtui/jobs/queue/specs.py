@@ -1,4 +1,7 @@
-"""Read and search the stored specifications of submissions."""
+"""Read and search the stored specifications of submissions.
+
+A *snapshot* is the state of a submission's input files at one moment, named by a digest.
+"""
 
 from __future__ import annotations
 
@@ -6,23 +9,14 @@ import contextlib
 import json
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from ..._base.store.database import Database
-from ..model import (
-    JobState,
-    Spec,
-)
+from ..model import JobState, Spec
 from . import schema
 from .connection import NAME, QueueConnection
-from .model import (
-    unknown_job_error,
-)
+from .model import unknown_job_error
 from .schema import MIGRATIONS
 from .transaction import STATES
-
-if TYPE_CHECKING:
-    pass
 
 
 class SpecRecords:
@@ -53,17 +47,23 @@ class SpecRecords:
         return spec
 
     def list_snapshots(self, inventory: str = "") -> dict[str, bool]:
-        """Return the snapshots that one or all inventories use, and for each whether a job that has not succeeded needs it.
+        """Return the snapshots that one or all inventories use, and for each whether a job can still start with it.
 
-        Opens its own connection, so that it can run in a thread: 100,000 submissions take about 100 ms.
+        Every job that has not succeeded can, because it may be retried. Opens its own connection, so that it can run in
+        a thread: 100,000 submissions take about 100 ms.
         """
-        starts = " + ".join(state for state in STATES if state is not JobState.SUCCEEDED)
+        not_succeeded = " + ".join(state for state in STATES if state is not JobState.SUCCEEDED)
         # Python writes these values, but SQLite rejects them as malformed JSON.
         body = "replace(replace(body, 'Infinity', '0'), 'NaN', '0')"
         with contextlib.closing(Database.open(NAME, MIGRATIONS, self._connection.folder)) as database:
             rows = database.rows(
-                f"SELECT json_extract({body}, '$.snapshot') AS snapshot, max({starts}) FROM spec JOIN submission USING (number)"
-                " WHERE snapshot <> '' AND ? IN ('', inventory) GROUP BY snapshot",
+                f"""
+                SELECT json_extract({body}, '$.snapshot') AS snapshot, max({not_succeeded})
+                FROM spec
+                JOIN submission USING (number)
+                WHERE snapshot <> '' AND ? IN ('', inventory)
+                GROUP BY snapshot
+                """,
                 (inventory,),
             )
         return {snapshot: bool(jobs) for snapshot, jobs in rows}
@@ -71,12 +71,25 @@ class SpecRecords:
     def list_with_secrets(self, numbers: Iterable[int]) -> list[int]:
         """Return those of the submissions that have secrets."""
         # Decoding each specification would be slow, so SQL finds the candidates.
-        sql = """SELECT number FROM spec WHERE number IN (SELECT value FROM json_each(?)) AND body GLOB '*"secret*s":[[]"*'"""
-        candidates = (number for (number,) in self._database.rows(sql, (json.dumps(list(numbers)),)))
+        # The pattern matches `"secrets":["` and `"secret_files":["`, which begin lists that are not empty.
+        sql = """
+            SELECT number
+            FROM spec
+            WHERE number IN (SELECT value FROM json_each(?)) AND body GLOB '*"secret*s":[[]"*'
+        """
+        numbers_json = json.dumps(list(numbers))
+        candidates = [number for (number,) in self._database.rows(sql, (numbers_json,))]
         return [number for number in candidates if self.get(number).secrets or self.get(number).secret_files]
 
     def list_earlier_secret_files(self) -> set[str]:
         """Return the paths that submissions of earlier releases have named with `--secret-file`."""
-        sql = """SELECT number FROM spec WHERE number <= (SELECT last_unbound FROM queue)
-            AND body GLOB '*"secret_files":[[]"*'"""
-        return {path for (number,) in self._database.rows(sql) for path in self.get(number).secret_files}
+        # `last_unbound` is their highest number. The pattern matches `"secret_files":["`: a list that is not empty.
+        sql = """
+            SELECT number
+            FROM spec
+            WHERE number <= (SELECT last_unbound FROM queue) AND body GLOB '*"secret_files":[[]"*'
+        """
+        paths: set[str] = set()
+        for (number,) in self._database.rows(sql):
+            paths.update(self.get(number).secret_files)
+        return paths

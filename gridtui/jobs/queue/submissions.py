@@ -1,7 +1,10 @@
 """Insert and prune submissions, and evaluate their dependencies.
 
-A submission has one row of shared data and one short row per job. It can depend only on lower numbers, so cycles are impossible. A
-dependency is evaluated when all of its jobs have ended, so a failed array element can be retried while others run.
+A *submission* is a single job or an array of jobs, which are its *elements*. It has one row of shared data and one
+short row per job. The table `awaited` has its dependencies, and its column `awaited` counts those that are pending.
+
+A submission can depend only on lower numbers, so cycles are impossible. A dependency is evaluated when all of its jobs
+have ended, so a failed array element can be retried while others run.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from ..model import ENDED, After, AfterCondition, JobId, JobState, Spec
 from ..spec.script import normalise_text
 from . import schema
 from .schema import to_utf8
-from .transaction import NO_INDEX, STATES, QueueTransaction, StoredState, element_of
+from .transaction import COUNT_COLUMNS, NO_INDEX, STATES, QueueTransaction, StoredState, element_of
 
 if TYPE_CHECKING:
     import sqlite3
@@ -43,7 +46,8 @@ def _add_dependencies(tx: QueueTransaction, number: int, after: Sequence[After])
             "INSERT INTO awaited (number, target, element, how, met) VALUES (?, ?, ?, ?, ?)",
             (number, dependency.id.number, dependency.id.index, dependency.how, met),
         )
-        pending += met is None
+        if met is None:
+            pending += 1
         blocked = blocked or reason
     tx.cursor.execute("UPDATE submission SET awaited = ? WHERE number = ?", (pending, number))
     return blocked
@@ -112,29 +116,37 @@ def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | Non
     counts = _final_counts(tx, after.id)
     if counts is None:
         return None, ""
-    bad = counts[JobState.FAILED] + counts[JobState.LOST]
-    if after.how is AfterCondition.ANY or (after.how is AfterCondition.FAILED and bad):
+    if after.how is AfterCondition.ANY:
         return True, ""
+    has_failed = counts[JobState.FAILED] or counts[JobState.LOST]
+    if after.how is AfterCondition.FAILED and has_failed:
+        return True, ""
+
     if after.how is AfterCondition.OK:
         for state in (JobState.FAILED, JobState.LOST, JobState.CANCELLED):
             if counts[state]:
                 return False, f"depends on {after.id}, which {_STATE_PHRASES[state]}"
         return True, ""
+
+    # The dependant waits for a failure, and there was none.
     state = JobState.CANCELLED if counts[JobState.CANCELLED] else JobState.SUCCEEDED
     return False, f"depends on the failure of {after.id}, which {_STATE_PHRASES[state]}"
 
 
 def _final_counts(tx: QueueTransaction, id: JobId) -> dict[StoredState, int] | None:
-    """Count jobs by state; None until all have ended."""
-    if id.index is not None:
-        (word,) = tx.cursor.execute(
+    """Count the jobs of a submission, or one element of it, by state. Return None until all of them have ended."""
+    if id.index is None:
+        row = tx.cursor.execute(f"SELECT {COUNT_COLUMNS} FROM submission WHERE number = ?", (id.number,)).fetchone()
+        counts = dict(zip(STATES, row, strict=True))
+    else:
+        (own_state,) = tx.cursor.execute(
             "SELECT state FROM job WHERE number = ? AND element = ?", (id.number, element_of(id))
         ).fetchone()
-        counts = {state: int(state == word) for state in STATES}
-    else:
-        row = tx.cursor.execute(f"SELECT {', '.join(STATES)} FROM submission WHERE number = ?", (id.number,)).fetchone()
-        counts = dict(zip(STATES, row, strict=True))
-    return counts if not any(counts[state] for state in STATES if state not in ENDED) else None
+        counts = dict.fromkeys(STATES, 0)
+        counts[own_state] = 1
+
+    has_unfinished = any(counts[state] for state in STATES if state not in ENDED)
+    return None if has_unfinished else counts
 
 
 MAX_ELEMENTS = 1_000_000
@@ -154,34 +166,23 @@ def submit(
     after: Sequence[After],
     held: bool,
 ) -> int:
-    """Insert a submission and return its number. Raises UsageError."""
-    rows = _elements(array, each)
+    """Insert a submission and return its number. Raises UsageError.
+
+    It is an array if it has indices in `array` or items in `each`. `after` has its dependencies.
+    """
+    elements = _elements(array, each)
     command = normalise_text(spec.command)
     if command != spec.command:
         spec = replace(spec, command=command)
+    number = _insert_submission(tx, spec, user, is_array=bool(array or each))
+
     state = JobState.HELD if held else JobState.QUEUED
-    number = tx.cursor.execute(
-        "INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, inventory, stage)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 'waiting')",
-        (
-            to_utf8(spec.name),
-            to_utf8(user),
-            spec.priority,
-            tx.now,
-            spec.needs.cpus,
-            json.dumps(dict(spec.labels)),
-            spec.retries,
-            bool(array or each),
-            tx.scope.id,
-        ),
-    ).lastrowid
-    assert number is not None
-    tx.cursor.execute("INSERT INTO spec (number, body) VALUES (?, ?)", (number, schema.encode_spec(spec)))
-    tx.cursor.executemany(
-        "INSERT INTO job (number, element, state, item) VALUES (?, ?, ?, ?)", _job_rows(number, str(state.value), rows)
-    )
-    tx.count_change(number, None, state, len(array) or len(each) or 1)
+    rows = _job_rows(number, str(state.value), elements)
+    tx.cursor.executemany("INSERT INTO job (number, element, state, item) VALUES (?, ?, ?, ?)", rows)
+    job_count = len(array) or len(each) or 1
+    tx.count_change(number, None, state, job_count)
     tx.reload.add(number)
+
     if after:
         tx.flush()  # a dependency may have been submitted in this transaction
     blocked = _add_dependencies(tx, number, after)
@@ -191,70 +192,116 @@ def submit(
     return number
 
 
+def _insert_submission(tx: QueueTransaction, spec: Spec, user: str, *, is_array: bool) -> int:
+    """Store what all jobs of a new submission share, and return its number."""
+    number = tx.cursor.execute(
+        """
+        INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, inventory, stage)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 'waiting')
+        """,
+        (
+            to_utf8(spec.name),
+            to_utf8(user),
+            spec.priority,
+            tx.now,
+            spec.needs.cpus,
+            json.dumps(dict(spec.labels)),
+            spec.retries,
+            is_array,
+            tx.scope.id,
+        ),
+    ).lastrowid
+    assert number is not None
+    tx.cursor.execute("INSERT INTO spec (number, body) VALUES (?, ?)", (number, schema.encode_spec(spec)))
+    return number
+
+
 def _job_rows(
-    number: int, state: str, rows: Iterator[tuple[int, bytes | None]]
+    number: int, state: str, elements: Iterator[tuple[int, bytes | None]]
 ) -> Iterator[tuple[int, int, str, bytes | None]]:
-    for at, (element, item) in enumerate(rows):
+    """Yield the rows for the table `job`. Raises KeyboardInterrupt if the user presses Ctrl-C meanwhile."""
+    for position, (element, item) in enumerate(elements):
         # The CLI blocks SIGINT so that committed numbers are always printed. Before the commit, Ctrl-C still aborts.
-        if at % _INTERRUPT_CHECK == 0 and signal.SIGINT in signal.sigpending():
+        if position % _INTERRUPT_CHECK == 0 and signal.SIGINT in signal.sigpending():
             signal.sigwait({signal.SIGINT})
             raise KeyboardInterrupt
         yield number, element, state, item
 
 
 def _elements(array: Sequence[int], each: Sequence[str]) -> Iterator[tuple[int, bytes | None]]:
-    """Validate an array and return (element, item) for each job."""
+    """Return the element number and the encoded item of each job of a new submission. Raises UsageError."""
     if array and each:
         raise UsageError("an array has indices or items, not both")
-    if len(array) > MAX_ELEMENTS or len(each) > MAX_ELEMENTS:
-        raise UsageError(f"array too large: {len(array) or len(each):,} elements, at most {MAX_ELEMENTS:,}")
+    size = len(array) or len(each)
+    if size > MAX_ELEMENTS:
+        raise UsageError(f"array too large: {size:,} elements, at most {MAX_ELEMENTS:,}")
+
     if array:
-        least = min(array)
-        largest = max(array)
-        if least < 0 or largest > _MAX_INDEX:
-            raise UsageError(f"invalid array index {least if least < 0 else largest}: must be 0 to {_MAX_INDEX}")
-        if len(set(array)) != len(array):
-            raise UsageError("an index occurs more than once in the array")
+        _validate_indices(array)
         return ((index, None) for index in array)
     if each:
-        if any("\0" in item for item in each):
-            raise UsageError("invalid item: contains a NUL character")
-        try:
-            items = [item.encode("utf-8", "surrogateescape") for item in each]
-        except UnicodeEncodeError:
-            raise UsageError("invalid item: cannot be encoded as UTF-8") from None
-        return enumerate(items, 1)
-    return iter(((NO_INDEX, None),))
+        return enumerate(_encode_items(each), start=1)
+    return iter([(NO_INDEX, None)])
+
+
+def _validate_indices(array: Sequence[int]) -> None:
+    smallest = min(array)
+    largest = max(array)
+    if smallest < 0 or largest > _MAX_INDEX:
+        invalid = smallest if smallest < 0 else largest
+        raise UsageError(f"invalid array index {invalid}: must be 0 to {_MAX_INDEX}")
+    if len(set(array)) != len(array):
+        raise UsageError("an index occurs more than once in the array")
+
+
+def _encode_items(items: Sequence[str]) -> list[bytes]:
+    if any("\0" in item for item in items):
+        raise UsageError("invalid item: contains a NUL character")
+    try:
+        return [item.encode("utf-8", "surrogateescape") for item in items]
+    except UnicodeEncodeError:
+        raise UsageError("invalid item: cannot be encoded as UTF-8") from None
 
 
 def prune(database: Database, before: float, most: int, limit: int | None = None) -> list[int]:
-    """Implement `Queue.dispatch.prune`, in one transaction."""
-    left = most
+    """Delete old submissions in one transaction, and return their numbers.
+
+    A submission is old if it ended `before` a time, or is not within the `most` jobs that ended last. With a `limit`,
+    only that many are deleted, the oldest ones.
+    """
+    count_jobs = " + ".join(STATES)
+    rows = database.rows(
+        f"SELECT number, ended, {count_jobs} FROM submission WHERE stage = 'ended' ORDER BY ended DESC"
+    )
+    jobs_so_far = 0
     old = []
-    jobs = " + ".join(STATES)
-    rows = database.rows(f"SELECT number, ended, {jobs} FROM submission WHERE stage = 'ended' ORDER BY ended DESC")
-    for number, ended, count in rows:
-        left -= count
-        if ended < before or left < 0:
+    for number, ended, jobs in rows:
+        jobs_so_far += jobs
+        if ended < before or jobs_so_far > most:
             old.append(number)
     if not old:
         return []
+
+    if limit is not None:
+        old = old[-limit:]
     with database.write() as cursor:
-        return [number for number in (old if limit is None else old[-limit:]) if _delete_submission(cursor, number)]
+        return [number for number in old if _delete_submission(cursor, number)]
 
 
 def _delete_submission(cursor: sqlite3.Cursor, number: int) -> bool:
-    row = cursor.execute(f"SELECT stage, {', '.join(STATES)} FROM submission WHERE number = ?", (number,)).fetchone()
-    if row is None or row[0] != "ended":
-        return False  # retried meanwhile
+    """Delete an ended submission, and update the totals. Return False if it is gone or was retried meanwhile."""
+    row = cursor.execute(f"SELECT stage, {COUNT_COLUMNS} FROM submission WHERE number = ?", (number,)).fetchone()
+    if row is None:
+        return False
+    stage, *counts = row
+    if stage != "ended":
+        return False
+
     # ON DELETE CASCADE removes the child rows.
     cursor.execute("DELETE FROM submission WHERE number = ?", (number,))
-    cursor.executemany(
-        "UPDATE total SET jobs = jobs - ? WHERE what = ?",
-        [
-            (1, "submissions ended"),
-            *((count, f"jobs {state}") for state, count in zip(STATES, row[1:], strict=True) if count),
-        ],
-    )
+    decrements = [(1, "submissions ended")]
+    decrements += [(count, f"jobs {state}") for state, count in zip(STATES, counts, strict=True) if count]
+    cursor.executemany("UPDATE total SET jobs = jobs - ? WHERE what = ?", decrements)
+    # `forgot` tells the caches of other processes that a row has disappeared.
     cursor.execute("UPDATE queue SET changes = changes + 1, forgot = changes + 1")
     return True

@@ -14,18 +14,33 @@ from ...settings import state_folder
 from .connection import NAME
 from .schema import MIGRATIONS
 
-# The longest duration bounds how late an attempt can have ended.
-_STARTS = """SELECT min(started), node, number, (SELECT name FROM submission s WHERE s.number = a.number), count(*) FROM (
-        SELECT started, node, number FROM attempt INDEXED BY attempt_ended
+# The first start and the number of starts in each step of ?3 seconds from ?1 to ?2, on the nodes in the JSON list ?4.
+# The union has the ended attempts, then the running ones. The longest duration bounds how late one can have ended.
+_STARTS = """
+    SELECT min(started), node, number, (SELECT name FROM submission s WHERE s.number = a.number), count(*)
+    FROM (
+        SELECT started, node, number
+        FROM attempt INDEXED BY attempt_ended
         WHERE ended > ?1 AND ended < ?2 + (SELECT longest FROM queue) + 1
-        UNION ALL SELECT a.started, a.node, number FROM submission INDEXED BY submission_active
-        CROSS JOIN job j INDEXED BY job_state USING (number) CROSS JOIN attempt a USING (number, element, attempt)
-        WHERE (stage = 'running' OR engine_queued + engine_held > 0) AND j.state IN ('running', 'frozen') AND a.ended IS NULL
-    ) a WHERE started >= ?1 AND started < ?2 AND node IN (SELECT value FROM json_each(?4))
-    GROUP BY CAST((started - ?1) / ?3 AS INTEGER)"""
-_ENDS = """SELECT count(*) FILTER (WHERE j.state = 'succeeded'), count(*) FILTER (WHERE j.state IN ('failed', 'lost'))
-    FROM attempt a INDEXED BY attempt_ended CROSS JOIN job j USING (number, element, attempt)
-    WHERE a.ended > ?1 AND a.node IN (SELECT value FROM json_each(?2))"""
+        UNION ALL
+        SELECT a.started, a.node, number
+        FROM submission INDEXED BY submission_active
+        CROSS JOIN job j INDEXED BY job_state USING (number)
+        CROSS JOIN attempt a USING (number, element, attempt)
+        WHERE (stage = 'running' OR engine_queued + engine_held > 0)
+          AND j.state IN ('running', 'frozen')
+          AND a.ended IS NULL
+    ) a
+    WHERE started >= ?1 AND started < ?2 AND node IN (SELECT value FROM json_each(?4))
+    GROUP BY CAST((started - ?1) / ?3 AS INTEGER)
+"""
+# The numbers of jobs that have succeeded and failed since ?1, on the nodes in the JSON list ?2.
+_ENDS = """
+    SELECT count(*) FILTER (WHERE j.state = 'succeeded'), count(*) FILTER (WHERE j.state IN ('failed', 'lost'))
+    FROM attempt a INDEXED BY attempt_ended
+    CROSS JOIN job j USING (number, element, attempt)
+    WHERE a.ended > ?1 AND a.node IN (SELECT value FROM json_each(?2))
+"""
 
 
 def list_job_marks(window: Window, nodes: Sequence[str]) -> list[Mark]:
@@ -39,11 +54,15 @@ def list_job_marks(window: Window, nodes: Sequence[str]) -> list[Mark]:
 
 def count_ended_jobs(since: float, nodes: Sequence[str]) -> tuple[int, int]:
     """Return how many jobs have succeeded and failed on these nodes since a time. Blocks. Raises StateError."""
-    succeeded, failed = next(iter(_query(_ENDS, since, json.dumps(nodes))), (0, 0))
+    rows = _query(_ENDS, since, json.dumps(nodes))
+    if not rows:
+        return 0, 0
+    succeeded, failed = rows[0]
     return succeeded, failed
 
 
 def _query(sql: str, *parameters: object) -> list[tuple[Any, ...]]:
+    """Return the rows of a query on the queue. If there is no queue, return none, and do not create it."""
     if not (state_folder() / f"{NAME}.db").exists():
         return []
     with closing(Database.open(NAME, MIGRATIONS)) as database:

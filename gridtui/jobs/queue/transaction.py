@@ -1,4 +1,8 @@
-"""A write transaction. It collects all state changes of jobs, and updates the stored counts once at the end."""
+"""A write transaction. It collects all state changes of jobs, and updates the stored counts once at the end.
+
+Each submission's row has one column for each state, with the number of its jobs in that state. Its *stage* follows from
+these counts: running, waiting or ended. The table `total` has the sums for the whole queue.
+"""
 
 from __future__ import annotations
 
@@ -32,22 +36,28 @@ ACTIVE = frozenset[StoredState]({*PLACED, *PendingState})
 """States in which an engine has the job."""
 ACTIVE_SQL = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
 """The same, for `state IN (...)`."""
-_COUNTS = ", ".join(STATES)
+COUNT_COLUMNS = ", ".join(STATES)
+"""The columns of the table `submission` that count its jobs, in the order of `STATES`."""
 _WAITING = (JobState.QUEUED, JobState.HELD, *PendingState)
 
 
 def element_of(id: JobId) -> int:
+    """Return the value of the column `element` for a job: its index in the array, or `NO_INDEX`."""
     return NO_INDEX if id.index is None else id.index
 
 
 def job_id(number: int, element: int) -> JobId:
+    """Return the id of a job from its columns `number` and `element`."""
     return JobId(number, None if element == NO_INDEX else element)
 
 
 def stage_of(counts: dict[StoredState, int]) -> SubmissionStage:
+    """Return the stage of a submission that has these numbers of jobs in each state."""
     if any(counts[state] for state in PLACED):
         return SubmissionStage.RUNNING
-    return SubmissionStage.WAITING if any(counts[state] for state in _WAITING) else SubmissionStage.ENDED
+    if any(counts[state] for state in _WAITING):
+        return SubmissionStage.WAITING
+    return SubmissionStage.ENDED
 
 
 class QueueTransaction:
@@ -71,9 +81,12 @@ class QueueTransaction:
         self.ended: set[int] = set()
         """Submissions with ended jobs whose dependants are not evaluated yet."""
         self._longest = 0.0
+        """The longest duration of an attempt that has ended in this transaction."""
         self._moves: dict[int, dict[StoredState, int]] = defaultdict(lambda: defaultdict(int))
+        """By submission, the changes of its counts that are not written yet."""
         self._touched: set[int] = set()
         self._spans: dict[int, tuple[float | None, float | None]] = {}
+        """By submission, the first start and the last end of its jobs that are not written yet."""
 
     def key(self, number: int, element: int, attempt: int) -> AttemptKey:
         return AttemptKey(self.queue, job_id(number, element), attempt)
@@ -90,12 +103,18 @@ class QueueTransaction:
         self._moves[number][new] += jobs
 
     def record_start(self, number: int, when: float) -> None:
-        first, last = self._spans.get(number, (None, None))
-        self._spans[number] = (when if first is None else min(first, when), last)
+        """Note that a job has started. The submission keeps the earliest such time."""
+        first_start, last_end = self._spans.get(number, (None, None))
+        if first_start is None or when < first_start:
+            first_start = when
+        self._spans[number] = (first_start, last_end)
 
     def record_end(self, number: int, when: float) -> None:
-        first, last = self._spans.get(number, (None, None))
-        self._spans[number] = (first, when if last is None else max(last, when))
+        """Note that a job has ended. The submission keeps the latest such time, and its dependants are evaluated."""
+        first_start, last_end = self._spans.get(number, (None, None))
+        if last_end is None or when > last_end:
+            last_end = when
+        self._spans[number] = (first_start, last_end)
         self.ended.add(number)
 
     def record_duration(self, seconds: float) -> None:
@@ -105,37 +124,51 @@ class QueueTransaction:
     def flush(self) -> None:
         """Write the collected counts, so that queries see them."""
         for number, moves in self._moves.items():
-            self._count(number, moves)
+            self._write_counts(number, moves)
         self._moves.clear()
+
         for number, (first, last) in self._spans.items():
+            # Keep the earlier start and the later end. If either of two times is NULL, the other one counts.
             self.cursor.execute(
-                "UPDATE submission SET started = min(coalesce(started, ?1), coalesce(?1, started)),"
-                " ended = max(coalesce(ended, ?2), coalesce(?2, ended)) WHERE number = ?3",
+                """
+                UPDATE submission
+                SET started = min(coalesce(started, ?1), coalesce(?1, started)),
+                    ended = max(coalesce(ended, ?2), coalesce(?2, ended))
+                WHERE number = ?3
+                """,
                 (first, last, number),
             )
         self._spans.clear()
 
-    def _count(self, number: int, moves: dict[StoredState, int]) -> None:
-        row = self.cursor.execute(f"SELECT stage, {_COUNTS} FROM submission WHERE number = ?", (number,)).fetchone()
-        counts = dict(zip(STATES, row[1:], strict=True))
-        old = row[0]
-        new_one = not any(counts.values())
+    def _write_counts(self, number: int, moves: dict[StoredState, int]) -> None:
+        """Add `moves` to a submission's counts by state, and update its stage and the queue's totals."""
+        sql = f"SELECT stage, {COUNT_COLUMNS} FROM submission WHERE number = ?"
+        old_stage, *old_counts = self.cursor.execute(sql, (number,)).fetchone()
+        is_new = not any(old_counts)
+
+        counts = dict(zip(STATES, old_counts, strict=True))
         for state, change in moves.items():
             counts[state] += change
         stage = stage_of(counts)
         self.counts[number] = counts
-        sets = ", ".join(f"{state} = {counts[state]:d}" for state in moves)
-        self.cursor.execute(f"UPDATE submission SET stage = ?, {sets} WHERE number = ?", (stage, number))
-        sums: list[tuple[int, str]] = [(change, f"jobs {state}") for state, change in moves.items() if change]
-        if new_one:
-            sums.append((1, f"submissions {stage}"))
-        elif stage != old:
-            sums += [(-1, f"submissions {old}"), (1, f"submissions {stage}")]
-        self._add_totals(sums)
+        assignments = ", ".join(f"{state} = {counts[state]:d}" for state in moves)
+        self.cursor.execute(f"UPDATE submission SET stage = ?, {assignments} WHERE number = ?", (stage, number))
+
+        total_changes = [(change, f"jobs {state}") for state, change in moves.items() if change]
+        if is_new:
+            total_changes.append((1, f"submissions {stage}"))
+        elif stage != old_stage:
+            total_changes += [(-1, f"submissions {old_stage}"), (1, f"submissions {stage}")]
+        self._add_totals(total_changes)
 
     def _add_totals(self, sums: Iterable[tuple[int, str]]) -> None:
+        """Add to the queue's totals. Each entry is an amount and a name, such as `(1, "jobs running")`."""
         self.cursor.executemany(
-            "INSERT INTO total (jobs, what) VALUES (?, ?) ON CONFLICT (what) DO UPDATE SET jobs = jobs + excluded.jobs",
+            """
+            INSERT INTO total (jobs, what)
+            VALUES (?, ?)
+            ON CONFLICT (what) DO UPDATE SET jobs = jobs + excluded.jobs
+            """,
             sums,
         )
 
@@ -145,11 +178,12 @@ class QueueTransaction:
         if not self._touched:
             return
         self.cursor.execute("UPDATE queue SET changes = changes + 1, longest = max(longest, ?)", (self._longest,))
-        self.change = self.cursor.execute("SELECT changes FROM queue").fetchone()[0]
+        (self.change,) = self.cursor.execute("SELECT changes FROM queue").fetchone()
         self.cursor.executemany(
             "UPDATE submission SET changed = ? WHERE number = ?", [(self.change, number) for number in self._touched]
         )
 
     @property
     def touched(self) -> frozenset[int]:
+        """The submissions that have changed."""
         return frozenset(self._touched)

@@ -1,10 +1,18 @@
-"""State transitions of attempts: placed, rejected, lost, published. `reports.py` decides which one a report causes."""
+"""State transitions of attempts: placed, rejected, lost, published. `reports.py` decides which one a report causes.
+
+An *attempt* is one start of a job. It is *rejected* if its node refuses or evicts it, or if its sandbox fails. It is
+*lost* if its node reboots or stops answering, and *abandoned* if it may nevertheless still run there. It is *published*
+when its outputs have been fetched; only then does its job get a result.
+
+A *backlog* is a node's own list of waiting attempts, which it runs without the controller. Such a node retries a failed
+attempt by itself, and the failed attempt is then *continued*. A *self-placed* attempt is one whose node a scheduler
+such as Slurm chooses. An attempt is *bad* if its job should avoid that node from now on.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
-from itertools import takewhile
 from typing import NamedTuple
 
 from ...model import clean
@@ -30,7 +38,10 @@ MAX_LOSSES = 20
 MAX_REFUSALS = 8
 """Starts that one node refuses before a job fails. With their delays, they take about two minutes."""
 MAX_IDLE_REFUSALS = 100
-"""The same for a job that waits for idle nodes, which also refuse it while their owners are active. About eight hours."""
+"""The same for a job that waits for idle nodes.
+
+They also refuse it while their owners are active. These refusals take about eight hours.
+"""
 MAX_RETRY_DELAY = 300.0
 """Seconds."""
 
@@ -38,10 +49,15 @@ QUICK_REJECTION = 60.0
 """An attempt that is rejected within this many seconds did no useful work."""
 
 _SIGNALS = 64
-"""Of Linux. A status above 128 + 64 is the program's own."""
+"""The number of signals that Linux has. A status above 128 + 64 is the program's own."""
+_SIGNAL_OFFSET = 128
+"""A shell reports the death by signal n as the status 128 + n."""
+_MAX_REASON_LENGTH = 500
 
-SENDING, HANDED_OVER = "being sent to the node", "handed over to the node"
-"""The reasons of a job in a backlog, before and after the node has confirmed it."""
+SENDING = "being sent to the node"
+"""The reason of a job that was sent to a backlog, until the node confirms it."""
+HANDED_OVER = "handed over to the node"
+"""The reason of such a job after the confirmation."""
 IS_ABANDONED = "attempt.lost AND attempt.is_abandoned"
 """The SQL condition for an attempt that was given up with its silent node, and may still run."""
 UNCONFIRMED = "cancelled, but not confirmed by a silent node, where it may still run; fix: cancel it again later"
@@ -68,7 +84,8 @@ def is_due(not_before: float, now: float) -> bool:
 
 def retry_delay(tries: int) -> float:
     """Return the seconds before the next attempt: 1, 2, 4, ..., 300."""
-    return min(MAX_RETRY_DELAY, 2.0 ** min(max(tries, 1) - 1, 10))
+    doublings = max(tries, 1) - 1
+    return min(MAX_RETRY_DELAY, 2.0 ** min(doublings, 10))  # the exponent is limited to avoid an overflow
 
 
 class JobRow(NamedTuple):
@@ -79,9 +96,13 @@ class JobRow(NamedTuple):
     state: StoredState
     attempt: int
     request: str
+    """What the user has asked for: "cancel", "hold", "release" or "". An interrupt is read as "cancel"."""
     failures: int
+    """How many of the job's attempts have failed."""
     losses: int
+    """How many were lost, or had a sandbox that did not start."""
     retries: int
+    """How many failures the submission allows."""
     node: str
     placed: float
     started: float | None
@@ -92,19 +113,29 @@ class JobRow(NamedTuple):
     engine: str
     engine_id: str
     self_placed: bool
+    """A scheduler chooses the node."""
     earlier_nodes: str
+    """A JSON list of the nodes on which the attempt ran before its scheduler requeued it."""
     peers: str
+    """The further nodes of a job that runs on several, as JSON. Empty for other jobs."""
     continued: bool
+    """The node has put the job's next attempt into its backlog."""
     has_survivors: bool
+    """The node could not stop some of the attempt's processes."""
 
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
+    """Read a job and its current attempt. Return None if it has no attempt, or is not in this inventory."""
     columns = tx.cursor.execute(
-        "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
-        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed,"
-        " a.earlier_nodes, a.peers, a.continued, a.has_survivors"
-        " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
-        " WHERE j.number = ? AND j.element = ? AND s.inventory = ?",
+        """
+        SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures,
+            j.losses, s.retries, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine,
+            a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued, a.has_survivors
+        FROM job j
+        JOIN submission s USING (number)
+        JOIN attempt a USING (number, element, attempt)
+        WHERE j.number = ? AND j.element = ? AND s.inventory = ?
+        """,
         (id.number, element_of(id), tx.scope.id),
     ).fetchone()
     if not columns:
@@ -114,65 +145,96 @@ def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
 
 
 def place(
-    tx: QueueTransaction, placements: Sequence[Placement], spec: Callable[[int], Spec], engine: str
+    tx: QueueTransaction, placements: Sequence[Placement], get_spec: Callable[[int], Spec], engine: str
 ) -> list[StartRequest]:
-    """Create attempts, skipping jobs that were cancelled, held or placed since planning."""
+    """Create an attempt for each placement, and return the requests that start them.
+
+    Jobs that were cancelled, held or placed since the planning are skipped.
+    """
     requests = []
     for placement in placements:
         number = placement.id.number
         element = element_of(placement.id)
         row = tx.cursor.execute(
-            "SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,"
-            " (SELECT coalesce(max(attempt), 0) FROM attempt a WHERE a.number = j.number AND a.element = j.element)"
-            " FROM job j JOIN submission s USING (number) WHERE number = ? AND element = ? AND s.inventory = ?",
+            """
+            SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,
+                (
+                    SELECT coalesce(max(attempt), 0)
+                    FROM attempt a
+                    WHERE a.number = j.number AND a.element = j.element
+                )
+            FROM job j
+            JOIN submission s USING (number)
+            WHERE number = ? AND element = ? AND s.inventory = ?
+            """,
             (number, element, tx.scope.id),
         ).fetchone()
         if row is None:
             continue
-        state, not_before, item, awaited, cpus, attempt = row
-        if state != JobState.QUEUED or awaited or not is_due(not_before, tx.now):
+        state, not_before, item, pending_dependencies, cpus_per_node, last_attempt = row
+        if state != JobState.QUEUED or pending_dependencies or not is_due(not_before, tx.now):
             continue
-        attempt += 1
-        gpus = " ".join(map(str, placement.gpus))
-        tx.cursor.execute(
-            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, peers, unaudited, bound)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2, 1)",
-            (
-                number,
-                element,
-                attempt,
-                placement.node,
-                cpus * (1 + len(placement.peers)) if placement.node else 0.0,
-                placement.level,
-                gpus,
-                tx.now,
-                engine,
-                not placement.node,
-                _encode_limits(placement),
-                encode_peers(placement.peers),
-            ),
+
+        attempt = last_attempt + 1
+        _add_attempt(tx, placement, attempt, cpus_per_node, engine)
+        request = StartRequest(
+            key=tx.key(number, element, attempt),
+            spec=get_spec(number),
+            item=decode_item(item),
+            node=placement.node,
+            level=placement.level,
+            gpus=placement.gpus,
+            engine=engine,
+            peers=placement.peers,
         )
-        tx.cursor.execute(
-            "UPDATE job SET state = ?, attempt = ?, node = ?, exit = NULL, why = '', started = NULL, ended = NULL"
-            " WHERE number = ? AND element = ?",
-            (JobState.STARTING, attempt, placement.node, number, element),
-        )
-        tx.count_change(number, JobState.QUEUED, JobState.STARTING)
-        tx.dequeued[number].append(element)
-        key = tx.key(number, element, attempt)
-        requests.append(
-            StartRequest(
-                key,
-                spec(number),
-                decode_item(item),
-                placement.node,
-                placement.level,
-                placement.gpus,
-                engine,
-                peers=placement.peers,
-            )
-        )
+        requests.append(request)
     return requests
+
+
+def _add_attempt(tx: QueueTransaction, placement: Placement, attempt: int, cpus_per_node: float, engine: str) -> None:
+    """Store a new attempt of a queued job, and mark the job as starting."""
+    number = placement.id.number
+    element = element_of(placement.id)
+    is_self_placed = not placement.node
+    # An attempt holds no CPUs until its scheduler has found a node.
+    cpus = 0.0 if is_self_placed else cpus_per_node * (1 + len(placement.peers))
+
+    # unaudited = 2: the audit log lacks its start and its end. bound = 1: this version knows inventories.
+    tx.cursor.execute(
+        """
+        INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits,
+            peers, unaudited, bound)
+        VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2, 1)
+        """,
+        (
+            number,
+            element,
+            attempt,
+            placement.node,
+            cpus,
+            placement.level,
+            _encode_gpus(placement),
+            tx.now,
+            engine,
+            is_self_placed,
+            _encode_limits(placement),
+            encode_peers(placement.peers),
+        ),
+    )
+    tx.cursor.execute(
+        """
+        UPDATE job
+        SET state = ?, attempt = ?, node = ?, exit = NULL, why = '', started = NULL, ended = NULL
+        WHERE number = ? AND element = ?
+        """,
+        (JobState.STARTING, attempt, placement.node, number, element),
+    )
+    tx.count_change(number, JobState.QUEUED, JobState.STARTING)
+    tx.dequeued[number].append(element)
+
+
+def _encode_gpus(placement: Placement) -> str:
+    return " ".join(map(str, placement.gpus))
 
 
 def _encode_limits(placement: Placement) -> str:
@@ -180,28 +242,39 @@ def _encode_limits(placement: Placement) -> str:
 
 
 def move_to_backlog(tx: QueueTransaction, requests: Sequence[StartRequest]) -> None:
-    """Mark new attempts as waiting on their nodes."""
+    """Mark new attempts as being sent to the backlogs of their nodes."""
     for request in requests:
+        number = request.key.id.number
+        element = element_of(request.key.id)
         tx.cursor.execute(
             "UPDATE job SET state = ?, why = ? WHERE number = ? AND element = ?",
-            (PendingState.QUEUED, SENDING, request.key.id.number, element_of(request.key.id)),
+            (PendingState.QUEUED, SENDING, number, element),
         )
         tx.cursor.execute(
             "UPDATE attempt SET is_sending = 1 WHERE number = ? AND element = ? AND attempt = ?",
-            (request.key.id.number, element_of(request.key.id), request.key.attempt),
+            (number, element, request.key.attempt),
         )
-        tx.count_change(request.key.id.number, JobState.STARTING, PendingState.QUEUED)
+        tx.count_change(number, JobState.STARTING, PendingState.QUEUED)
 
 
 def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_recalled: bool) -> bool:
-    """Give an attempt of a backlog the place where it will start. Returns False if it must not start."""
+    """Store the node, sandbox and GPUs with which an attempt in a backlog will start.
+
+    `is_recalled` means that the attempt was taken out of the backlog, so that the dispatcher starts it. Returns False
+    if it must not start: it no longer waits in a backlog, or the user has cancelled or held it.
+    """
     row = load_row(tx, key.id)
     if row is None or row.attempt != key.attempt or row.state is not PendingState.QUEUED or row.request:
         return False
+
     job = (row.number, row.element)
-    gpus = " ".join(map(str, placement.gpus))
+    gpus = _encode_gpus(placement)
     tx.cursor.execute(
-        "UPDATE attempt SET node = ?, level = ?, gpus = ?, limits = ? WHERE number = ? AND element = ? AND attempt = ?",
+        """
+        UPDATE attempt
+        SET node = ?, level = ?, gpus = ?, limits = ?
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
         (placement.node, placement.level, gpus, _encode_limits(placement), *job, row.attempt),
     )
     if is_recalled:
@@ -213,18 +286,35 @@ def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_rec
     return True
 
 
-def _follow_node(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
-    """Record the next attempt, which the node has added to its backlog. A request stays, because that attempt may be running."""
+def _record_successor(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
+    """Record the job's next attempt, which the node has added to its backlog by itself. Return the job's state.
+
+    A request of the user is kept, because that attempt may already be running.
+    """
+    # The new row is a copy of the old one. The audit log lacks its start and its end (unaudited = 2).
     tx.cursor.execute(
-        "REPLACE INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, limits, unaudited, bound)"
-        " SELECT number, element, attempt + 1, node, cpus, level, gpus, coalesce(?, started, placed), engine, limits, 2, 1"
-        " FROM attempt WHERE number = ? AND element = ? AND attempt = ?",
+        """
+        REPLACE INTO attempt (
+            number, element, attempt, node, cpus, level, gpus,
+            placed, engine, limits, unaudited, bound
+        )
+        SELECT number, element, attempt + 1, node, cpus, level, gpus,
+            coalesce(?, started, placed), engine, limits, 2, 1
+        FROM attempt
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
         (row.ended, row.number, row.element, row.attempt),
     )
-    not_before = (row.ended or tx.now) + (retry_delay(row.failures) if row.exit else 1.0)
+
+    delay = retry_delay(row.failures) if row.exit else 1.0
+    not_before = (row.ended or tx.now) + delay
     tx.cursor.execute(
-        "UPDATE job SET state = ?, attempt = attempt + 1, exit = NULL, why = ?, started = NULL, not_before = ?, failures = ?, losses = ?"
-        " WHERE number = ? AND element = ?",
+        """
+        UPDATE job
+        SET state = ?, attempt = attempt + 1, exit = NULL, why = ?, started = NULL, not_before = ?, failures = ?,
+            losses = ?
+        WHERE number = ? AND element = ?
+        """,
         (PendingState.QUEUED, reason, not_before, row.failures, row.losses, row.number, row.element),
     )
     tx.count_change(row.number, row.state, PendingState.QUEUED)
@@ -232,20 +322,35 @@ def _follow_node(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
 
 
 def _follow_move(tx: QueueTransaction, row: JobRow) -> bool:
-    """In an adopted copy, an attempt that has left its backlog may be running at its destination."""
+    """Assign an attempt to the node to which it was about to move, and return whether there is such a node.
+
+    This applies only to a queue that was adopted from another controller, whose epoch is above 0. That controller may
+    have moved the attempt after it wrote its last copy of the queue.
+    """
     job = row.number, row.element
     is_moved = tx.cursor.execute(
-        "UPDATE attempt SET node = destination WHERE number = ? AND element = ? AND attempt = ?"
-        " AND destination NOT IN ('', node) AND (SELECT epoch FROM inventory WHERE id = ?) > 0",
+        """
+        UPDATE attempt
+        SET node = destination
+        WHERE number = ?
+          AND element = ?
+          AND attempt = ?
+          AND destination NOT IN ('', node)
+          AND (SELECT epoch FROM inventory WHERE id = ?) > 0
+        """,
         (*job, row.attempt, tx.scope.id),
     ).rowcount
     if is_moved:
-        tx.cursor.execute(f"UPDATE job SET node = {attempt_column('node')} WHERE number = ? AND element = ?", job)
+        new_node = attempt_column("node")
+        tx.cursor.execute(f"UPDATE job SET node = {new_node} WHERE number = ? AND element = ?", job)
     return bool(is_moved)
 
 
 def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
-    """Delete attempts that have never started. Returns whether some have to be looked for on another node instead."""
+    """Delete attempts that have never started, and queue their jobs again unless they were cancelled.
+
+    Returns True if some attempts were kept instead, because they have to be looked for on another node.
+    """
     has_moved = False
     for key in keys:
         row = load_row(tx, key.id)
@@ -254,10 +359,13 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
         if _follow_move(tx, row):
             has_moved = True
             continue
+
+        row = row._replace(node="")
         if row.request == "cancel":
-            finish_job(tx, row._replace(node=""), JobState.CANCELLED, "cancelled")
+            finish_job(tx, row, JobState.CANCELLED, "cancelled")
         else:
-            _requeue(tx, row._replace(node=""), 0.0, "")
+            _requeue(tx, row, delay=0.0, reason="")
+
         job = row.number, row.element
         tx.cursor.execute("DELETE FROM attempt WHERE number = ? AND element = ? AND attempt = ?", (*job, row.attempt))
         tx.cursor.execute("UPDATE job SET attempt = attempt - 1 WHERE number = ? AND element = ?", job)
@@ -266,7 +374,10 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
 
 
 def decode_item(item: bytes | None) -> str:
-    """Decode an item. Invalid UTF-8 becomes surrogates, as with `os.fsdecode`."""
+    """Decode the stored line of `--each` that belongs to an array element.
+
+    Invalid UTF-8 becomes surrogates, as with `os.fsdecode`.
+    """
     return item.decode("utf-8", "surrogateescape") if item else ""
 
 
@@ -275,71 +386,124 @@ def is_success(exit: int | None, cause: Cause | None) -> bool:
 
 
 def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: str, *, occupied: bool) -> JobState:
-    """Handle a refusal, eviction or sandbox failure. If the node was merely `occupied`, the job does not avoid it."""
-    close_attempt(
-        tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied, has_survivors=row.has_survivors
-    )
-    losses = row.losses + (cause is Cause.BROKEN)
+    """Close an attempt that was refused or evicted, or whose sandbox failed. Return the job's new state.
+
+    `occupied` means that other queues had reserved the node's resources. The job does not avoid the node then.
+    """
+    is_bad = cause is not Cause.EVICTED and not occupied
+    close_attempt(tx, row, cause, reason, bad=is_bad, has_survivors=row.has_survivors)
+
+    losses = row.losses + 1 if cause is Cause.BROKEN else row.losses
     if row.continued:
-        return _follow_node(tx, row._replace(losses=losses), reason)
+        return _record_successor(tx, row._replace(losses=losses), reason)
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
     if cause is Cause.INVALID:
         return finish_job(tx, row, JobState.FAILED, reason)
     if losses >= MAX_LOSSES:
         return finish_job(tx, row, JobState.FAILED, f"given up after {losses} attempts: {reason}")
-    if cause is Cause.REFUSED and not (occupied or row.self_placed):  # a scheduler refuses only what it may take later
-        refusals = _count_refusals(tx, row)
-        if refusals >= MAX_REFUSALS and (refusals >= MAX_IDLE_REFUSALS or not _waits_for_idle(tx, row)):
+    # The refusals of a scheduler are not limited, because it refuses only what it may take later.
+    if cause is Cause.REFUSED and not occupied and not row.self_placed:
+        return _retry_after_refusal(tx, row, reason)
+
+    has_done_work = tx.now - row.placed >= QUICK_REJECTION
+    if cause is Cause.EVICTED and has_done_work:
+        delay = 0.0
+    elif occupied:
+        delay = retry_delay(1)
+    else:
+        delay = retry_delay(_count_rejections(tx, row))
+    return _requeue(tx, row._replace(losses=losses), delay, reason)
+
+
+def _retry_after_refusal(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
+    """Queue a refused job again, or fail it if its node has refused it too often. Return its new state."""
+    refusals = _count_refusals(tx, row)
+    if refusals >= MAX_REFUSALS:
+        has_tries_left = refusals < MAX_IDLE_REFUSALS and _waits_for_idle(tx, row)
+        if not has_tries_left:
             return finish_job(tx, row, JobState.FAILED, f"cannot start after {refusals} tries: {reason}")
-        return _requeue(tx, row, retry_delay(refusals), reason)
-    quick = tx.now - row.placed < QUICK_REJECTION
-    wait = retry_delay(1 if occupied else _count_rejections(tx, row)) if quick or cause is not Cause.EVICTED else 0.0
-    return _requeue(tx, row, wait, reason, losses=losses)
+    return _requeue(tx, row, retry_delay(refusals), reason)
 
 
 def _count_refusals(tx: QueueTransaction, row: JobRow) -> int:
     """Count how often this node has refused the job since it last ran or was retried, without being occupied.
 
-    Other nodes do not count: the next may have the missing mount or space, and a job returns to a node only if no other is left.
+    Other nodes do not count: the next may have the missing mount or space, and a job returns to a node only if no other
+    is left.
     """
+    # Of a job on several nodes, `culprit` is the node that has refused.
     attempts = tx.cursor.execute(
-        "SELECT cause, bad, coalesce(nullif(culprit, ''), node) FROM attempt"
-        " WHERE number = ? AND element = ? ORDER BY attempt DESC",
+        """
+        SELECT cause, bad, coalesce(nullif(culprit, ''), node)
+        FROM attempt
+        WHERE number = ? AND element = ?
+        ORDER BY attempt DESC
+        """,
         (row.number, row.element),
     )
-    refusing = [node for _, is_bad, node in takewhile(lambda attempt: attempt[0] == Cause.REFUSED, attempts) if is_bad]
-    return refusing.count(refusing[0]) if refusing else 0
+    refusing_nodes = []
+    for cause, is_bad, node in attempts:
+        if cause != Cause.REFUSED:
+            break
+        if is_bad:
+            refusing_nodes.append(node)
+
+    if not refusing_nodes:
+        return 0
+    latest_node = refusing_nodes[0]
+    return refusing_nodes.count(latest_node)
 
 
 def _waits_for_idle(tx: QueueTransaction, row: JobRow) -> bool:
+    """Whether the job may run only while its node's owner is away."""
     (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (row.number,)).fetchone()
     return decode_spec(body).idle is not None
 
 
 def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
     """Count consecutive quick rejections, including this one, for the backoff."""
-    ends = tx.cursor.execute(
-        "SELECT cause, ended - placed FROM attempt WHERE number = ? AND element = ? ORDER BY attempt DESC LIMIT 12",
+    # The delay has reached its maximum before the twelfth.
+    attempts = tx.cursor.execute(
+        """
+        SELECT cause, ended - placed
+        FROM attempt
+        WHERE number = ? AND element = ?
+        ORDER BY attempt DESC
+        LIMIT 12
+        """,
         (row.number, row.element),
     )
-    return sum(1 for _ in takewhile(lambda end: end[0] in REJECTED and end[1] < QUICK_REJECTION, ends))
+    count = 0
+    for cause, seconds in attempts:
+        if cause not in REJECTED or seconds >= QUICK_REJECTION:
+            break
+        count += 1
+    return count
 
 
 def record_loss(
     tx: QueueTransaction, row: JobRow, reason: str, *, may_return: bool = True, may_still_run: bool = False
 ) -> None:
-    reason = clean(reason, 500)
+    """Close a lost attempt, and queue its job again unless that was cancelled or was lost too often.
+
+    With `may_return`, the attempt can become current again if its node reports it later. This never holds for a job on
+    several nodes. With `may_still_run`, it is marked as abandoned, so that a later cancel goes to its node too.
+    """
+    reason = clean(reason, _MAX_REASON_LENGTH)
     close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers, is_abandoned=may_still_run)
+
     losses = row.losses + 1
     if row.continued:
-        _follow_node(tx, row._replace(losses=losses), reason)
+        _record_successor(tx, row._replace(losses=losses), reason)
     elif row.request == "cancel":
-        finish_job(tx, row, JobState.CANCELLED, join_reasons("cancelled", reason if row.peers else ""))
+        detail = reason if row.peers else ""
+        finish_job(tx, row, JobState.CANCELLED, join_reasons("cancelled", detail))
     elif losses >= MAX_LOSSES:
         finish_job(tx, row, JobState.LOST, f"given up after {losses} attempts: {reason}")
     else:
-        _requeue(tx, row, retry_delay(losses) if losses > 1 else 0.0, reason, losses=losses)
+        delay = retry_delay(losses) if losses > 1 else 0.0
+        _requeue(tx, row._replace(losses=losses), delay, reason)
 
 
 def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str, may_still_run: bool) -> list[JobId]:
@@ -354,6 +518,10 @@ def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str, may
 
 
 def abandon(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> None:
+    """Cancel the jobs of these attempts without a confirmation from their engine.
+
+    Skip attempts that are not current.
+    """
     for key in keys:
         row = load_row(tx, key.id)
         if row and row.attempt == key.attempt and row.state in ACTIVE:
@@ -367,82 +535,112 @@ def publish(
     kept: Mapping[AttemptKey, UnfetchedFiles] | None,
     final: Collection[AttemptKey],
     verifications: Mapping[AttemptKey, VerificationResult],
-    spec: Callable[[int], Spec],
+    get_spec: Callable[[int], Spec],
 ) -> dict[AttemptKey, JobState]:
-    """Implement `Queue.dispatch.publish`."""
+    """Complete ended attempts after their outputs were fetched, and return the new states of their jobs.
+
+    `done` has each attempt's key, its local output directory, whether the fetch succeeded, and an error or note. `kept`
+    has the files that remain on nodes, `final` the failures that a retry would not fix, and `verifications` the
+    decisions on verified jobs. Attempts that are no longer current are skipped.
+    """
+    kept = kept or {}
     states = {}
-    for key, fetched, ok, message in done:
+    for key, directory, is_fetched, message in done:
         row = load_row(tx, key.id) if key.queue == tx.queue else None
         if row is None or row.attempt != key.attempt or row.state not in ACTIVE or row.ended is None:
             continue
-        succeeded = is_success(row.exit, row.cause)
-        reason = "" if succeeded else row.why or _failure_reason(row)
-        if row.has_survivors:
-            reason = row.why
-        note = clean(message, 500) or ("" if ok else "cannot fetch the outputs")
-        reason = join_reasons(reason, note)
-        failed = not (succeeded and ok)
+
+        note = clean(message, _MAX_REASON_LENGTH)
+        if not note and not is_fetched:
+            note = "cannot fetch the outputs"
+        reason = join_reasons(_explain_end(row), note)
+        has_failed = not (is_success(row.exit, row.cause) and is_fetched)
         tx.cursor.execute(
-            "UPDATE attempt SET fetched = ?, why = ?, bad = ?, kept = ? WHERE number = ? AND element = ? AND attempt = ?",
-            (
-                to_utf8(fetched),
-                reason,
-                failed,
-                encode_files((kept or {}).get(key)),
-                row.number,
-                row.element,
-                row.attempt,
-            ),
+            """
+            UPDATE attempt
+            SET fetched = ?, why = ?, bad = ?, kept = ?
+            WHERE number = ? AND element = ? AND attempt = ?
+            """,
+            (to_utf8(directory), reason, has_failed, encode_files(kept.get(key)), row.number, row.element, row.attempt),
         )
+
+        verification = verifications.get(key)
         if row.cause is Cause.EVICTED:
             states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
-            continue
-        verification = verifications.get(key)
-        if verification and not failed:
+        elif verification and not has_failed:
             states[key] = _apply_verification(tx, row, key, verification)
-            continue
-        if row.cause is Cause.CANCELLED and not row.has_survivors:
-            reason = join_reasons("cancelled", note)
-        rule = spec(row.number).verify
-        retries = (0 if key in final else row.retries) + (
-            rule.quorum - 1 if rule else 0
-        )  # one node cannot fail a verified job
-        states[key] = _finish_or_retry(tx, row._replace(retries=retries), succeeded, failed, reason)
+        else:
+            if row.cause is Cause.CANCELLED and not row.has_survivors:
+                reason = join_reasons("cancelled", note)
+            retries = _count_allowed_retries(row, get_spec(row.number), is_final=key in final)
+            states[key] = _finish_or_retry(tx, row._replace(retries=retries), has_failed, reason)
     return states
+
+
+def _count_allowed_retries(row: JobRow, spec: Spec, *, is_final: bool) -> int:
+    """Return how often the job may fail and still run again. `is_final` means that a retry would not help."""
+    retries = 0 if is_final else row.retries
+    if spec.verify:
+        retries += spec.verify.quorum - 1  # one node alone must not be able to fail a verified job
+    return retries
 
 
 def _apply_verification(
     tx: QueueTransaction, row: JobRow, key: AttemptKey, verification: VerificationResult
 ) -> JobState:
+    """End a verified job after a successful attempt, or queue it for another run. Return its new state."""
     record_verification(tx, key, verification)
     nodes.record_success(tx, row.node)
+
     if verification.verdict is ResultVerdict.UNDECIDED:
-        return finish_job(tx, row, JobState.FAILED, clean(verification.note, 500))
+        return finish_job(tx, row, JobState.FAILED, clean(verification.note, _MAX_REASON_LENGTH))
     if verification.verdict is not ResultVerdict.PENDING:
         return finish_job(tx, row, JobState.SUCCEEDED, "")
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
-    return _requeue(tx, row._replace(exit=None), 0.0, clean(verification.note, 500))
+    return _requeue(tx, row._replace(exit=None), delay=0.0, reason=clean(verification.note, _MAX_REASON_LENGTH))
 
 
-def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed: bool, reason: str) -> JobState:
-    if not failed:
+def _finish_or_retry(tx: QueueTransaction, row: JobRow, has_failed: bool, reason: str) -> JobState:
+    """End the job of a published attempt, or queue it for a retry. Return its new state.
+
+    `has_failed` is true if the command has failed, or if its outputs could not be fetched.
+    """
+    if not has_failed:
         nodes.record_success(tx, row.node)
         return finish_job(tx, row, JobState.SUCCEEDED, "")
     if row.cause is Cause.CANCELLED or (row.request == "cancel" and not row.continued):
         return finish_job(tx, row, JobState.CANCELLED, reason)
-    # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
-    if not succeeded and row.exit != nodes.EX_DATAERR and not (row.self_placed or row.peers):
+
+    if _may_blame_node(row):
         nodes.record_failure(tx, row.node, row.number, row.cause, reason)
+
     failures = row.failures + 1
     if row.continued:
-        return _follow_node(tx, row._replace(failures=failures), reason)
-    if failures > row.retries or row.has_survivors:  # a retry would run beside them
+        return _record_successor(tx, row._replace(failures=failures), reason)
+    if failures > row.retries or row.has_survivors:  # a retry would run beside the surviving processes
         return finish_job(tx, row, JobState.FAILED, reason)
-    return _requeue(tx, row, retry_delay(failures), reason, failures=failures)
+    return _requeue(tx, row._replace(failures=failures), retry_delay(failures), reason)
 
 
-def _failure_reason(row: JobRow) -> str:
+def _may_blame_node(row: JobRow) -> bool:
+    """Whether a failed attempt can count toward the quarantine of its node."""
+    if is_success(row.exit, row.cause):
+        return False  # only the fetch has failed
+    if row.exit == nodes.EX_DATAERR:
+        return False  # the job says that its input is invalid
+    # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
+    return not row.self_placed and not row.peers
+
+
+def _explain_end(row: JobRow) -> str:
+    """Return why an ended attempt has failed, or its warning of surviving processes. Return "" for a plain success."""
+    if row.has_survivors:
+        return row.why
+    if is_success(row.exit, row.cause):
+        return ""
+    if row.why:
+        return row.why
     if row.cause in REASONS:
         return REASONS[row.cause]
     return describe_exit(row.exit)
@@ -451,7 +649,8 @@ def _failure_reason(row: JobRow) -> str:
 def describe_exit(status: int | None) -> str:
     if status is None:
         return "unknown exit status"
-    return f"signal {status - 128}" if 0 < status - 128 <= _SIGNALS else f"exit status {status}"
+    signal = status - _SIGNAL_OFFSET
+    return f"signal {signal}" if 0 < signal <= _SIGNALS else f"exit status {status}"
 
 
 def join_reasons(*reasons: str) -> str:
@@ -459,10 +658,12 @@ def join_reasons(*reasons: str) -> str:
 
 
 def encode_files(kept: UnfetchedFiles | None) -> str:
+    """Return the stored form of the files that remain on a node, or "" if there are none."""
     return json.dumps([kept.names, kept.files, kept.bytes]) if kept and kept.files else ""
 
 
 def decode_files(text: str) -> UnfetchedFiles | None:
+    """Reverse `encode_files`."""
     if not text:
         return None
     names, files, size = json.loads(text)
@@ -480,27 +681,46 @@ def close_attempt(
     is_abandoned: bool = False,
     has_survivors: bool = False,
 ) -> None:
+    """Store that the job's current attempt has ended, and why. The caller updates the job itself.
+
+    With `bad`, the job avoids this node. With `lost`, the attempt may become current again if its node reports it. With
+    `is_abandoned`, it may still run there. An end time that is already stored is kept, and so is the stored cause if
+    `cause` is None.
+    """
     tx.record_duration(tx.now - row.placed)
+    ended = max(tx.now, row.placed)  # the clock may have been set back
+    attempt = (row.number, row.element, row.attempt)
     tx.cursor.execute(
-        "UPDATE attempt SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?,"
-        " lost = ?, is_abandoned = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
-        (
-            *(row.node, max(tx.now, row.placed), cause, reason, bad, lost),
-            *(is_abandoned, has_survivors, row.number, row.element, row.attempt),
-        ),
+        """
+        UPDATE attempt
+        SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?, lost = ?,
+            is_abandoned = ?, has_survivors = ?
+        WHERE number = ? AND element = ? AND attempt = ?
+        """,
+        (row.node, ended, cause, reason, bad, lost, is_abandoned, has_survivors, *attempt),
     )
 
 
 def finish_job(tx: QueueTransaction, row: JobRow, state: JobState, reason: str) -> JobState:
+    """Give a job a final `state`, and return that state. Its current attempt ends too, if it has not ended yet."""
     ended = row.ended if row.ended is not None else tx.now
     if row.ended is None:
         tx.record_duration(ended - row.placed)
         tx.cursor.execute(
-            "UPDATE attempt SET ended = coalesce(ended, ?) WHERE number = ? AND element = ? AND attempt = ?",
+            """
+            UPDATE attempt
+            SET ended = coalesce(ended, ?)
+            WHERE number = ? AND element = ? AND attempt = ?
+            """,
             (max(ended, row.placed), row.number, row.element, row.attempt),
         )
+
     tx.cursor.execute(
-        "UPDATE job SET state = ?, node = ?, exit = ?, why = ?, ended = ?, wish = '' WHERE number = ? AND element = ?",
+        """
+        UPDATE job
+        SET state = ?, node = ?, exit = ?, why = ?, ended = ?, wish = ''
+        WHERE number = ? AND element = ?
+        """,
         (state, row.node, row.exit, reason, ended, row.number, row.element),
     )
     if state is JobState.CANCELLED:
@@ -511,34 +731,38 @@ def finish_job(tx: QueueTransaction, row: JobRow, state: JobState, reason: str) 
 
 
 def flag_unconfirmed(tx: QueueTransaction, where: str, values: Sequence[int]) -> None:
-    """Say in the reason of the cancelled jobs that `where` selects that an abandoned attempt may still run."""
+    """Add a warning to the reasons of cancelled jobs that have an abandoned attempt, which may still run.
+
+    `where` is an SQL condition that selects the jobs, and `values` are its parameters. `UNCONFIRMED` replaces the word
+    "cancelled" at the beginning of each reason.
+    """
     tx.cursor.execute(
-        f"UPDATE job SET why = ? || substr(why, length('cancelled') + 1) WHERE {where} AND state = 'cancelled'"
-        " AND (why = 'cancelled' OR why LIKE 'cancelled;%')"
-        f" AND element IN (SELECT element FROM attempt WHERE {where} AND {IS_ABANDONED})",
+        f"""
+        UPDATE job
+        SET why = ? || substr(why, length('cancelled') + 1)
+        WHERE {where}
+          AND state = 'cancelled'
+          AND (why = 'cancelled' OR why LIKE 'cancelled;%')
+          AND element IN (SELECT element FROM attempt WHERE {where} AND {IS_ABANDONED})
+        """,
         (UNCONFIRMED, *values, *values),
     )
 
 
-def _requeue(
-    tx: QueueTransaction,
-    row: JobRow,
-    wait: float,
-    reason: str,
-    *,
-    failures: int | None = None,
-    losses: int | None = None,
-) -> JobState:
+def _requeue(tx: QueueTransaction, row: JobRow, delay: float, reason: str) -> JobState:
+    """Queue a job again, to start after `delay` seconds, or hold it if the user has asked for that. Return its state.
+
+    The node, the exit status and the counts of failures and losses are stored as `row` has them.
+    """
     state = JobState.HELD if row.request == "hold" else JobState.QUEUED
-    not_before = tx.now + wait
+    not_before = tx.now + delay
     tx.cursor.execute(
-        "UPDATE job SET state = ?, node = ?, exit = ?, why = ?, not_before = ?, failures = ?, losses = ?, wish = ''"
-        " WHERE number = ? AND element = ?",
-        (
-            *(state, row.node, row.exit, reason, not_before),
-            *(row.failures if failures is None else failures, row.losses if losses is None else losses),
-            *(row.number, row.element),
-        ),
+        """
+        UPDATE job
+        SET state = ?, node = ?, exit = ?, why = ?, not_before = ?, failures = ?, losses = ?, wish = ''
+        WHERE number = ? AND element = ?
+        """,
+        (state, row.node, row.exit, reason, not_before, row.failures, row.losses, row.number, row.element),
     )
     tx.count_change(row.number, row.state, state)
     if state is JobState.QUEUED:
@@ -546,21 +770,36 @@ def _requeue(
     return state
 
 
-def load_requests(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable[[int], Spec]) -> list[StartRequest]:
-    """Rebuild the start requests of placed attempts."""
+def load_requests(
+    tx: QueueTransaction, keys: Sequence[AttemptKey], get_spec: Callable[[int], Spec]
+) -> list[StartRequest]:
+    """Rebuild the start requests of placed attempts. Those that are no longer current are skipped."""
     requests = []
     for key in keys:
         row = tx.cursor.execute(
-            "SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine, a.peers"
-            " FROM job j JOIN attempt a USING (number, element, attempt)"
-            " WHERE number = ? AND element = ? AND attempt = ?",
+            """
+            SELECT j.state, j.item, CASE WHEN a.self_placed THEN '' ELSE a.node END, a.level, a.gpus, a.engine, a.peers
+            FROM job j
+            JOIN attempt a USING (number, element, attempt)
+            WHERE number = ? AND element = ? AND attempt = ?
+            """,
             (key.id.number, element_of(key.id), key.attempt),
         ).fetchone()
-        if row and key.queue == tx.queue and row[0] in ACTIVE:
-            _, item, node, level, cards, engine, peers = row
-            gpus = tuple(map(int, cards.split()))
-            peers = decode_peers(key.id, peers)
-            item = decode_item(item)
-            level = SandboxLevel(level)
-            requests.append(StartRequest(key, spec(key.id.number), item, node, level, gpus, engine, peers=peers))
+        if not row or key.queue != tx.queue:
+            continue
+        state, item, node, level, gpus, engine, peers = row
+        if state not in ACTIVE:
+            continue
+
+        request = StartRequest(
+            key=key,
+            spec=get_spec(key.id.number),
+            item=decode_item(item),
+            node=node,
+            level=SandboxLevel(level),
+            gpus=tuple(map(int, gpus.split())),
+            engine=engine,
+            peers=decode_peers(key.id, peers),
+        )
+        requests.append(request)
     return requests

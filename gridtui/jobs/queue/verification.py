@@ -1,7 +1,8 @@
 """Count the results of verified jobs, and track how reliable each node's results are.
 
-The runs of a job are consecutive attempts on nodes of different owners. Attempts with equal results have the same `result`. Sampling
-follows BOINC's adaptive replication: a node needs a series of confirmed results, and one wrong result ends the series.
+The runs of a job are consecutive attempts on nodes of different owners. Attempts with equal results have the same
+`result`. Sampling follows BOINC's adaptive replication: a node needs a series of confirmed results, and one wrong
+result ends the series.
 """
 
 from __future__ import annotations
@@ -46,8 +47,14 @@ class VerificationResult:
 
 
 def select_votes(cursor: sqlite3.Cursor, key: AttemptKey) -> list[Vote]:
+    """Return the unconfirmed results of all attempts of the job to which `key` belongs, oldest first."""
     rows = cursor.execute(
-        "SELECT attempt, node, owner, result FROM attempt WHERE number = ? AND element = ? AND verdict = ? ORDER BY attempt",
+        """
+        SELECT attempt, node, owner, result
+        FROM attempt
+        WHERE number = ? AND element = ? AND verdict = ?
+        ORDER BY attempt
+        """,
         (key.id.number, element_of(key.id), ResultVerdict.PENDING),
     )
     return [Vote(*row) for row in rows]
@@ -57,49 +64,69 @@ def select_voters(
     cursor: sqlite3.Cursor, number: int, element: int | None = None
 ) -> Mapping[int | None, frozenset[str]]:
     """Return the owners that have computed a result, for one queued element or for all."""
-    voters: dict[int | None, frozenset[str]] = {}
-    for stored, owner in cursor.execute(
-        "SELECT a.element, a.owner FROM attempt a INDEXED BY attempt_vote CROSS JOIN job j USING (number, element)"
-        f" WHERE a.number = ? AND a.verdict = 'pending' AND j.state = 'queued'{'' if element is None else f' AND a.element = {element:d}'}",
+    element_filter = "" if element is None else f" AND a.element = {element:d}"
+    rows = cursor.execute(
+        f"""
+        SELECT a.element, a.owner
+        FROM attempt a INDEXED BY attempt_vote
+        CROSS JOIN job j USING (number, element)
+        WHERE a.number = ?
+          AND a.verdict = 'pending'
+          AND j.state = 'queued'{element_filter}
+        """,
         (number,),
-    ):
+    )
+    voters: dict[int | None, frozenset[str]] = {}
+    for stored, owner in rows:
         index = None if stored == NO_INDEX else stored
         voters[index] = voters.get(index, frozenset()) | {owner}
     return voters
 
 
 def is_reliable(cursor: sqlite3.Cursor, node: str) -> bool:
+    """Whether a node has had enough confirmed results in a row, and has no wrong result that still counts."""
     query = "SELECT 1 FROM reliability WHERE node = ? AND series >= ? AND wrong = 0"
     return cursor.execute(query, (node, RELIABLE_AFTER)).fetchone() is not None
 
 
 def record_verification(tx: QueueTransaction, key: AttemptKey, verification: VerificationResult) -> None:
-    """Store the verdicts of the job's results, and credit or blame their nodes."""
+    """Store a job's new result. If that decides the job, give all its results a verdict, and rate their nodes."""
     job = (key.id.number, element_of(key.id))
-    vote = verification.vote
-    verdict = verification.verdict
     where = "WHERE number = ? AND element = ? AND attempt = ?"
+    new_vote = verification.vote
     tx.cursor.execute(
         f"UPDATE attempt SET owner = ?, result = ?, verdict = 'pending' {where}",
-        (vote.owner, vote.result, *job, vote.attempt),
+        (new_vote.owner, new_vote.result, *job, new_vote.attempt),
     )
-    if verdict is ResultVerdict.PENDING:
+    if verification.verdict is ResultVerdict.PENDING:
         return
-    for earlier_vote in select_votes(tx.cursor, key):
-        own = ResultVerdict.WRONG if earlier_vote in verification.wrong else verdict
+
+    for vote in select_votes(tx.cursor, key):  # the new one is among them
+        verdict = ResultVerdict.WRONG if vote in verification.wrong else verification.verdict
+        is_copy = vote.attempt in verification.copies  # then its output directory is forgotten
         tx.cursor.execute(
             f"UPDATE attempt SET verdict = ?, fetched = CASE WHEN ? THEN '' ELSE fetched END {where}",
-            (own, earlier_vote.attempt in verification.copies, *job, earlier_vote.attempt),
+            (verdict, is_copy, *job, vote.attempt),
         )
-        change = _CHANGES.get(own)
-        if change:
-            node = tx.scope.qualify(earlier_vote.node)
-            tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (node,))
-            tx.cursor.execute(f"UPDATE reliability SET {change} WHERE node = :node", {"node": node, "job": str(key.id)})
+        _rate_node(tx, vote.node, verdict, key)
 
 
+def _rate_node(tx: QueueTransaction, node: str, verdict: ResultVerdict, key: AttemptKey) -> None:
+    """Update a node's reliability after the verdict on its result for the job of `key`."""
+    assignments = _CHANGES.get(verdict)
+    if not assignments:
+        return
+    stored_name = tx.scope.qualify(node)
+    tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (stored_name,))
+    parameters = {"node": stored_name, "job": str(key.id)}
+    tx.cursor.execute(f"UPDATE reliability SET {assignments} WHERE node = :node", parameters)
+
+
+# What each verdict does to a node's row in the table `reliability`. `series` counts its confirmed results in a row.
 _CHANGES = {
-    ResultVerdict.CONFIRMED: f"series = series + 1, wrong = wrong * (series + 1 < {FORGIVEN_AFTER})",
+    ResultVerdict.CONFIRMED: (
+        f"series = series + 1, wrong = CASE WHEN series + 1 < {FORGIVEN_AFTER} THEN wrong ELSE 0 END"
+    ),
     ResultVerdict.WRONG: "series = 0, wrong = wrong + 1, last_wrong = :job",
     ResultVerdict.UNCHECKED: "unchecked = unchecked + 1",
 }

@@ -14,17 +14,25 @@ ProgressCallback = Callable[[Sequence[SubmissionProgress]], None]
 
 
 class AwaitedJobs:
-    """Tracks the jobs of one `Jobs.wait` call."""
+    """Tracks the jobs of one `Jobs.wait` call. An id without an index means all jobs of its submission."""
 
     def __init__(self, queue: Queue, ids: Sequence[JobId], on_progress: ProgressCallback | None) -> None:
+        """Raises UsageError for an unknown job."""
         self._queue = queue
         self._on_progress = on_progress
         self._whole = {id.number for id in ids if id.index is None}
+        """The submissions of which all jobs are awaited."""
         self._single = {id for id in ids if id.index is not None and id.number not in self._whole}
-        for id in ids:
-            queue.job(id) if id.index is not None else queue.spec(id.number)  # raises for an unknown job
+        """The awaited elements of other submissions."""
+
+        for id in ids:  # these calls only check that the jobs exist
+            if id.index is None:
+                queue.spec(id.number)
+            else:
+                queue.job(id)
+
         self._known: dict[int, SubmissionProgress] = {}
-        self._pending = sorted({*self._whole, *(id.number for id in self._single)})
+        self._pending = sorted(self._whole | {id.number for id in self._single})
         """Submissions that had not ended at the last check."""
 
     @property
@@ -32,32 +40,40 @@ class AwaitedJobs:
         return self._pending
 
     def done(self) -> bool:
-        """Whether all jobs have ended. Stops at the first batch with an unfinished submission."""
-        changed = False
-        while batch := self._pending[:BATCH]:
-            submissions = {submission.number: submission for submission in self._queue.progress(numbers=batch)}
-            changed = changed or any(
-                self._known.get(number) != submission for number, submission in submissions.items()
-            )
-            self._known.update(submissions)
-            self._pending = [
-                number
-                for number in batch
-                if number in submissions and submissions[number].group is not SubmissionStage.ENDED
-            ] + self._pending[BATCH:]
-            if self._pending and self._pending[0] in batch:
-                break
-        if changed and self._on_progress:
+        """Whether all awaited jobs have ended. Calls `on_progress` if something has changed."""
+        has_changed = self._update_pending()
+        if has_changed and self._on_progress:
             self._on_progress([self._known[number] for number in sorted(self._known)])
-        if any(number in self._whole for number in self._pending):
+
+        if not self._whole.isdisjoint(self._pending):
             return False
         return all(self._queue.job(id).state in ENDED for id in self._single)
 
+    def _update_pending(self) -> bool:
+        """Read the pending submissions again, and drop those that have ended. Return whether any has changed.
+
+        Stops after the first batch that has an unfinished submission.
+        """
+        has_changed = False
+        while self._pending:
+            unfinished = []
+            for submission in self._queue.progress(numbers=self._pending[:BATCH]):
+                if self._known.get(submission.number) != submission:
+                    has_changed = True
+                self._known[submission.number] = submission
+                if submission.group is not SubmissionStage.ENDED:
+                    unfinished.append(submission.number)
+
+            self._pending = unfinished + self._pending[BATCH:]
+            if unfinished:
+                break
+        return has_changed
+
     def jobs(self) -> list[Job]:
-        whole = sorted(self._whole)
-        elements = [
-            job
-            for start in range(0, len(whole), BATCH)
-            for job in self._queue.jobs(numbers=whole[start : start + BATCH])
-        ]
-        return sorted([*elements, *map(self._queue.job, self._single)], key=lambda job: job.id)
+        """Return the current state of all awaited jobs, ordered by id."""
+        numbers = sorted(self._whole)
+        jobs = []
+        for start in range(0, len(numbers), BATCH):
+            jobs += self._queue.jobs(numbers=numbers[start : start + BATCH])
+        jobs += [self._queue.job(id) for id in self._single]
+        return sorted(jobs, key=lambda job: job.id)
