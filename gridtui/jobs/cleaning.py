@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .._base.scripts import read_script
+from .._base.scripts import read_stripped_script
 from ..errors import Cause, SelectionError
 from ..exec import ExecResult, Task
 from ..exec.scripts import explain_failure
@@ -47,7 +47,7 @@ def build_cleanup(
         f"force_option={quote(force_option)}",
         f"refusal_status={refusal_status}",
         f"set -- {quote(*arguments)}",
-        read_script(_FOLDER / "runner/common.sh", _FOLDER / "cleanup.sh"),
+        read_stripped_script(_FOLDER / "runner/common.sh", _FOLDER / "cleanup.sh"),
     )
     return "\n".join(lines)
 
@@ -56,8 +56,8 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
     """Return the nodes on which a waiting job may start, each with the number of such a job. Raises StateError."""
     if not queue_exists():
         return {}
-    jobs = get_jobs()
-    queue = get_system(jobs).queues.own
+    system = get_system(get_jobs())
+    queue = system.queues.own
     awaited: dict[str, int] = {}
     for submission in queue.active_submissions():
         number = submission.number
@@ -65,25 +65,36 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
         if not is_waiting or queue.inventories.find_owner(number) != queue.id:
             continue
         with suppress(SelectionError):  # such a job never starts
-            awaited |= dict.fromkeys(find_candidates(get_system(jobs).access.fleet, queue.spec(number).where), number)
+            for node in find_candidates(system.access.fleet, queue.spec(number).where):
+                awaited[node] = number
+
     drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
     return {name: number for name, number in awaited.items() if name not in drained}
 
 
 def _describe_queue(jobs: Jobs, unselected: Collection[str]) -> list[str]:
-    """Return the arguments that the top of cleanup.sh lists, from the queue's id on."""
+    """Return the arguments of cleanup.sh that describe the queue. `unselected` are the nodes that are not cleaned."""
     with Queue.open() as queue:
         unfetched = queue.engines.list_unfetched()
         active = [placed.attempt.key for placed in queue.placed()]
         has_unfinished = any(count for state, count in queue.counts().items() if state not in ENDED)
-    spared = [key for key, node in unfetched.items() if node in unselected]
-    epoch = get_system(jobs).queues.own.controllers.read()[0]
-    key_lists = [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
-    return [jobs.queue_id, str(epoch), *key_lists, "unfinished" if has_unfinished else ""]
+    on_unselected_nodes = [key for key, node in unfetched.items() if node in unselected]
+    epoch, _ = get_system(jobs).queues.own.controllers.read()
+    return [
+        jobs.queue_id,
+        str(epoch),
+        " ".join(map(str, active)),
+        " ".join(map(str, unfetched)),
+        " ".join(map(str, on_unselected_nodes)),
+        "unfinished" if has_unfinished else "",
+    ]
 
 
 class Clean(Operation[ExecResult]):
-    """`gridtui clean`. With `force`, it also deletes results that nobody has fetched. The value has the script's output."""
+    """The operation behind `gridtui clean`. The value of each outcome has the script's output.
+
+    With `force`, it also deletes results that nobody has fetched.
+    """
 
     name = "clean"
     changes = True
@@ -107,14 +118,18 @@ class Clean(Operation[ExecResult]):
         return await self._run_script(node, Status.CHANGED)
 
     async def _run_script(self, node: NodeHandle, success: Status) -> Outcome[ExecResult]:
-        """Clean the job login, then the inventory's login."""
+        """Run the script as the node's job login, and then as the inventory's login if that is another one.
+
+        The outcome has the status `success` if the script has named any path, and OK if there was nothing to remove.
+        """
         task = Task("exec /bin/sh", stdin=self._script.encode())
         done = await node.reach(node.entry.for_jobs()).execute(task)
         if done.cause is Cause.LOGIN_REJECTED and await _lacks_job_user(node):
             done = await node.execute(task)
         elif done.ok and node.entry.job_user:
-            own = await node.execute(task)
-            done = replace(own, stdout=done.stdout + own.stdout)
+            second = await node.execute(task)
+            done = replace(second, stdout=done.stdout + second.stdout)
+
         if done.cause:
             return Outcome(node.name, choose_status(done.cause), done.cause, explain_failure(done), done)
         return Outcome(node.name, success if done.stdout else Status.OK, value=done)

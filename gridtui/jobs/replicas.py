@@ -1,11 +1,19 @@
 """Copy the queue to the nodes of `jobs.replicas`, and adopt it from there on another machine.
 
-A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the request, and its result before the node
-deletes it. An adoption first downloads a copy and compares it with the nodes, which changes nothing. Then it raises the queue's epoch
-and stores that on the nodes, which refuse lower ones from then on. It looks at the copies again afterwards, and a controller checks the
-epoch after it has written one, so no change is missed by both. The local queue is replaced last.
+The *controller* is the machine that dispatches a queue's jobs, and the *replicas* are the nodes that keep a *copy* of
+it. The *bundle* is the local directory from which a copy is sent. The queue's *change number* counts its transactions,
+and its *epoch* rises with each *adoption*, in which another machine becomes the controller. replicas.sh does the work
+on the nodes.
 
-A copy has the jobs of one inventory, and is named by that inventory's id. Those of other inventories must not reach its nodes.
+A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the request, and its result
+before the node deletes it.
+
+An adoption first downloads a copy and compares it with the nodes, which changes nothing. Then it raises the queue's
+epoch and stores that on the nodes, which refuse lower ones from then on. It looks at the copies again afterwards, and a
+controller checks the epoch after it has written one, so no change is missed by both. The local queue is replaced last.
+
+A copy has the jobs of one inventory, and is named by that inventory's id. Those of other inventories must not reach its
+nodes.
 """
 
 from __future__ import annotations
@@ -27,6 +35,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._base import store
+from .._base.scripts import read_stripped_script
 from .._base.store import files
 from ..errors import GridtuiError, LockedError, SshError, StagingError, StateError, UsageError
 from ..model import Node, clean
@@ -41,6 +50,7 @@ from .files.logs import JobLogStore
 from .files.replacement import is_same_file
 from .model import AttemptKey, JobId, JobState
 from .queue import Queue
+from .queue.dispatching import DAY
 from .queue.inventories import StoredInventory
 from .spec.arrays import format_ids
 from .staging.sessions import StagingSessions, run_script
@@ -48,24 +58,50 @@ from .staging.sessions import StagingSessions, run_script
 if TYPE_CHECKING:
     from .view import JobView
 
-INTERVAL, CHECK_INTERVAL, RETRY_AFTER = 1.0, 10.0, 60.0
-"""Seconds between looks for changes, between checks of the epoch, and before a failed replica is tried again."""
+INTERVAL = 1.0
+"""Seconds between looks for changes of the queue."""
+CHECK_INTERVAL = 10.0
+"""Seconds between checks whether another machine has adopted the queue, while nothing changes."""
+RETRY_AFTER = 60.0
+"""Seconds before a replica that has failed is tried again."""
 _VANISHED = 24
 """The exit status of rsync if a file was deleted meanwhile."""
 _NUMBER_GAP = 1000
-"""Job numbers to skip after a doubtful copy. The previous controller may have used some that no reachable node knows."""
-_SCRIPT = Path(__file__).with_name("replicas.sh").read_text("utf-8")
+"""Job numbers to skip after a doubtful copy.
+
+The previous controller may have used some that no reachable node knows.
+"""
+_MAX_FILTERED_SUBMISSIONS = 1000
+"""If more submissions have changed, rsync compares all logs instead of getting a rule for each."""
+_SCRIPT = Path(__file__).with_name("replicas.sh")
+_SCRIPT_TIMEOUT = 30
+_MAX_REPLY_BYTES = 1 << 24
+_DIGEST_COLUMN = 2
+"""A snapshot lists each file as [name, mode, digest, size]."""
 
 
 def _find_replicas(fleet: JobView) -> list[Node]:
-    """Raises UsageError or SelectionError."""
+    """Return the nodes that `jobs.replicas` selects, with their job logins. Raises UsageError or SelectionError."""
     where = fleet.settings.jobs.replicas.strip()
     if not where:
         raise UsageError("the setting jobs.replicas is empty", hint="set it as on the previous controller")
-    nodes = [fleet.nodes[name].for_jobs() for name in find_candidates(fleet, where) if not fleet.nodes[name].ping_only]
+    selected = [fleet.nodes[name] for name in find_candidates(fleet, where)]
+    nodes = [node.for_jobs() for node in selected if not node.ping_only]
     if not nodes:
         raise UsageError(f"jobs.replicas selects no node: {clean(where, 100)}")
     return nodes
+
+
+# ---- writing copies ----
+
+
+class _WrittenCopy(NamedTuple):
+    """What this process has last sent to a replica."""
+
+    change: int
+    """The change number of the copy; 0 before the first."""
+    home: str
+    """The node's directory for jobs; empty if the node refuses this controller."""
 
 
 class Replicas:
@@ -76,77 +112,108 @@ class Replicas:
         self._fleet = fleet
         self._queue = queue
         self._on_warning = on_warning
-        _find_replicas(fleet)
+        _find_replicas(fleet)  # only to validate the setting
         self._sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
-        self._copied: dict[str, tuple[int, str]] = {}
-        """By node: the change number of its copy, and its directory."""
+        self._copied: dict[str, _WrittenCopy] = {}
         self._failed_at: dict[str, float] = {}
         self._lock = asyncio.Lock()
         self._rounds = 0
+        """How many rounds of copying have begun and not failed."""
         self._checked_at = -math.inf
         self._linked: Mapping[str, bool] | None = None
         """The snapshots for which `_link_inputs` has last worked."""
 
     async def run(self) -> None:
+        """Keep the copies up to date until this task is cancelled."""
         while True:
             await self.copy()
             await asyncio.sleep(INTERVAL)
 
     async def copy(self) -> None:
-        """Return once the reachable replicas have all earlier changes. Raises StateError if the queue is deleted or adopted."""
-        wanted = self._rounds + 1
+        """Return once the reachable replicas have all earlier changes.
+
+        Callers that wait at the same time share one round of copying. Raises StateError if the queue is deleted or
+        adopted.
+        """
+        rounds_before = self._rounds
         async with self._lock:
-            if self._rounds < wanted:  # otherwise a round has begun and ended since this call
-                self._rounds += 1
-                try:
-                    await self._copy()
-                except BaseException:
-                    self._rounds -= 1
-                    raise
+            if self._rounds > rounds_before:
+                return  # another caller's round has begun and ended since this call
+            self._rounds += 1
+            try:
+                await self._copy()
+            except BaseException:
+                self._rounds -= 1
+                raise
 
     async def _copy(self) -> None:
-        clock = asyncio.get_running_loop().time()
+        """Send the queue to the replicas whose copy is outdated, and ask all of them whether it has been adopted."""
+        now = asyncio.get_running_loop().time()
         controllers = self._queue.controllers
         controllers.require_current()
         nodes = _find_replicas(self._fleet)
-        due = [node for node in nodes if clock - self._failed_at.get(node.name, -math.inf) >= RETRY_AFTER]
+        due = [node for node in nodes if now - self._failed_at.get(node.name, -math.inf) >= RETRY_AFTER]
+
         change = controllers.read_change()
         if not change:
             return  # an empty queue would only be in the way of `adopt`
-        stale = [node for node in due if self._copied.get(node.name, (0,))[0] != change]
-        if not stale and clock - self._checked_at < CHECK_INTERVAL:
+        stale = [node for node in due if not self._has_copy(node, change)]
+        if not stale and now - self._checked_at < CHECK_INTERVAL:
             return
-        self._checked_at = clock
+
+        self._checked_at = now
         async with _lock_bundle(self._queue.id) as bundle:
             if stale:
-                writing = asyncio.ensure_future(asyncio.to_thread(self._write_bundle, bundle))
-                try:
-                    change = await asyncio.shield(writing)
-                finally:
-                    # A cancellation does not stop the thread, so keep the lock until it has ended.
-                    await asyncio.gather(writing, return_exceptions=True)
-                    controllers.require_current()  # if it was deleted meanwhile, the bundle is that of a new, empty queue
-            await asyncio.gather(*(self._update(node, bundle if node in stale else None, change) for node in due))
+                change = await self._write_bundle_in_thread(bundle)
+            updates = [self._update(node, bundle if node in stale else None, change) for node in due]
+            await asyncio.gather(*updates)
         controllers.require_current()
 
+    def _has_copy(self, node: Node, change: int) -> bool:
+        copied = self._copied.get(node.name)
+        return copied is not None and copied.change == change
+
+    async def _write_bundle_in_thread(self, bundle: Path) -> int:
+        """Call `_write_bundle` without blocking the event loop, and return its change number."""
+        writing = asyncio.ensure_future(asyncio.to_thread(self._write_bundle, bundle))
+        try:
+            return await asyncio.shield(writing)
+        finally:
+            # A cancellation does not stop the thread, so the caller must keep its lock until that has ended.
+            await asyncio.gather(writing, return_exceptions=True)
+            # If the queue was deleted meanwhile, the bundle is that of a new, empty one.
+            self._queue.controllers.require_current()
+
     def _write_bundle(self, bundle: Path) -> int:
-        state = bundle.parent.parent
+        """Fill the directory `bundle` with a copy of the queue, and links to its logs and inputs.
+
+        Return its change number.
+        """
+        jobs_folder = bundle.parent
+        state_folder = jobs_folder.parent
         with self._queue.reopen() as queue, files.translate_errors(bundle, "hold a copy of the queue"):
             shutil.rmtree(bundle, ignore_errors=True)
             bundle.mkdir(mode=0o700, parents=True)
             change = queue.controllers.write_copy(bundle / "queue.db")
-            inputs = bundle.parent / "inputs"
+
+            inputs = jobs_folder / "inputs"
             inputs.mkdir(mode=0o700, exist_ok=True)
-            if len(queue.inventories.list_ids()) > 1:
+            if len(queue.inventories.list_ids()) > 1:  # leave out the jobs and inputs of the other inventories
                 with Queue.open(bundle, queue.id) as copy:
                     copy.controllers.remove_others()
                 inputs = self._link_inputs(inputs, queue.specs.list_snapshots(queue.id))
-            about = QueueCopy(queue.id, queue.controllers.read()[0], change, time.time(), str(Path.home()), str(state))
+
+            epoch, _ = queue.controllers.read()
+            about = QueueCopy(queue.id, epoch, change, time.time(), home=str(Path.home()), state=str(state_folder))
             (bundle / "about.json").write_text(json.dumps(about._asdict() | {"schema": 1}))
-            for name in ("queue.db", "about.json"):  # rsync compares whole seconds
-                os.utime(bundle / name, (10**9 + change,) * 2)
-            (bundle.parent / queue.id).mkdir(mode=0o700, exist_ok=True)
-            (bundle / "logs").symlink_to(bundle.parent / queue.id)
+            # rsync compares modification times in whole seconds. So give each change a second of its own.
+            modified = 10**9 + change
+            for name in ("queue.db", "about.json"):
+                os.utime(bundle / name, (modified, modified))
+
+            logs = jobs_folder / queue.id
+            logs.mkdir(mode=0o700, exist_ok=True)
+            (bundle / "logs").symlink_to(logs)
             (bundle / "inputs").symlink_to(inputs)
         return change
 
@@ -163,46 +230,73 @@ class Replicas:
         return links
 
     async def _update(self, node: Node, bundle: Path | None, change: int) -> None:
-        epoch = self._queue.controllers.read()[0]
+        """Send the bundle, if there is one, to a replica, and check that the queue is not adopted.
 
-        async def check(*first_change: str) -> str:
-            lines = await _run(self._sessions, node, "check", self._queue.id, str(epoch), *first_change)
-            aside = _select(lines, "aside")
-            if aside:
-                self._on_warning(node.name, f"had a newer copy than this queue; it is now {clean(aside[0], 300)}")
-            adopter = _select(lines, "adopted")
-            if adopter:
-                self._queue.controllers.record_adopter(clean(adopter[0], 100))
-            return "".join(_select(lines, "home")[:1])
-
+        A failure is only a warning, which is given once until the replica works again.
+        """
+        epoch, _ = self._queue.controllers.read()
         try:
-            before, home = self._copied.get(node.name) or (0, await check(str(change)))
-            if bundle and home:
-                changed = self._queue.controllers.list_changed(before) if before else None
-                # Prune only once. A state directory that is being deleted must not take its copy along.
-                options = TransferOptions(
-                    delete=not before, filters=_build_filters(changed), more=("--copy-unsafe-links", "--delay-updates")
-                )
-                destination = f"{home}/replicas/{self._queue.id}/{epoch}"
-                await _transfer(self._sessions, node, TransferPlan((f"{bundle}/",), destination, options=options))
-                self._copied[node.name] = change, home
-            await check()
+            previous = self._copied.get(node.name)
+            if previous is None:
+                home = await self._check_replica(node, epoch, change)
+                previous = _WrittenCopy(0, home)
+            if bundle and previous.home:
+                await self._send_bundle(node, bundle, epoch, previous)
+                self._copied[node.name] = _WrittenCopy(change, previous.home)
+            await self._check_replica(node, epoch)
         except (SshError, StagingError) as error:
             self._copied.pop(node.name, None)
             if node.name not in self._failed_at:
                 self._on_warning(node.name, f"cannot copy the queue there; jobs continue without: {error}")
             self._failed_at[node.name] = asyncio.get_running_loop().time()
         else:
-            if self._failed_at.pop(node.name, None) is not None:
+            if node.name in self._failed_at:
+                del self._failed_at[node.name]
                 self._on_warning(node.name, "has a current copy of the queue again")
+
+    async def _check_replica(self, node: Node, epoch: int, change: int | None = None) -> str:
+        """Have a replica prepare for a copy, and return its directory for jobs.
+
+        If another machine has adopted the queue, this records that and returns "". With `change`, the node sets its
+        copy aside if that has a higher change number.
+        """
+        arguments = [self._queue.id, str(epoch)]
+        if change is not None:
+            arguments.append(str(change))
+        lines = await _run(self._sessions, node, "check", *arguments)
+
+        set_aside = _select(lines, "aside")
+        if set_aside:
+            self._on_warning(node.name, f"had a newer copy than this queue; it is now {clean(set_aside[0], 300)}")
+        adopters = _select(lines, "adopted")
+        if adopters:
+            self._queue.controllers.record_adopter(clean(adopters[0], 100))
+        return _select_first(lines, "home")
+
+    async def _send_bundle(self, node: Node, bundle: Path, epoch: int, previous: _WrittenCopy) -> None:
+        """Bring a replica's copy up to date with rsync. After the first time, only changed submissions are compared."""
+        is_first = not previous.change
+        changed = None if is_first else self._queue.controllers.list_changed(previous.change)
+        options = TransferOptions(
+            delete=is_first,  # prune only once: a state directory that is being deleted must not take its copy along
+            filters=_build_filters(changed),
+            more=("--copy-unsafe-links", "--delay-updates"),
+        )
+        destination = f"{previous.home}/replicas/{self._queue.id}/{epoch}"
+        await _transfer(self._sessions, node, TransferPlan((f"{bundle}/",), destination, options=options))
 
     async def aclose(self) -> None:
         await self._sessions.close()
 
 
 def _list_snapshot_files(inputs: Path, snapshots: Mapping[str, bool]) -> set[str]:
-    """Return the files below `inputs` that snapshots consist of. Contents count only where a job can still start with them."""
+    """Return the existing files below `inputs` that snapshots consist of.
+
+    A snapshot is a JSON file that lists a submission's input files, and may name further snapshots. The files' contents
+    are in `objects`. They are included only if the snapshot's value is true, which means that a job can still start.
+    """
     names: set[str] = set()
+    # Each snapshot is read only once. Those that need their contents are at the end, and so are taken first.
     pending = sorted(snapshots.items(), key=lambda pair: pair[1])
     while pending:
         snapshot, can_start = pending.pop()
@@ -210,26 +304,38 @@ def _list_snapshot_files(inputs: Path, snapshots: Mapping[str, bool]) -> set[str
         if name in names or not (inputs / name).exists():
             continue
         names.add(name)
+
         with contextlib.suppress(ValueError):  # a job reports its damaged snapshot
             document = json.loads((inputs / name).read_bytes())
-            further = (*document.get("parts", ()), *document.get("notes", {}).get("data", {}).values())
-            pending += [(other, can_start) for other in further]
-            names.update(f"objects/{row[2]}" for row in document.get("files", ()) if can_start)
+            parts = document.get("parts", ())
+            shared_data = document.get("notes", {}).get("data", {})
+            pending += [(other, can_start) for other in (*parts, *shared_data.values())]
+            if can_start:
+                names.update(f"objects/{entry[_DIGEST_COLUMN]}" for entry in document.get("files", ()))
     return {name for name in names if (inputs / name).exists()}
 
 
 def _build_filters(changed: Sequence[int] | None) -> tuple[str, ...]:
-    """Checkpoints are large, and still on the nodes of running jobs."""
+    """Return rsync's filter options for a copy.
+
+    Of the logs, it gets those of the `changed` submissions, or all if None.
+
+    Temporary files are left out. So are checkpoints, which are large, and still on the nodes of running jobs.
+    """
     patterns = ["/inputs/new-*", "/inputs/lock", "/logs/*/*.checkpoint/", "/logs/*/*.part"]
-    excluded = tuple(f"--exclude={pattern}" for pattern in patterns)
-    if changed is None or len(changed) > 1000:
-        return excluded
-    return (*excluded, *(f"--include=/logs/{number}/" for number in changed), "--exclude=/logs/*/")
+    filters = [f"--exclude={pattern}" for pattern in patterns]
+    if changed is not None and len(changed) <= _MAX_FILTERED_SUBMISSIONS:
+        filters += [f"--include=/logs/{number}/" for number in changed]
+        filters.append("--exclude=/logs/*/")
+    return tuple(filters)
 
 
 @contextlib.asynccontextmanager
 async def _lock_bundle(inventory: str) -> AsyncIterator[Path]:
-    """Yield the directory for one inventory's copy. `job submit` copies too, and an older copy must not overtake a newer one."""
+    """Wait for the lock on one inventory's bundle, and yield the bundle's directory.
+
+    `job submit` writes copies too, and an older copy must not overtake a newer one.
+    """
     with contextlib.ExitStack() as stack:
         while True:
             with contextlib.suppress(LockedError):
@@ -239,19 +345,33 @@ async def _lock_bundle(inventory: str) -> AsyncIterator[Path]:
         yield store.ensure_state_dir() / "jobs" / f"outgoing-{inventory}"
 
 
+# ---- talking to the nodes ----
+
+
 async def _run(sessions: StagingSessions, node: Node, *arguments: str) -> list[str]:
+    """Run replicas.sh on a node, and return the lines of its output. Raises SshError or StagingError."""
+    script = read_stripped_script(_SCRIPT)
     async with sessions.enter(node) as link:
-        reply = await run_script(link, _SCRIPT, *arguments, limit=1 << 24, timeout=30)
+        reply = await run_script(link, script, *arguments, limit=_MAX_REPLY_BYTES, timeout=_SCRIPT_TIMEOUT)
     if reply.code:
         raise StagingError(reply.error or f"exit status {reply.code}")
     return os.fsdecode(reply.output).splitlines()
 
 
 def _select(lines: Iterable[str], word: str) -> list[str]:
-    return [line[len(word) + 1 :] for line in lines if line.startswith(f"{word} ")]
+    """Return the rest of each line that begins with a word."""
+    prefix = f"{word} "
+    return [line.removeprefix(prefix) for line in lines if line.startswith(prefix)]
+
+
+def _select_first(lines: Iterable[str], word: str) -> str:
+    """Return the rest of the first line that begins with a word, or "" if there is none."""
+    values = _select(lines, word)
+    return values[0] if values else ""
 
 
 async def _transfer(sessions: StagingSessions, node: Node, plan: TransferPlan) -> None:
+    """Copy files to or from a node with rsync. Raises SshError or StagingError."""
     async with sessions.enter(node) as link:
         try:
             result = await Rsync(plan, link).finish()
@@ -269,14 +389,21 @@ class QueueCopy(NamedTuple):
     change: int
     time: float
     home: str
+    """The home directory of the controller that wrote it."""
     state: str
-    """Like `home`, a directory of the controller that wrote it."""
+    """That controller's state directory."""
+
+
+# ---- adopting a copy ----
 
 
 @dataclass(slots=True)
 class Adoption:
+    """The result of `adopt`."""
+
     queue: str
     replica: str
+    """The node whose copy was adopted."""
     copied: float
     """When the copy was written."""
     previous: str = ""
@@ -285,9 +412,12 @@ class Adoption:
 
 
 class _StoredCopy(NamedTuple):
+    """A copy that was found on a node."""
+
     about: QueueCopy
     node: Node
     home: str
+    """The node's directory for jobs."""
 
 
 @dataclass(slots=True)
@@ -295,68 +425,144 @@ class _NodeReplies:
     """What the nodes know about one queue."""
 
     attempts: dict[AttemptKey, str] = field(default_factory=dict)
-    """With their nodes."""
+    """The attempts that they have, each with its node."""
     adopters: dict[int, str] = field(default_factory=dict)
-    """By epoch."""
+    """The machines that have adopted the queue, by epoch."""
     reached: set[str] = field(default_factory=set)
     errors: dict[str, str] = field(default_factory=dict)
 
 
+@dataclass(frozen=True, slots=True)
+class _Candidate:
+    """A downloaded copy, and what the comparison with this machine and the nodes has shown."""
+
+    copy: _StoredCopy
+    folder: Path
+    """Where it was downloaded."""
+    replies: _NodeReplies
+    is_settled: bool
+    """False if the previous controller replaced the copy between the listing and the download."""
+    doubts: list[str]
+    """Signs that the copy is outdated."""
+    missed: Mapping[AttemptKey, str]
+    """The attempts on nodes that the copy lacks."""
+
+
 async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adoption:
-    """Replace this machine's queue with the newest copy; with `force`, even if that may be outdated. Raises GridtuiError."""
+    """Replace this machine's queue with the newest copy on the replicas. Raises GridtuiError.
+
+    `wanted` is the id of the queue, which is needed if there are several. With `force`, the copy is adopted even if it
+    may be outdated.
+    """
     replicas = _find_replicas(fleet)
     state = store.ensure_state_dir()
     sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
-    name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
+    name = _name_this_controller()
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
         loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes, fleet.settings.ssh)
         own_id = _hold_leases(stack, loaded)
         copies, errors = await _list_copies(sessions, replicas)
         id = _choose_queue({copy.about.queue for copy in copies}, wanted, own_id, errors)
+
         with Queue.open(state, id) as own, tempfile.TemporaryDirectory(dir=state) as scratch:
-            copy, replies = _choose_newest(copies, id), await _ask_nodes(fleet, replicas, "inspect", id)
-            folder = await _download(sessions, copy, scratch)
-            with Queue.open(folder, id) as queue:
-                _require_room(queue, own)
-                is_settled = queue.controllers.read_change() == copy.about.change
-                doubts = _compare_local(queue, own, fleet.settings.jobs.keep)
-                doubts += _compare_nodes(queue, replies, name, is_settled)
-                reasons = [*_describe_unread(errors), *doubts, *_describe_missed(_find_missed(queue, replies.attempts))]
-            if reasons and not force:
+            adopter = _Adopter(fleet, sessions, replicas, own, name, state, scratch)
+            candidate = await adopter.examine(_choose_newest(copies, id))
+            objections = [*_describe_unread(errors), *candidate.doubts, *_describe_missed(candidate.missed)]
+            if objections and not force:
+                reasons = "; ".join(objections)
                 raise StateError(
-                    f"cannot adopt the copy on {copy.node.name}: {'; '.join(reasons)}",
+                    f"cannot adopt the copy on {candidate.copy.node.name}: {reasons}",
                     hint=f"nothing was changed; if the newer state is lost for good: gridtui job adopt --force {id}",
                 )
-            epoch = max(int(time.time()), 1 + max(copy.about.epoch, own.controllers.read()[0], *replies.adopters))
+
+            epoch = adopter.choose_epoch(candidate)
             try:
-                claimed = await _ask_nodes(fleet, replicas, "claim", id, str(epoch), name)
-                if copy.node.name in claimed.errors:
-                    raise StateError(f"{copy.node.name}: {claimed.errors[copy.node.name]}")
-                copies, errors = await _list_copies(
-                    sessions, [node for node in replicas if node.name in claimed.reached]
-                )
-                errors |= {node.name: claimed.errors[node.name] for node in replicas if node.name in claimed.errors}
-                newest = _choose_newest([copy, *copies], id)
-                if newest is not copy or not is_settled:
-                    copy, folder = newest, await _download(sessions, newest, scratch)
-                result = Adoption(id, copy.node.name, copy.about.time, warnings=[*_describe_unread(errors), *doubts])
-                attempts = replies.attempts | claimed.attempts
-                await asyncio.to_thread(_install, folder, state, copy.about, epoch, name, attempts, result)
+                result = await adopter.take_over(candidate, epoch, is_doubtful=bool(objections))
                 _bind_adopted(id, loaded)
             except GridtuiError as error:
                 hint = "nodes may already refuse the previous controller; fix: repeat `gridtui job adopt`"
                 raise StateError(f"cannot finish the adoption: {error}", hint=hint) from error
-    claim_errors = [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors]
-    if claim_errors:
-        result.warnings.append(
-            _join_first(claim_errors) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
-        )
     return result
 
 
+def _name_this_controller() -> str:
+    """Return `USER@HOST`, in a form that the nodes can store and print safely."""
+    name = f"{getpass.getuser()}@{socket.gethostname()}"
+    return re.sub(r"[^\w.@-]", "_", name, flags=re.ASCII)[:80]
+
+
+@dataclass(frozen=True, slots=True)
+class _Adopter:
+    """The steps of `adopt`, with what they share."""
+
+    fleet: JobView
+    sessions: StagingSessions
+    replicas: Sequence[Node]
+    own: Queue
+    """This machine's queue, opened with the id of the one to adopt."""
+    name: str
+    """The name of this machine as a controller."""
+    state: Path
+    """This machine's state directory."""
+    scratch: str
+    """A temporary directory for downloads."""
+
+    async def examine(self, copy: _StoredCopy) -> _Candidate:
+        """Download a copy, and compare it with this machine's queue and with the nodes. This changes nothing."""
+        replies = await _ask_nodes(self.fleet, self.replicas, "inspect", self.own.id)
+        folder = await _download(self.sessions, copy, self.scratch)
+        with Queue.open(folder, self.own.id) as queue:
+            _require_room(queue, self.own)
+            is_settled = queue.controllers.read_change() == copy.about.change
+            doubts = _compare_local(queue, self.own, self.fleet.settings.jobs.keep)
+            doubts += _compare_nodes(queue, replies, self.name, is_settled)
+            missed = _find_missed(queue, replies.attempts)
+        return _Candidate(copy, folder, replies, is_settled, doubts, missed)
+
+    def choose_epoch(self, candidate: _Candidate) -> int:
+        """Return an epoch above all known ones. It is the current time, if that is high enough."""
+        own_epoch, _ = self.own.controllers.read()
+        highest = max(candidate.copy.about.epoch, own_epoch, *candidate.replies.adopters)
+        return max(int(time.time()), highest + 1)
+
+    async def take_over(self, candidate: _Candidate, epoch: int, *, is_doubtful: bool) -> Adoption:
+        """Store the new epoch on the nodes, and then make the newest copy this machine's queue."""
+        id = self.own.id
+        copy = candidate.copy
+        folder = candidate.folder
+        claimed = await _ask_nodes(self.fleet, self.replicas, "claim", id, str(epoch), self.name)
+        if copy.node.name in claimed.errors:
+            raise StateError(f"{copy.node.name}: {claimed.errors[copy.node.name]}")
+
+        # Until the claim, the previous controller may have written newer copies.
+        reached = [node for node in self.replicas if node.name in claimed.reached]
+        copies, unread = await _list_copies(self.sessions, reached)
+        unread |= {node.name: claimed.errors[node.name] for node in self.replicas if node.name in claimed.errors}
+        newest = _choose_newest([copy, *copies], id)
+        if newest is not copy or not candidate.is_settled:
+            copy = newest
+            folder = await _download(self.sessions, newest, self.scratch)
+
+        warnings = [*_describe_unread(unread), *candidate.doubts]
+        result = Adoption(id, copy.node.name, copy.about.time, warnings=warnings)
+        attempts = candidate.replies.attempts | claimed.attempts
+        await asyncio.to_thread(_install, folder, self.state, copy.about, epoch, self.name, attempts, result)
+
+        untold = [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in unread]
+        if untold:
+            warning = _join_first(untold)
+            if is_doubtful:
+                warning += "; jobs that wait only in a backlog there are dropped"
+            result.warnings.append(warning)
+        return result
+
+
 def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> str:
-    """Keep all dispatchers away from the file that is to be replaced. Returns the id of the loaded inventory. Raises LockedError."""
+    """Keep all dispatchers away from the queue's file until `stack` closes. Return the loaded inventory's id.
+
+    Raises LockedError if a dispatcher is running.
+    """
     with Queue.open() as whole:
         for id in whole.inventories.list_ids():
             with Queue.open(inventory=id) as queue:
@@ -366,7 +572,8 @@ def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> s
 
 def _require_room(copy: Queue, own: Queue) -> None:
     """Raise UsageError if the copy would displace unfinished jobs."""
-    if set(own.inventories.list_active()) - {copy.id} and not copy.controllers.can_add_others(own.controllers):
+    other_active_inventories = set(own.inventories.list_active()) - {copy.id}
+    if other_active_inventories and not copy.controllers.can_add_others(own.controllers):
         raise UsageError(
             "cannot adopt: this machine has unfinished jobs in a queue of its own",
             hint="fix: gridtui job wait, or gridtui job cancel --all",
@@ -374,9 +581,10 @@ def _require_room(copy: Queue, own: Queue) -> None:
 
 
 def _bind_adopted(id: str, loaded: StoredInventory) -> None:
-    """Give the adopted jobs to the loaded inventory, whose files, addresses and logins may differ from the previous controller's.
+    """Give the adopted jobs to the loaded inventory.
 
-    The jobs of a part of it stay on that part.
+    Its files, addresses and logins may differ from the previous controller's. But jobs that were submitted for a part
+    of the loaded inventory stay on that part.
     """
     with Queue.open(inventory=id) as queue:
         nodes = queue.inventories.get(id).nodes
@@ -386,68 +594,87 @@ def _bind_adopted(id: str, loaded: StoredInventory) -> None:
 
 
 def _choose_newest(copies: Iterable[_StoredCopy], id: str) -> _StoredCopy:
-    return max(
-        (copy for copy in copies if copy.about.queue == id), key=lambda copy: (copy.about.epoch, copy.about.change)
-    )
+    """Return the copy of the queue `id` that has the highest epoch and change number; the first one of equals."""
+    of_queue = [copy for copy in copies if copy.about.queue == id]
+    return max(of_queue, key=lambda copy: (copy.about.epoch, copy.about.change))
 
 
 async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) -> Path:
+    """Fetch a copy into a directory below `scratch`, and return that. Raises StateError if the copy is damaged."""
     options = TransferOptions(more=("--safe-links", "--no-D", "--no-owner", "--no-group"))
     source = f"{copy.home}/replicas/{copy.about.queue}/{copy.about.epoch}/"
-    await _transfer(sessions, copy.node, plan := TransferPlan((source,), scratch, Direction.PULL, options))
-    hint = "fix: leave that node out of jobs.replicas to use another copy"
-    with Queue.open(folder := Path(pull_directory(plan, copy.node.name))) as queue:
+    plan = TransferPlan((source,), scratch, Direction.PULL, options)
+    await _transfer(sessions, copy.node, plan)
+
+    folder = Path(pull_directory(plan, copy.node.name))
+    with Queue.open(folder) as queue:
         if copy.about.queue not in queue.inventories.list_ids() or not queue.controllers.is_intact():
+            hint = "fix: leave that node out of jobs.replicas to use another copy"
             raise StateError(f"the copy on {copy.node.name} is damaged", hint=hint)
     return folder
 
 
 def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
-    """Say what this machine knows that the copy `queue` does not."""
+    """Say what this machine's queue `own` knows that the copy `queue` does not. Return [] if there is nothing."""
     copied = queue.controllers
     local = own.controllers
     inventories = own.inventories.list_ids()
     if queue.id not in inventories:
         return []
-    extra = local.list_submissions(time.time() - keep_days * 86400) - copied.list_submissions()
+
+    expired_before = time.time() - keep_days * DAY  # the copy may rightly have pruned older submissions
+    extra = local.list_submissions(expired_before) - copied.list_submissions()
     if extra:
         jobs = _join_first(f"job {number}" for number, _ in sorted(extra))
         return [f"this machine's queue has {jobs}, which the copy lacks"]
-    is_newer = (local.read()[0], local.read_change()) > (copied.read()[0], copied.read_change())
-    has_same_epoch = local.read()[0] == copied.read()[0]
-    if has_same_epoch and len(inventories) > 1:  # the changes of all inventories are counted together
+
+    local_epoch, _ = local.read()
+    copied_epoch, _ = copied.read()
+    if local_epoch != copied_epoch:
+        is_newer = local_epoch > copied_epoch
+    elif len(inventories) > 1:  # the change number counts the changes of the other inventories too
         is_newer = bool(local.list_changed(copied.read_change()))
-    return ["this machine's queue is newer than the copy"] * is_newer
+    else:
+        is_newer = local.read_change() > copied.read_change()
+    return ["this machine's queue is newer than the copy"] if is_newer else []
 
 
 def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: bool) -> list[str]:
-    """Say what has happened since the copy `queue`. Unless `is_settled`, the copy is newer than the replies."""
+    """Say what has happened since the copy `queue` was written, according to the nodes.
+
+    `name` is this machine's. Unless `is_settled`, the copy is newer than the replies, which may then lack attempts.
+    """
     doubts = []
-    epoch = queue.controllers.read()[0]
-    # Our own name is that of an interrupted adoption.
-    adopters = [who for later, who in replies.adopters.items() if later > epoch and who != name]
+    copied_epoch, _ = queue.controllers.read()
+    # A later epoch with our own name is that of an interrupted adoption.
+    adopters = [who for epoch, who in replies.adopters.items() if epoch > copied_epoch and who != name]
     if adopters:
         doubts.append(f"{_join_first(adopters)} has adopted the queue since the copy")
-    started = [placed.attempt for placed in queue.placed() if placed.state in (JobState.RUNNING, JobState.FROZEN)]
-    collected = [
-        f"job {attempt.key.id}"
-        for attempt in started
-        if features_of(attempt.engine).uses_runner
-        and attempt.node in replies.reached
-        and attempt.key not in replies.attempts
-    ]
+
+    collected = []
+    for placed in queue.placed():
+        attempt = placed.attempt
+        has_started = placed.state in (JobState.RUNNING, JobState.FROZEN)
+        should_be_listed = has_started and features_of(attempt.engine).uses_runner and attempt.node in replies.reached
+        if should_be_listed and attempt.key not in replies.attempts:
+            collected.append(f"job {attempt.key.id}")
     if collected and is_settled:
         doubts.append(f"the nodes no longer have {_join_first(collected)}, which the copy shows as running")
     return doubts
 
 
 def _find_missed(queue: Queue, attempts: Mapping[AttemptKey, str]) -> dict[AttemptKey, str]:
+    """Return those of the nodes' attempts that were made after the copy `queue`, each with its node."""
     return {key: node for key, node in attempts.items() if queue.controllers.has_missed(key)}
 
 
 def _describe_missed(missed: Mapping[AttemptKey, str]) -> list[str]:
-    jobs = [f"job {number} on {node}" for number, node in sorted((key.id.number, node) for key, node in missed.items())]
-    return [f"the copy lacks attempts of {_join_first(jobs)}"] if jobs else []
+    """Return a list with one sentence on the attempts that a copy lacks, or [] if there are none."""
+    if not missed:
+        return []
+    places = sorted((key.id.number, node) for key, node in missed.items())
+    jobs = _join_first(f"job {number} on {node}" for number, node in places)
+    return [f"the copy lacks attempts of {jobs}"]
 
 
 def _describe_unread(errors: Mapping[str, str]) -> list[str]:
@@ -455,14 +682,17 @@ def _describe_unread(errors: Mapping[str, str]) -> list[str]:
 
 
 def _join_first(texts: Iterable[str], limit: int = 10) -> str:
+    """Join the first different texts with commas, and count the rest: `a, b and 3 more`."""
     unique = list(dict.fromkeys(texts))
-    return ", ".join(unique[:limit]) + f" and {len(unique) - limit:,} more" * (len(unique) > limit)
+    joined = ", ".join(unique[:limit])
+    omitted = len(unique) - limit
+    return f"{joined} and {omitted:,} more" if omitted > 0 else joined
 
 
 async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tuple[list[_StoredCopy], dict[str, str]]:
-    """Return the copies of all queues, and errors by node."""
-    copies = list[_StoredCopy]()
-    errors = dict[str, str]()
+    """Return the copies of all queues on these nodes, and the errors by node."""
+    copies: list[_StoredCopy] = []
+    errors: dict[str, str] = {}
 
     async def ask(node: Node) -> None:
         try:
@@ -470,55 +700,90 @@ async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tupl
         except (SshError, StagingError) as error:
             errors[node.name] = str(error)
             return
+        homes = _select(lines, "home")
         for text in _select(lines, "copy"):
-            with contextlib.suppress(ValueError, TypeError, KeyError, IndexError, OverflowError):
-                about = json.loads(text)
-                kinds = (str, int, int, float, str, str)
-                copy = QueueCopy._make(kind(about[key]) for kind, key in zip(kinds, QueueCopy._fields, strict=True))
-                if re.fullmatch(r"[0-9a-f]{8}", copy.queue) and 0 <= copy.epoch < 10**15:
-                    copies.append(_StoredCopy(copy, node, _select(lines, "home")[0]))
+            about = _parse_about(text)
+            if about and homes:
+                copies.append(_StoredCopy(about, node, homes[0]))
 
     await asyncio.gather(*map(ask, nodes))
     return copies, errors
 
 
+def _parse_about(text: str) -> QueueCopy | None:
+    """Parse the `about.json` of a copy. Return None if it is invalid: it comes from a node, and goes into paths."""
+    try:
+        document = json.loads(text)
+        about = QueueCopy(
+            queue=str(document["queue"]),
+            epoch=int(document["epoch"]),
+            change=int(document["change"]),
+            time=float(document["time"]),
+            home=str(document["home"]),
+            state=str(document["state"]),
+        )
+    except (ValueError, TypeError, KeyError, IndexError, OverflowError):
+        return None
+    is_valid = re.fullmatch(r"[0-9a-f]{8}", about.queue) and 0 <= about.epoch < 10**15
+    return about if is_valid else None
+
+
 def _choose_queue(queues: set[str], wanted: str, own_id: str, errors: Mapping[str, str]) -> str:
+    """Return the id of the queue to adopt: `wanted`, or else the only one among `queues`.
+
+    Raises StateError or UsageError. `own_id` and the replicas' `errors` are only for their messages.
+    """
     if not queues:
         reasons = [f"; {node}: {error}" for node, error in errors.items()]
-        raise StateError(f"cannot find a copy of a queue on jobs.replicas{''.join(reasons[:3])}")
-    if wanted and wanted not in queues:
-        raise UsageError(f"unknown queue {clean(wanted, 40)}", hint=f"the replicas have {', '.join(sorted(queues))}")
-    if not wanted and len(queues) > 1:
-        raise UsageError(
-            f"the replicas have several queues: {', '.join(sorted(queues))}",
-            hint=f"name one; this machine's is {own_id}" if own_id in queues else "name one: gridtui job adopt QUEUE",
-        )
-    return wanted or min(queues)
+        raise StateError("cannot find a copy of a queue on jobs.replicas" + "".join(reasons[:3]))
+
+    listed = ", ".join(sorted(queues))
+    if wanted:
+        if wanted not in queues:
+            raise UsageError(f"unknown queue {clean(wanted, 40)}", hint=f"the replicas have {listed}")
+        return wanted
+    if len(queues) > 1:
+        hint = f"name one; this machine's is {own_id}" if own_id in queues else "name one: gridtui job adopt QUEUE"
+        raise UsageError(f"the replicas have several queues: {listed}", hint=hint)
+    (only_queue,) = queues
+    return only_queue
 
 
 async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
-    """Run `inspect` or `claim` on the replicas, and on all nodes that may have jobs."""
+    """Run `inspect` or `claim` of replicas.sh for the queue `id`, on the replicas and all nodes that may have jobs."""
     nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE)}
+    nodes |= {node.name: node for node in replicas}
+    script = read_stripped_script(_SCRIPT)
     replies = _NodeReplies()
 
     async def ask(node: Node) -> None:
         try:
-            done = await (await pool.connect(node)).run(portable(_SCRIPT, verb, id, *more), timeout=30, limit=1 << 24)
+            connection = await pool.connect(node)
+            command = portable(script, verb, id, *more)
+            done = await connection.run(command, timeout=_SCRIPT_TIMEOUT, limit=_MAX_REPLY_BYTES)
             lines = done.stdout.decode(errors="replace").splitlines()
             if done.exit_status or _select(lines, "adopted"):
                 raise GridtuiError(clean(done.stderr.strip(), 200) or "another machine is adopting the queue too")
         except GridtuiError as error:
             replies.errors[node.name] = str(error)
-            return
-        replies.reached.add(node.name)
-        keys = map(AttemptKey.parse, _select(lines, "attempt"))
-        replies.attempts |= {key: node.name for key in keys if key and key.queue == id}
-        if match := re.fullmatch(r"([0-9]{1,14}) (.*)", "".join(_select(lines, "epoch")[:1])):
-            replies.adopters[int(match[1])] = clean(match[2], 100)
+        else:
+            _add_reply(replies, node.name, lines, id)
 
     async with fleet.hold_connections() as pool:
-        await asyncio.gather(*map(ask, (nodes | {node.name: node for node in replicas}).values()))
+        await asyncio.gather(*map(ask, nodes.values()))
     return replies
+
+
+def _add_reply(replies: _NodeReplies, node: str, lines: Sequence[str], id: str) -> None:
+    """Add what a node has said about the queue `id`: lines `attempt KEY`, and a line `epoch EPOCH ADOPTER`."""
+    replies.reached.add(node)
+    for text in _select(lines, "attempt"):
+        key = AttemptKey.parse(text)
+        if key and key.queue == id:
+            replies.attempts[key] = node
+    if match := re.fullmatch(r"([0-9]{1,14}) (.*)", _select_first(lines, "epoch")):
+        epoch, adopter = match.groups()
+        replies.adopters[int(epoch)] = clean(adopter, 100)
 
 
 def _install(
@@ -530,36 +795,27 @@ def _install(
     attempts: Mapping[AttemptKey, str],
     result: Adoption,
 ) -> None:
+    """Make the copy in `folder` the queue of the state directory, with this machine, `name`, as its controller.
+
+    `attempts` are those that the nodes have. What the copy replaces is set aside. Adds warnings to `result`.
+    """
     with Queue.open(folder, copy.queue) as queue, Queue.open(state, copy.queue) as own:
         missed = _find_missed(queue, attempts)
         consequence = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
         result.warnings += [f"{text}; {consequence}" for text in _describe_missed(missed)]
-        first_id = own.inventories.first_id
-        numbers = [
-            known.controllers.read_last_number()
-            for known in (queue, own)
-            if known.inventories.first_id == queue.inventories.first_id
-        ]
-        last_number = max(numbers + [key.id.number for key in missed])
+        last_number = _find_last_number(queue, own, missed)
         if result.warnings:
             last_number += _NUMBER_GAP
             result.warnings.append(f"jobs may run twice; new ones are numbered from {last_number + 1}")
+
         moved = {copy.state: str(state), copy.home: str(Path.home())}
         if queue.controllers.can_add_others(own.controllers):
             queue.controllers.add_others(own.controllers)
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
-        engines = sorted({engine for engine in queue.engines.active() if not may_use_runner(engine)})
-        if engines:
-            result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
-        ids = _list_without_checkpoint(queue)
-        if ids:
-            text = f"the copy has no checkpoints, so job {format_ids(ids, 200)} would start from the beginning"
-            result.warnings.append(f"{text}; they are in {copy.state}/jobs/{queue.id} on the previous controller")
-        aside = state / f"queue-{first_id}-{epoch}"
-        with files.translate_errors(state / "jobs", "hold the adopted files"):
-            for part, target in (("inputs", "inputs"), ("logs", queue.id)):
-                if (folder / part).is_dir():
-                    _merge_files(folder / part, state / "jobs" / target, aside / part)
+        result.warnings += _warn_of_repeated_work(queue, copy)
+
+        aside = state / f"queue-{own.inventories.first_id}-{epoch}"
+        _install_files(folder, state, queue.id, aside)
         if aside.exists():
             result.warnings.append(f"this machine's logs and outputs that differ from the copy are now in {aside}")
         if own.counts():
@@ -568,20 +824,56 @@ def _install(
         queue.controllers.write_copy(state / "queue.db")
 
 
+def _find_last_number(queue: Queue, own: Queue, missed: Iterable[AttemptKey]) -> int:
+    """Return the highest submission number that is known to be used, by the copy `queue` or since it."""
+    numbers = [queue.controllers.read_last_number()]
+    if own.inventories.first_id == queue.inventories.first_id:  # the copy comes from this machine's queue
+        numbers.append(own.controllers.read_last_number())
+    numbers += [key.id.number for key in missed]
+    return max(numbers)
+
+
+def _warn_of_repeated_work(queue: Queue, copy: QueueCopy) -> list[str]:
+    """Return warnings of jobs in the adopted `queue` that may be submitted twice, or would lose their progress."""
+    warnings = []
+    schedulers = sorted({engine for engine in queue.engines.active() if not may_use_runner(engine)})
+    if schedulers:
+        names = " and ".join(schedulers)
+        warnings.append(f"jobs that {names} already had may be submitted again")
+
+    ids = _list_without_checkpoint(queue)
+    if ids:
+        text = f"the copy has no checkpoints, so job {format_ids(ids, 200)} would start from the beginning"
+        warnings.append(f"{text}; they are in {copy.state}/jobs/{queue.id} on the previous controller")
+    return warnings
+
+
+def _install_files(folder: Path, state: Path, id: str, aside: Path) -> None:
+    """Move the inputs and logs of the copy in `folder` into the state directory. What they replace goes to `aside`."""
+    jobs_folder = state / "jobs"
+    targets = {"inputs": jobs_folder / "inputs", "logs": jobs_folder / id}
+    with files.translate_errors(jobs_folder, "hold the adopted files"):
+        for part, target in targets.items():
+            if (folder / part).is_dir():
+                _merge_files(folder / part, target, aside / part)
+
+
 def _list_without_checkpoint(queue: Queue) -> list[JobId]:
     """Return the jobs that may run again, and whose checkpoint is neither on a node nor on this machine."""
     logs = JobLogStore(queue.id)
     states = (JobState.QUEUED, JobState.HELD, JobState.FAILED, JobState.LOST, JobState.CANCELLED)
     on_nodes = {placed.attempt.key.id for placed in queue.placed()}
-    return [
-        job.id
-        for job in queue.jobs(states=states)
-        if job.attempt
-        and job.id not in on_nodes
-        and queue.inventories.find_owner(job.id.number) == queue.id
-        and queue.spec(job.id.number).checkpoints
-        and not logs.checkpoints(AttemptKey(queue.id, job.id, job.attempt)).exists()
-    ]
+    ids = []
+    for job in queue.jobs(states=states):
+        if not job.attempt or job.id in on_nodes:
+            continue
+        number = job.id.number
+        if queue.inventories.find_owner(number) != queue.id or not queue.spec(number).checkpoints:
+            continue
+        last_attempt = AttemptKey(queue.id, job.id, job.attempt)
+        if not logs.checkpoints(last_attempt).exists():
+            ids.append(job.id)
+    return ids
 
 
 def _merge_files(source: Path, target: Path, aside: Path) -> None:
