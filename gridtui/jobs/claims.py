@@ -1,6 +1,11 @@
-"""Decide which jobs of an earlier release the loaded inventory takes care of, in a mixed queue; see `queue/earlier.py`.
+"""Decide which jobs of an earlier release the loaded inventory takes care of, in a mixed queue.
 
-It dispatches them as a stand-in, because their attempts keep the keys of the first inventory. So one inventory does that at a time.
+Earlier releases did not store a job's inventory. A queue is *mixed* if it has such jobs for several fleets; see
+`queue/earlier.py`. An inventory *claims* the submissions that are its own. Attempts that it has not claimed are
+*foreign*. An attempt's *places* are its nodes, or `SCHEDULERS` if a scheduler has it.
+
+The inventory dispatches its claimed jobs as a stand-in for the first inventory, because their attempts keep the keys of
+that one. So only one inventory does that at a time.
 """
 
 from __future__ import annotations
@@ -18,7 +23,10 @@ from .queue.earlier import SCHEDULERS
 
 
 class Claims:
-    """`queue` has all jobs of earlier releases. `inventory` and `nodes` are those of the loaded inventory. Methods raise StateError."""
+    """The claims of the loaded inventory on the jobs of earlier releases. Methods raise StateError.
+
+    `queue` has all these jobs. `inventory` is the id of the loaded inventory, and `nodes` are its nodes.
+    """
 
     def __init__(self, queue: Queue, inventory: str, nodes: Mapping[str, Node]) -> None:
         self._queue = queue
@@ -28,14 +36,21 @@ class Claims:
         self._busy_nodes = queue.list_busy_nodes()
 
     def is_own(self, number: int) -> bool:
+        """Whether the loaded inventory has claimed a submission."""
         return self._queue.inventories.earlier.find_claim(number) == self._inventory
 
     def is_certain(self, name: str) -> bool:
         """Whether the name has only ever meant the machine that it means in the loaded inventory."""
-        return name in self._nodes and self._addresses.get(name) == [self._nodes[name].public("address")]
+        if name not in self._nodes:
+            return False
+        current_address = self._nodes[name].public("address")
+        return self._addresses.get(name) == [current_address]
 
     def list_doubtful(self) -> dict[str, list[AttemptKey]]:
-        """Return the attempts of which only the node with their node's name can say whether it has them."""
+        """Return, by node, the foreign attempts that may or may not be on the inventory's machines.
+
+        Their node's name has meant other machines too, so only that node can say whether it has them.
+        """
         doubtful = defaultdict(list)
         for attempt in self._list_foreign():
             is_on_node = may_use_runner(attempt.engine)
@@ -45,15 +60,22 @@ class Claims:
 
     def list_closed(self) -> set[str]:
         """Return the places that a dispatcher must avoid: it would remove the attempts there that it does not know."""
-        foreign = {place for attempt in self._list_foreign() for place in self._list_places(attempt)}
-        own = [placed.attempt for placed in self._queue.placed() if self.is_own(placed.attempt.key.id.number)]
-        # `claim` takes all attempts of a machine or none, so the foreign ones with the same name are on another machine.
-        return foreign.difference(*map(self._list_places, own))
+        closed: set[str] = set()
+        for attempt in self._list_foreign():
+            closed.update(self._list_places(attempt))
+
+        # `claim` takes all attempts of a machine or none. So where the inventory has one of its own, the foreign
+        # attempts with the same node name are on another machine.
+        for placed in self._queue.placed():
+            if self.is_own(placed.attempt.key.id.number):
+                closed.difference_update(self._list_places(placed.attempt))
+        return closed
 
     def claim(self, named: Collection[int] = (), found: Collection[AttemptKey] = ()) -> None:
         """Claim the submissions whose attempts are on the inventory's machines, and the `named` ones that have none.
 
-        `found` has doubtful attempts that their nodes have confirmed. Does nothing while such jobs are being dispatched.
+        `found` has doubtful attempts that their nodes have confirmed. Does nothing while such jobs are being
+        dispatched.
         """
         if self.choose(named, found):
             with contextlib.suppress(LockedError), self._queue.lease.hold(is_stand_in=True):
@@ -62,28 +84,29 @@ class Claims:
     def choose(self, named: Collection[int], found: Collection[AttemptKey]) -> set[int]:
         """Return the submissions that `claim` would take."""
         attempts = self._list_foreign()
+        # Nothing tells whose scheduler has an attempt. If the user names one such job, all count as this inventory's.
         is_scheduler_named = any(
             attempt.key.id.number in named for attempt in attempts if SCHEDULERS in self._list_places(attempt)
         )
-        places: dict[int, set[str]] = defaultdict(set)
-        refused = set()
+
+        own_places: dict[int, set[str]] = defaultdict(set)  # by submission, its places that are the inventory's
+        refused = set()  # submissions that have an attempt elsewhere
         for attempt in attempts:
-            names = self._list_places(attempt)
-            if SCHEDULERS in names:
-                here = list(names) if is_scheduler_named else []
+            number = attempt.key.id.number
+            places = self._list_places(attempt)
+            if SCHEDULERS in places:
+                confirmed = list(places) if is_scheduler_named else []
             else:
-                here = [name for name in names if self.is_certain(name) or attempt.key in found]
-            places[attempt.key.id.number].update(here)
-            if len(here) < len(names) or not set(names) <= {SCHEDULERS, *self._nodes}:
-                refused.add(attempt.key.id.number)
-        while True:  # take all attempts of a machine or none
-            closed = {place for number in refused for place in places[number]}
-            blocked = {number for number in places if places[number] & closed} - refused
-            if not blocked:
-                break
-            refused |= blocked
+                confirmed = [node for node in places if self.is_certain(node) or attempt.key in found]
+            own_places[number].update(confirmed)
+
+            has_unknown_node = any(place != SCHEDULERS and place not in self._nodes for place in places)
+            if len(confirmed) < len(places) or has_unknown_node:
+                refused.add(number)
+        refused = _extend_to_shared_places(refused, own_places)
+
         waiting = {number for number in self._queue.list_unfinished() if number in named and self._is_open(number)}
-        return (waiting | places.keys()) - refused
+        return (waiting | own_places.keys()) - refused
 
     def _list_places(self, attempt: Attempt) -> tuple[str, ...]:
         """Return the nodes of an active attempt, or `SCHEDULERS`."""
@@ -91,14 +114,36 @@ class Claims:
         return (attempt.node, *attempt.peers) if is_on_node else (SCHEDULERS,)
 
     def _is_open(self, number: int) -> bool:
-        """Whether the user may give a waiting submission to the inventory: nobody has it, or a copy or part of the inventory."""
+        """Whether the user may give a waiting submission to the loaded inventory.
+
+        That is so if nobody has claimed it, or if another inventory has that shares nodes with this one: a copy or a
+        part.
+        """
         records = self._queue.inventories
         claim = records.earlier.find_claim(number)
         if not claim:
             return True
-        return claim != self._inventory and bool(records.get(claim).list_shared(records.get(self._inventory)))
+        if claim == self._inventory:
+            return False
+        shared_nodes = records.get(claim).list_shared(records.get(self._inventory))
+        return bool(shared_nodes)
 
     def _list_foreign(self) -> list[Attempt]:
+        """Return the active attempts of the submissions that the loaded inventory has not claimed."""
         attempts = [placed.attempt for placed in self._queue.placed()]
-        foreign = {number for number in {attempt.key.id.number for attempt in attempts} if not self.is_own(number)}
+        numbers = {attempt.key.id.number for attempt in attempts}
+        foreign = {number for number in numbers if not self.is_own(number)}
         return [attempt for attempt in attempts if attempt.key.id.number in foreign]
+
+
+def _extend_to_shared_places(refused: set[int], places: Mapping[int, set[str]]) -> set[int]:
+    """Return the refused submissions, and all that share a place with them, directly or through others.
+
+    An inventory must take all attempts of a machine or none. `places` has the places of each submission.
+    """
+    while True:
+        closed = set[str]().union(*(places[number] for number in refused))
+        blocked = {number for number in places if places[number] & closed}
+        if blocked <= refused:
+            return refused
+        refused = refused | blocked

@@ -1,10 +1,17 @@
-"""Keep each job on the nodes of the inventory for which it was submitted. `queue/inventories.py` stores these inventories.
+"""Keep each job on the nodes of the inventory for which it was submitted.
 
-A process dispatches the jobs of the inventory that it has loaded. While no other process does, it also *stands in* for the inventories that
-have some of the same nodes: copies, parts and wholes. It then sees only the nodes that have the same name, machine and login in both.
+`queue/inventories.py` stores these inventories. A `Queue` is opened for one of them, and has its id. The *fleet* is
+this process's view of the inventory that it has *loaded*, and its *own* queue is the one for that inventory.
 
-If a reload replaces all nodes, the files have another inventory from then on. The process remembers the *former* nodes, and follows the
-attempts on them to their end. It places no jobs there.
+A process dispatches the jobs of its own queue. While no other process does, it also *stands in* for the inventories
+that have some of the same nodes: copies, parts and wholes. It then sees only the *shared* nodes, which have the same
+name, machine and login in both.
+
+If a reload replaces all nodes, the files have another inventory from then on. The process remembers the *former* nodes,
+and follows the attempts on them to their end. It places no jobs there.
+
+Earlier releases did not store a job's inventory. Their jobs are in the *first* inventory, which is *mixed* if they
+belong to several fleets. Each fleet then *claims* its own; see `queue/earlier.py`.
 """
 
 from __future__ import annotations
@@ -65,12 +72,18 @@ class SharedNodes:
 
 
 class InventoryQueues:
-    """Opens the queue for each inventory, and says what the loaded one may do for the others. Methods raise StateError."""
+    """Opens the queue for each inventory, and says what the loaded one may do for the others.
+
+    Methods raise StateError.
+    """
 
     def __init__(self, fleet: JobView) -> None:
         self._fleet = fleet
         self._opened: dict[tuple[str, str], Queue] = {}
-        self._described: tuple[Mapping[str, Node], StoredInventory] | None = None
+        """By inventory, and by the inventory that has claimed the jobs, if any."""
+        self._description: StoredInventory | None = None
+        self._described_nodes: Mapping[str, Node] = {}
+        """The nodes from which `_description` was made. A reload replaces the fleet's mapping."""
         self._own_id = ""
         self._stored: StoredInventory | None = None
         """The description with which `_own_id` was stored."""
@@ -80,7 +93,10 @@ class InventoryQueues:
         self._last_nodes: dict[str, Mapping[str, Node]] = {}
         """The nodes that the fleet last had, for each inventory that it has been."""
         self.rerouted: list[Node] = []
-        """Nodes that ssh_config leads elsewhere since a reload. Their connections must be closed before a job starts there."""
+        """Nodes that ssh_config leads elsewhere since a reload.
+
+        Their connections must be closed before a job starts there.
+        """
 
     def close(self) -> None:
         for queue in self._opened.values():
@@ -89,8 +105,13 @@ class InventoryQueues:
         self._stored = None
 
     def get(self, inventory: str) -> Queue:
-        """Return the queue for the inventory with this id. For the first of a mixed queue, it has the jobs that the fleet has claimed."""
-        return self._open(inventory, self.own.id if inventory and self.is_mixed(inventory) else "")
+        """Return the queue for the inventory with this id.
+
+        If that inventory is mixed, the queue has only the jobs that the fleet has claimed.
+        """
+        if inventory and self.is_mixed(inventory):
+            return self._open(inventory, claimed_by=self.own.id)
+        return self._open(inventory)
 
     def _open(self, inventory: str, claimed_by: str = "") -> Queue:
         if (inventory, claimed_by) not in self._opened:
@@ -109,7 +130,7 @@ class InventoryQueues:
 
     @property
     def claims(self) -> Claims:
-        """Only for a mixed queue."""
+        """The fleet's claims on the jobs of earlier releases. Use it only if the first inventory is mixed."""
         return Claims(self.earlier, self.own.id, self._fleet.nodes)
 
     def claim_certain(self) -> None:
@@ -130,16 +151,17 @@ class InventoryQueues:
     def loaded(self) -> StoredInventory:
         """The description of the fleet's inventory. It is a new object after each reload."""
         nodes = self._fleet.nodes
-        if self._described is None or self._described[0] is not nodes:
-            description = StoredInventory.describe(
-                self._fleet.access.inventory.sources, nodes, self._fleet.settings.ssh
-            )
-            if self._described:
-                self._note_rerouted(*self._described, description)
-            self._described = nodes, description
-        return self._described[1]
+        if self._description is None or self._described_nodes is not nodes:
+            sources = self._fleet.access.inventory.sources
+            description = StoredInventory.describe(sources, nodes, self._fleet.settings.ssh)
+            if self._description is not None:
+                self._note_rerouted(self._described_nodes, self._description, description)
+            self._described_nodes = nodes
+            self._description = description
+        return self._description
 
     def _note_rerouted(self, old_nodes: Mapping[str, Node], old: StoredInventory, new: StoredInventory) -> None:
+        """After a reload, add the nodes to `rerouted` whose entries are the same, but now lead somewhere else."""
         unchanged = old.list_shared(new)
         for name, node in self._fleet.nodes.items():
             is_same_login = name in old_nodes and login_key(old_nodes[name].for_jobs()) == login_key(node.for_jobs())
@@ -147,7 +169,10 @@ class InventoryQueues:
                 self.rerouted.append(node)
 
     def is_outdated(self, queue: Queue) -> bool:
-        """Whether another process has stored other nodes for the fleet's inventory, because it has read the files later."""
+        """Whether the fleet's nodes differ from those that are stored for its inventory.
+
+        Another process has then read the files later, and has stored what it found.
+        """
         stored = queue.inventories.get(queue.id)
         return bool(self.loaded.files and self.loaded.nodes) and stored.nodes != self.loaded.nodes
 
@@ -159,7 +184,7 @@ class InventoryQueues:
         return self._open(self._own_id)
 
     def store_own(self) -> Queue:
-        """Like `own`, after storing the inventory's current nodes."""
+        """Store the current nodes of the fleet's inventory if they are new, and return its queue."""
         loaded = self.loaded
         if self._stored is not loaded:
             self._own_id = self.whole.inventories.store(loaded, self._own_id)
@@ -169,22 +194,31 @@ class InventoryQueues:
         return self._open(self._own_id)
 
     def list_readdressed(self, queue: Queue) -> set[str]:
-        """Return the nodes that have to be asked for their attempts, for `follow_renames`."""
-        return set() if self.is_mixed(queue.id) else queue.renames.list_readdressed(self._identify_nodes(queue))
+        """Return the busy nodes that have a new address. Ask them for their attempts before `follow_renames`."""
+        if self.is_mixed(queue.id):
+            return set()
+        return queue.renames.list_readdressed(self._identify_nodes(queue))
 
     def follow_renames(self, queue: Queue, answers: NewAddresses) -> None:
-        """Give a queue's attempts the names that their machines have now. Call it with the lease, before the dispatcher starts."""
+        """Give a queue's attempts the names that their machines have now.
+
+        Call it with the lease, before the dispatcher starts.
+        """
         if not self.is_mixed(queue.id):
             queue.renames.record_nodes(self._identify_nodes(queue), answers)
         if queue is self.own:
             self._followed = self.loaded
 
     def _identify_nodes(self, queue: Queue) -> dict[str, NodeIdentity]:
+        """Return the identities of those of the fleet's nodes that the jobs of a queue may use."""
         names = self.build_view(queue).nodes
         return {name: node for name, node in (self.loaded.nodes or {}).items() if name in names}
 
     def follow_reload(self, queue: Queue) -> bool:
-        """Like `follow_renames`, while the fleet's own dispatcher runs. Return False if it has to start again for that."""
+        """Record the nodes after a reload, while the fleet's own dispatcher runs.
+
+        Returns False, and records nothing, if the dispatcher has to start again because nodes were renamed or rerouted.
+        """
         loaded = self.loaded
         if self._followed is not loaded:
             if self.rerouted or queue.renames.has_renamed_attempts(loaded.nodes or {}):
@@ -197,7 +231,9 @@ class InventoryQueues:
         return self.get(self.whole.inventories.find_owner(number))
 
     def describe(self, queue: Queue) -> StoredInventory:
+        """Return the files and nodes of a queue's inventory. A mixed one is described as the loaded one."""
         if queue.id == queue.inventories.first_id and not self._has_loaded_first:
+            # An earlier release has not stored its nodes. Try once to read them from its files.
             self._has_loaded_first = True
             self.whole.inventories.load_first(self._fleet.settings.ssh)
         if self.is_mixed(queue.id):
@@ -224,6 +260,7 @@ class InventoryQueues:
         return self.build_view(queue)
 
     def _restrict(self, names: Collection[str]) -> JobView:
+        """Return a view of the fleet that has only these nodes."""
         nodes = {name: node for name, node in self._fleet.nodes.items() if name in names}
         return cast("JobView", SharedNodes(self._fleet, nodes))
 
@@ -243,15 +280,19 @@ class InventoryQueues:
         """Whether these nodes of a queue's inventory are also nodes of the fleet, or former ones."""
         if queue is self.own:
             return True
-        known = self._list_shared(queue) or set(self.find_former(queue))
-        return bool(known) and known.issuperset(names)
+        reachable = self._list_shared(queue) or set(self.find_former(queue))
+        return bool(reachable) and reachable.issuperset(names)
 
     def covers(self, queue: Queue) -> bool:
         """Whether a queue is the fleet's own, or the fleet has all the machines of its inventory."""
         return self.can_reach(queue, self.describe(queue).nodes or ())
 
     def can_dispatch(self, queue: Queue) -> bool:
-        """A dispatcher has to reach all nodes that have attempts. Otherwise it would take them for lost."""
+        """Whether this process may be the dispatcher of a queue.
+
+        It has to reach all nodes that have attempts, because otherwise it would take them for lost. In a mixed queue,
+        it also needs claimed jobs, and no scheduler may have jobs that it has not claimed.
+        """
         if not self.can_reach(queue, queue.list_busy_nodes()):
             return False
         if self.is_mixed(queue.id):
@@ -260,7 +301,7 @@ class InventoryQueues:
         return True
 
     def can_place(self, queue: Queue, number: int) -> bool:
-        """Whether the fleet does not lack the nodes that a submission's waiting jobs need."""
+        """Whether the fleet has the nodes that a submission's waiting jobs need. True if no job waits."""
         if queue is self.own or not queue.count_waiting(number):
             return True
         if self.find_former(queue):
@@ -276,35 +317,43 @@ class InventoryQueues:
         """Return the refusal of `gridtui job VERB NUMBER`, for a job that the fleet cannot serve."""
         hint = self.format_fix(self.get_owner(number), f"job {verb} {number}")
         if self.is_mixed(self.get_owner(number).id):
-            return UsageError(f"job {number} {self.earlier.inventories.earlier.explain(number)}", hint=hint)
+            explanation = self.earlier.inventories.earlier.explain(number)
+            return UsageError(f"job {number} {explanation}", hint=hint)
         return UsageError(f"job {number} belongs to another inventory", hint=hint)
 
     def format_fix(self, queue: Queue, words: str) -> str:
-        """Say how to run a gridtui command for the jobs of a queue."""
+        """Say how to run a gridtui command for the jobs of a queue. `words` is the command, such as `job wait 12`."""
         stored = self.describe(queue)
         if self.is_mixed(queue.id):
             return f"fix: gridtui -i FILE {words}, where FILE is the job's inventory"
+        # Its files are of no use if they are gone, or if they now have the loaded inventory instead.
         if stored.files and (stored.is_gone or stored.files == self.loaded.files):
             files = clean(", ".join(stored.files), 1000)
             return f"fix: gridtui -i FILE {words}, where FILE has the nodes that {files} had at the submission"
         return f"fix: {stored.format_command(words)}"
 
     def list_replaced(self) -> list[Queue]:
-        """Return the queues whose files now have the same names for their busy nodes, but no address in common."""
-        queues = [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
-        replaced = []
-        for queue in queues:
-            has_same_files = self.loaded.files and self.describe(queue).files == self.loaded.files
-            if has_same_files and not (self.is_mixed(queue.id) or self._list_shared(queue) or queue.dispatcher_info()):
-                busy = queue.list_busy_nodes()
-                if busy and busy <= self._fleet.nodes.keys():
-                    replaced.append(queue)
-        return replaced
+        """Return the queues whose inventory seems to be the loaded one, before all nodes got new addresses."""
+        return [queue for queue in self._list_other_active() if self._seems_replaced(queue)]
+
+    def _seems_replaced(self, queue: Queue) -> bool:
+        """Whether a queue's files now have the same names for its busy nodes, but no machine in common with it."""
+        has_same_files = self.loaded.files and self.describe(queue).files == self.loaded.files
+        if not has_same_files:
+            return False
+        if self.is_mixed(queue.id) or self._list_shared(queue) or queue.dispatcher_info():
+            return False
+        busy = queue.list_busy_nodes()
+        return bool(busy) and busy <= self._fleet.nodes.keys()
+
+    def _list_other_active(self) -> list[Queue]:
+        """Return the queues of the other inventories that have unfinished jobs."""
+        return [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
 
     def list_unattended(self) -> list[Queue]:
         """Return the other inventories' queues that have no dispatcher, and jobs that the fleet can bring forward."""
         self.claim_certain()
-        others = [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
+        others = self._list_other_active()
         return [
             queue
             for queue in others
@@ -312,6 +361,7 @@ class InventoryQueues:
         ]
 
     def has_work(self, queue: Queue) -> bool:
+        """Whether this process could do something for a queue: pass on requests, follow attempts, or start jobs."""
         if queue.controllers.describe_adoption():
             return False
         if queue.requests.list_cancels() or queue.requests.list_releases():
@@ -334,16 +384,20 @@ class StandIns:
         self._open_dispatcher = open_dispatcher
         self._on_warning = on_warning
         self._running: dict[str, Stop] = {}
+        """By inventory, the means to stop its stand-in."""
         self._not_before: dict[str, float] = {}
+        """By inventory, when the pause after a failure or a step back ends."""
         self._errors: dict[str, str] = {}
+        """By inventory, the last error that was reported. It is not repeated."""
 
     @property
     def is_idle(self) -> bool:
-        """Raises StateError."""
+        """Whether no stand-in runs, and none is about to start. Raises StateError."""
         return not self._running and not self._list_due()
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
+        """Start stand-ins as they are needed while this context is open. At its end, stop them and wait for them."""
         tasks: set[asyncio.Task[None]] = set()
         watching = asyncio.create_task(self._watch(tasks))
         try:
@@ -355,34 +409,40 @@ class StandIns:
             await asyncio.gather(*tasks)
 
     def _list_due(self) -> list[Queue]:
+        """Return the queues that need a stand-in now: they have none, and are not in a pause."""
         unattended = [queue for queue in self._queues.list_unattended() if queue.id not in self._running]
         return [queue for queue in unattended if time.monotonic() >= self._not_before.get(queue.id, -math.inf)]
 
     async def _watch(self, tasks: set[asyncio.Task[None]]) -> None:
+        """Keep looking for queues that need a stand-in, and start one for each. `tasks` holds those that run."""
         while True:
             with contextlib.suppress(StateError):  # the inventory's own dispatcher reports it
                 for queue in self._list_due():
-                    self._running[queue.id] = Stop()
-                    task = asyncio.create_task(self._stand_in(queue, self._running[queue.id]))
+                    stop = Stop()
+                    self._running[queue.id] = stop
+                    task = asyncio.create_task(self._stand_in(queue, stop))
                     tasks.add(task)
                     task.add_done_callback(tasks.discard)
             await wait_for_tick(INTERVAL)
 
     async def _stand_in(self, queue: Queue, stop: Stop) -> None:
+        """Dispatch another inventory's jobs until no work is left, either inventory changes, or `stop` is asked."""
         loaded = self._queues.loaded
         stored = self._queues.describe(queue)
 
         def is_done() -> bool:
-            is_outdated = self._queues.loaded is not loaded or self._queues.describe(queue) != stored
-            is_outdated = is_outdated or self._queues.get(queue.id) is not queue
-            return is_outdated or (dispatcher.is_current and not self._queues.has_work(queue))
+            if self._queues.loaded is not loaded or self._queues.describe(queue) != stored:
+                return True  # one of the two inventories has changed
+            if self._queues.get(queue.id) is not queue:
+                return True  # this inventory is now opened as another queue
+            return dispatcher.is_current and not self._queues.has_work(queue)
 
         has_failed = False
         try:
             async with self._open_dispatcher(queue, stop) as dispatcher:
                 await dispatcher.run(stop, is_done)
         except LockedError:
-            pass
+            pass  # another process was faster
         except GridtuiError as error:
             has_failed = True
             if self._errors.get(queue.id) != str(error):
@@ -390,5 +450,6 @@ class StandIns:
                 self._on_warning(f"cannot dispatch the jobs of another inventory: {error}")
         finally:
             del self._running[queue.id]
-            if stop.count or has_failed:
+            was_asked_to_stop = stop.count > 0
+            if was_asked_to_stop or has_failed:
                 self._not_before[queue.id] = time.monotonic() + PAUSE

@@ -1,9 +1,10 @@
 """Immutable values that describe jobs, their requirements and their results.
 
-A *submission* has a number and one specification, and is a single job (id `12`) or an array (`12.7` is its element 7). Each start of a job
-is an *attempt*, counted from 1.
+A *submission* has a number and one specification, and is a single job (id `12`) or an array (`12.7` is its element 7).
+Each start of a job is an *attempt*, counted from 1.
 
-Units are seconds and bytes. Times are the controller's `time.time()`; nodes report only durations, so their clocks do not matter.
+Units are seconds and bytes. Times are the controller's `time.time()`; nodes report only durations, so their clocks do
+not matter.
 """
 
 from __future__ import annotations
@@ -25,14 +26,30 @@ NO_FAILURES: Mapping[int | None, frozenset[str]] = MappingProxyType({})
 LIMITS = ("cpu", "memory", "tasks")
 FUNCTION_OUTPUTS = (".gridtui-results/",)
 """The outputs of a job that calls a function (`functions/on_node.py`)."""
-PROJECT_INPUT, PROJECT_OUTPUTS = ".", ("*", ".*")
-"""The input name of a project's folder, and the patterns for all of its files."""
+PROJECT_INPUT = "."
+"""The input name of a project's folder."""
+PROJECT_OUTPUTS = ("*", ".*")
+"""The output patterns for all files of a project."""
 STDIN_INPUT = ".gridtui-stdin"
 """The input that becomes a project's standard input."""
 PROJECT_OUTPUT_LIMIT = 1 << 30
 MAX_NODES = 1000
+_MAX_VERIFICATION_RUNS = 50
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}", re.ASCII)
 """A valid environment variable name (POSIX.1, 8.1)."""
+
+# Most commands do not need these patterns, so they are compiled only when they are used.
+_LOGIN_NAME = r"\w[\w.@$-]{0,63}"
+_JOB_ID = r"(?P<number>[1-9][0-9]{0,8})(?:\.(?P<index>[0-9]{1,9}))?"
+"""Such as `12` or `12.7`."""
+_ATTEMPT_KEY = r"""(?x)
+    (?P<queue>[0-9a-f]{8})
+    \.(?P<number>[1-9][0-9]{0,8})
+    \.(?P<index>-|[0-9]{1,9})
+    \.(?P<attempt>[1-9][0-9]{0,5})
+    (?:-(?P<rank>[1-9][0-9]{0,2}))?
+"""
+"""Such as `0123abcd.12.-.1` for a single job, or `0123abcd.12.7.1-3` for the rank 3 of an array element."""
 
 
 class JobState(StrEnum):
@@ -133,14 +150,20 @@ class Needs:
     """Take only these cards, as `gridtui gpus` names them: `0,2`."""
 
     def __post_init__(self) -> None:
+        """Make `gpus` the number of cards, if a fraction was given, or only `gpu_share` or `gpu_id`."""
+        # The class is frozen, so a plain assignment would fail.
         if 0 < self.gpus < 1:
             object.__setattr__(self, "gpu_share", self.gpus)
             object.__setattr__(self, "gpus", 1)
-        elif not self.gpus and (self.gpu_share or self.gpu_id):
-            object.__setattr__(self, "gpus", 1 if self.gpu_share else self.gpu_id.count(",") + 1)
+        elif not self.gpus and self.gpu_share:
+            object.__setattr__(self, "gpus", 1)
+        elif not self.gpus and self.gpu_id:
+            named_cards = self.gpu_id.split(",")
+            object.__setattr__(self, "gpus", len(named_cards))
 
     @property
     def gpu_amount(self) -> float:
+        """How much GPU the job reserves: a share of one card, or a number of whole cards."""
         return self.gpu_share or self.gpus
 
 
@@ -156,14 +179,20 @@ class JobLimits:
     """Docker's daemon limits containers by itself."""
 
     def __str__(self) -> str:
+        """Return `cpu, memory, tasks` if all are enforced, or else a text such as `no cpu or memory limit: REASON`."""
         missing = [name for name in LIMITS if name not in self.enforced]
         if not missing:
             return ", ".join(self.enforced)
-        names = " or ".join(filter(None, (", ".join(missing[:-1]), missing[-1])))
-        return f"no {names} limit{f': {self.why}' if self.why else ''}"
+
+        *others, last = missing
+        names = last
+        if others:
+            names = ", ".join(others) + " or " + last
+        text = f"no {names} limit"
+        return f"{text}: {self.why}" if self.why else text
 
     def for_sandbox(self, sandbox: Sandbox) -> JobLimits | None:
-        """None if these limits do not apply."""
+        """Return these limits, or None if they do not apply because Docker runs a job with this sandbox."""
         return None if sandbox.image and self.has_docker else self
 
     @property
@@ -211,19 +240,25 @@ class Verification:
     runs: int = 0
     """The most runs; 0 for twice the quorum plus one."""
     compare: str = ""
-    """A local shell command that gets two results as arguments and exits with 0 if they agree. Empty: they must be identical."""
+    """A local shell command that gets two results as arguments and exits with 0 if they agree.
+
+    Empty: they must be identical.
+    """
     directory: str = ""
     """Where that command runs."""
     sample: float = 1.0
     """The share of a reliable node's results that is checked."""
 
     def __post_init__(self) -> None:
-        if not 2 <= self.quorum <= self.limit <= 50 or not 0 < self.sample <= 1:
+        is_valid = 2 <= self.quorum <= self.limit <= _MAX_VERIFICATION_RUNS and 0 < self.sample <= 1
+        if not is_valid:
+            rule = f"{self.quorum}/{self.runs}" if self.runs else str(self.quorum)
             hint = "try `2`, or `2/3` for two equal results in at most three runs"
-            raise UsageError(f"invalid verification {self.quorum}{f'/{self.runs}' if self.runs else ''}", hint=hint)
+            raise UsageError(f"invalid verification {rule}", hint=hint)
 
     @property
     def limit(self) -> int:
+        """The highest number of runs."""
         return self.runs or 2 * self.quorum + 1
 
 
@@ -266,7 +301,10 @@ class Spec:
     outputs: tuple[str, ...] = ()
     """Glob patterns in the job's directory, fetched whether the job succeeds or fails."""
     into: str = ""
-    """The local directory for outputs, made absolute by `Jobs.submit`. May contain `{id}`, `{number}`, `{index}` and `{name}`."""
+    """The local directory for outputs, made absolute by `Jobs.submit`.
+
+    May contain `{id}`, `{number}`, `{index}` and `{name}`.
+    """
     retries: int = 0
     """Additional attempts after a failure. Lost and evicted attempts do not count."""
     priority: int = 0
@@ -299,7 +337,10 @@ class Spec:
     notify: bool = False
     """Send a notification when all jobs of the submission have ended."""
     project: str = ""
-    """A local directory to run in, as `gridtui run` does: it goes along, the login shell runs the command, and changed files come back."""
+    """A local directory to run in, as `gridtui run` does.
+
+    It is copied to the node, the login shell runs the command there, and changed files come back.
+    """
     checkpoints: tuple[str, ...] = ()
     """Glob patterns of files that are saved while the job runs. The next attempt starts with them."""
     nodes: int = 1
@@ -329,34 +370,40 @@ class Spec:
 
     @property
     def has_ranks(self) -> bool:
+        """Whether the job runs as a group of ranks: on several nodes, or under MPI."""
         return self.nodes > 1 or self.mpi
 
     def __post_init__(self) -> None:
+        """Raise UsageError if a field is invalid."""
         if not 1 <= self.nodes <= MAX_NODES:
             raise UsageError(f"invalid number of nodes {self.nodes}: must be 1 to {MAX_NODES:,}")
         if not self.command.strip():
             raise UsageError("a job needs a command")
-        if "\0" in self.command or any("\0" in text for pair in self.env.items() for text in pair):
+        if "\0" in self.command or any("\0" in name or "\0" in value for name, value in self.env.items()):
             raise UsageError("a job's command and environment cannot contain a NUL character")
-        if self.user and not re.fullmatch(r"\w[\w.@$-]{0,63}", self.user, re.ASCII):
+        if self.user and not re.fullmatch(_LOGIN_NAME, self.user, re.ASCII):
             raise UsageError(f"invalid login {clean(self.user, 60)!r}")
+
         if not all(map(VARIABLE_NAME.fullmatch, self.secrets)):
             raise UsageError("invalid secret: give only the name of a variable")
         for name in self.env:
             if not VARIABLE_NAME.fullmatch(name):
                 raise UsageError(f"invalid environment variable name {name!r}")
+
         for job_input in self.inputs:
-            parts = [] if job_input.name == PROJECT_INPUT and self.project else job_input.name.split("/")
-            if (
-                not job_input.name.isprintable()
-                or job_input.name.startswith("~")
-                or not {"", ".", ".."}.isdisjoint(parts)
-            ):
-                raise UsageError(
-                    f"invalid input name {job_input.name!r}", hint="names are relative to the job's directory"
-                )
+            is_project_folder = self.project and job_input.name == PROJECT_INPUT
+            if not is_project_folder and not _is_valid_input_name(job_input.name):
+                hint = "names are relative to the job's directory"
+                raise UsageError(f"invalid input name {job_input.name!r}", hint=hint)
         if self.sandbox.image.startswith("-"):
             raise UsageError(f"invalid image name {self.sandbox.image!r}")  # docker would read it as an option
+
+
+def _is_valid_input_name(name: str) -> bool:
+    """Whether a name is a printable path that stays inside the job's directory."""
+    if not name.isprintable() or name.startswith("~"):
+        return False
+    return all(part not in ("", ".", "..") for part in name.split("/"))
 
 
 class Checkout(NamedTuple):
@@ -411,10 +458,11 @@ class JobId:
     @classmethod
     def parse(cls, text: str) -> JobId:
         """Parse `12` or `12.7`. Raises UsageError."""
-        match = re.fullmatch(r"([1-9][0-9]{0,8})(?:\.([0-9]{1,9}))?", text, re.ASCII)
+        match = re.fullmatch(_JOB_ID, text, re.ASCII)
         if not match:
             raise UsageError(f"invalid job id {text!r}", hint="try `12`, or `12.7` for an array element")
-        return cls(int(match[1]), int(match[2]) if match[2] else None)
+        index = int(match["index"]) if match["index"] else None
+        return cls(int(match["number"]), index)
 
 
 def is_among(job: JobId, ids: Container[JobId]) -> bool:
@@ -431,27 +479,29 @@ class AttemptKey:
     id: JobId
     attempt: int
     rank: int = 0
-    """The further nodes of a job have keys of their own, because nodes may share a home. The queue has only rank 0."""
+    """Which of a job's nodes the key is for.
+
+    Each has its own, because nodes may share a home. The queue has only rank 0.
+    """
 
     def __str__(self) -> str:
         index = "-" if self.id.index is None else self.id.index
-        return f"{self.queue}.{self.id.number}.{index}.{self.attempt}{f'-{self.rank}' if self.rank else ''}"
+        text = f"{self.queue}.{self.id.number}.{index}.{self.attempt}"
+        return f"{text}-{self.rank}" if self.rank else text
 
     def of_rank(self, rank: int) -> AttemptKey:
+        """Return the key of the same attempt for one of the job's nodes. Rank 0 is the first."""
         return self if rank == self.rank else replace(self, rank=rank)
 
     @classmethod
     def parse(cls, text: str) -> AttemptKey | None:
         """Parse a key. Returns None for other text, such as an unrelated directory name."""
-        match = re.fullmatch(
-            r"([0-9a-f]{8})\.([1-9][0-9]{0,8})\.(-|[0-9]{1,9})\.([1-9][0-9]{0,5})(?:-([1-9][0-9]{0,2}))?",
-            text,
-            re.ASCII,
-        )
+        match = re.fullmatch(_ATTEMPT_KEY, text, re.ASCII)
         if not match:
             return None
-        index = None if match[3] == "-" else int(match[3])
-        return cls(match[1], JobId(int(match[2]), index), int(match[4]), int(match[5] or 0))
+        queue, number, index, attempt, rank = match.groups()
+        job = JobId(int(number), None if index == "-" else int(index))
+        return cls(queue, job, int(attempt), int(rank or 0))
 
 
 class AfterCondition(StrEnum):
@@ -597,11 +647,11 @@ class StartRequest:
 
     def split_ranks(self) -> list[StartRequest]:
         """Return one request per node. The first is this one."""
-        others = (
-            replace(self, key=self.key.of_rank(rank), node=peer.node, level=peer.level, gpus=peer.gpus, peers=())
-            for rank, peer in enumerate(self.peers, 1)
-        )
-        return [self, *others]
+        requests = [self]
+        for rank, peer in enumerate(self.peers, start=1):
+            key = self.key.of_rank(rank)
+            requests.append(replace(self, key=key, node=peer.node, level=peer.level, gpus=peer.gpus, peers=()))
+        return requests
 
 
 @dataclass(frozen=True, slots=True)
@@ -764,29 +814,33 @@ def with_absolute_paths(spec: Spec) -> Spec:
     into = _absolute_path(spec.into, "output directory") if spec.into else ""
     log = _absolute_path(spec.log, "log file") if spec.log else ""
     project = _absolute_path(spec.project, "project") if spec.project else ""
+
+    # `replace` validates the whole specification again, so it is avoided if nothing changes.
     if spec.data or spec.secret_files:
         data = tuple(_absolute_path(path, "data").rstrip("/") for path in spec.data)
-        spec = replace(
-            spec, data=data, secret_files=tuple(_absolute_path(path, "secrets") for path in spec.secret_files)
-        )
-    same = (inputs, into, log, project) == (spec.inputs, spec.into, spec.log, spec.project)
-    return spec if same else replace(spec, inputs=inputs, into=into, log=log, project=project)
+        secret_files = tuple(_absolute_path(path, "secrets") for path in spec.secret_files)
+        spec = replace(spec, data=data, secret_files=secret_files)
+    if (inputs, into, log, project) != (spec.inputs, spec.into, spec.log, spec.project):
+        spec = replace(spec, inputs=inputs, into=into, log=log, project=project)
+    return spec
 
 
 def _absolute_path(path: str, what: str) -> str:
+    """Expand `~`, and make a path absolute. Raises UsageError, whose message calls the path `what`."""
     if not path.strip() or "\0" in path:
         raise UsageError(f"invalid {clean(what, 200)}: empty or contains a NUL character")
     expanded = os.path.expanduser(path)
     if expanded.startswith("~"):
         raise UsageError(f"invalid {clean(what, 200)}: unknown home directory in {clean(path, 200)}")
+    if os.path.isabs(expanded):
+        return expanded
+
     try:
-        return (
-            expanded if os.path.isabs(expanded) else os.path.join(os.getcwd(), expanded)
-        )  # keep `..`: it may follow a link
+        current_directory = os.getcwd()
     except FileNotFoundError:
-        raise UsageError(
-            f"invalid {clean(what, 200)}: the current directory no longer exists", hint="use an absolute path"
-        ) from None
+        message = f"invalid {clean(what, 200)}: the current directory no longer exists"
+        raise UsageError(message, hint="use an absolute path") from None
+    return os.path.join(current_directory, expanded)  # unlike `abspath`, this keeps `..`, which may follow a link
 
 
 install_aliases(__name__)

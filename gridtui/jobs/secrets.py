@@ -1,6 +1,7 @@
-"""Values that a job gets as variables, and that exist only in memory: here, in the dispatcher, and in the node's runner.
+"""Secrets: values that a job gets as environment variables, and that are never stored.
 
-The queue has their names. A process that knows the values sends them to the dispatcher's socket.
+They exist only in memory: here, in the dispatcher, and in the node's runner. The queue has only their names. A process
+that knows the values sends them to the dispatcher's socket.
 """
 
 from __future__ import annotations
@@ -18,19 +19,39 @@ from .model import Spec
 from .spec import parsers, script
 
 MAX_BYTES = 60_000
-"""Of all secrets of a job. They travel in one datagram, and in one variable."""
+"""The limit for all secrets of a job together. They travel in one datagram, and in one variable."""
 _MAX_FILE_BYTES = 1_000_000
 _ASSIGNMENT = re.compile(
-    r"""[ \t]*(?:\#[^\n]*|(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*
-    (?:'([^']*)'[ \t]*(?:\#[^\n]*)?|"((?:\\.|[^"\\])*)"[ \t]*(?:\#[^\n]*)?|(?!['" \t])([^\n]*)))?(?:\n|\Z)""",
+    r"""
+    [ \t]*
+    (?:
+        \#[^\n]*                                                        # a line with only a comment
+        |
+        (?:export[ \t]+)? (?P<name>[A-Za-z_]\w*) [ \t]* = [ \t]*        # or NAME=, and then one of:
+        (?:
+            '(?P<single_quoted>[^']*)' [ \t]* (?:\#[^\n]*)?             # 'value', and perhaps a comment
+            |
+            "(?P<double_quoted>(?:\\.|[^"\\])*)" [ \t]* (?:\#[^\n]*)?   # "value" with escapes, and perhaps a comment
+            |
+            (?!['" \t]) (?P<bare>[^\n]*)                                # the rest of the line
+        )
+    )?                                                                  # or an empty line
+    (?:\n|\Z)
+    """,
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
+"""One entry in a file of secrets. A quoted value may have several lines."""
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$"}
 
 
 def read_secrets(spec: Spec) -> dict[str, str]:
-    """Return a job's secrets from its files and this process's variables. Raises UsageError, which never contains a value."""
-    values = {name: value for path in spec.secret_files for name, value in read_file(Path(path)).items()}
+    """Return a job's secrets from its files and this process's variables.
+
+    Raises UsageError, which never contains a value.
+    """
+    values: dict[str, str] = {}
+    for path in spec.secret_files:
+        values |= read_file(Path(path))
     for name in spec.secrets:
         if name not in os.environ:
             raise UsageError(f"the secret {name} is not set on this machine", hint=f"read -rs {name} && export {name}")
@@ -41,7 +62,10 @@ def read_secrets(spec: Spec) -> dict[str, str]:
 
 
 def read_file(path: Path) -> dict[str, str]:
-    """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
+    """Return the variables in a file with lines `NAME=VALUE`. Raises UsageError.
+
+    As in dotenv files, there may be `export`, quotes and comments. Nothing is expanded.
+    """
     text = script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
     values: dict[str, str] = {}
     position = 0
@@ -50,15 +74,30 @@ def read_file(path: Path) -> dict[str, str]:
         if not match:
             line = text.count("\n", 0, position) + 1
             raise UsageError(f"invalid secret in {clean(str(path), 200)}, line {line}", hint="write NAME=VALUE")
-        name, literal, escaped, bare = match.groups()
-        if escaped is not None:
-            literal = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[0]), escaped)
-        elif bare is not None:
-            literal = re.sub(r"[ \t]+#.*", "", text[match.start(4) - 1 : match.end(4)])[1:].strip()
-        if name:
-            values.update([parsers.check_variable(name, literal)])
+        if match["name"]:
+            name, value = parsers.check_variable(match["name"], _extract_value(match))
+            values[name] = value
         position = match.end()
     return values
+
+
+def _extract_value(assignment: re.Match[str]) -> str:
+    """Return the value from a match of `_ASSIGNMENT`, without quotes, escapes and comment."""
+    if assignment["single_quoted"] is not None:
+        return assignment["single_quoted"]
+    if assignment["double_quoted"] is not None:
+        return re.sub(r"\\(.)", _unescape, assignment["double_quoted"])
+
+    # `#` begins a comment only after a blank: `A= #x` is empty, but `A=#x` is not. So include the character before.
+    start, end = assignment.span("bare")
+    with_previous_character = assignment.string[start - 1 : end]
+    without_comment = re.sub(r"[ \t]+#.*", "", with_previous_character)
+    return without_comment[1:].strip()
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    """Return what a backslash and the following character stand for. An unknown escape stays as it is."""
+    return _ESCAPES.get(escape[1], escape[0])
 
 
 def read_quietly(path: str) -> dict[str, str]:
@@ -70,7 +109,7 @@ def read_quietly(path: str) -> dict[str, str]:
 
 
 def list_variables(path: str) -> set[str]:
-    """Return the names in a file of secrets, which may be stored."""
+    """Return the names in a file of secrets. Unlike the values, they may be stored."""
     values = read_quietly(path)
     # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
     return {name for name, value in values.items() if value.strip("=")}
@@ -83,21 +122,28 @@ class SecretStore:
         self.values: dict[int, Mapping[str, str]] = {}
 
     def lacks(self, number: int, spec: Spec) -> bool:
+        """Whether a submission has secrets whose values this process does not know."""
         return bool(spec.secrets or spec.secret_files) and number not in self.values
 
     def encode(self, number: int) -> bytes:
+        """Return the message with which `receive` in another process gets a submission's secrets."""
         return json.dumps([number, self.values[number]]).encode()
 
     def receive(self, message: bytes) -> None:
-        """The first values count, so that all jobs of an array get the same."""
+        """Store the secrets in a message from `encode`, and ignore an invalid message.
+
+        The first values for a submission count, so that all jobs of an array get the same.
+        """
         with contextlib.suppress(ValueError, TypeError):
             number, values = json.loads(message)
             self.values.setdefault(number, dict(values))
 
 
 def describe_wait(number: int, spec: Spec) -> str:
+    """Say that a submission waits because no process knows its secrets, and how to provide them again."""
     names = ", ".join((*spec.secrets, *spec.secret_files))
-    condition = f"set {', '.join(spec.secrets)}, and run " * bool(spec.secrets)
-    return clean(
-        f"its secret {names} was lost, because secrets are not stored; fix: {condition}gridtui job wait {number}"
-    )
+    fix = f"gridtui job wait {number}"
+    if spec.secrets:
+        variables = ", ".join(spec.secrets)
+        fix = f"set {variables}, and run {fix}"
+    return clean(f"its secret {names} was lost, because secrets are not stored; fix: {fix}")

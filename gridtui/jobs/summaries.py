@@ -31,19 +31,23 @@ def notable_engine(name: str) -> str:
 
 
 def format_engine(job: Job | Attempt) -> str:
-    """Return `slurm 41_7`, or "" for `ssh`."""
-    return notable_engine(job.engine) and f"{job.engine} {job.engine_id}".rstrip()
+    """Return a job's engine and its id there, such as `slurm 41_7`, or "" for `ssh`."""
+    if not notable_engine(job.engine):
+        return ""
+    return f"{job.engine} {job.engine_id}".rstrip()
 
 
 def format_options(options: Mapping[str, str]) -> str:
-    """Return `partition=gpu, exclusive`."""
+    """Format an engine's options, such as `partition=gpu, exclusive`."""
     return ", ".join(f"{key}={value}" if value else key for key, value in options.items())
 
 
 def format_requeues(attempt: Attempt) -> str:
     """Name the nodes that an attempt has left; "" if there are none."""
     nodes = ", ".join(attempt.earlier_nodes)
-    return nodes and f"requeued by {attempt.engine} after running on {nodes}"
+    if not nodes:
+        return ""
+    return f"requeued by {attempt.engine} after running on {nodes}"
 
 
 def describe_unconfirmed_cancel(ids: str) -> str:
@@ -52,37 +56,49 @@ def describe_unconfirmed_cancel(ids: str) -> str:
 
 
 def summarise_offer(offer: NodeOffer) -> EngineNode:
-    """Describe a node on which gridtui itself places jobs like a scheduler's node."""
+    """Describe a node on which gridtui itself places jobs, in the same form as a scheduler's node."""
     from .placement.rules import find_candidates, gpu_fits
 
-    known = bool(offer.cpus)
+    is_hardware_known = bool(offer.cpus)
+    any_job = Needs()
+    usable_gpus = None
+    free_gpus = None
+    if is_hardware_known:
+        usable_gpus = len(find_candidates(any_job, offer.gpus))
+        free_gpus = sum(gpu_fits(any_job, gpu) for gpu in offer.gpus)
+
     return EngineNode(
-        offer.engine,
-        offer.node,
-        "",
-        offer.closed,
-        offer.cpus if known else None,
-        max(0.0, offer.cpus_free) if known else None,
-        None if offer.memory_free is None else offer.memory,
-        None if offer.memory_free is None else max(0, offer.memory_free),
-        len(find_candidates(Needs(), offer.gpus)) if known else None,
-        sum(gpu_fits(Needs(), gpu) for gpu in offer.gpus) if known else None,
+        engine=offer.engine,
+        name=offer.node,
+        state="",
+        closed=offer.closed,
+        cpus=offer.cpus if is_hardware_known else None,
+        free_cpus=max(0.0, offer.cpus_free) if is_hardware_known else None,
+        memory=None if offer.memory_free is None else offer.memory,
+        free_memory=None if offer.memory_free is None else max(0, offer.memory_free),
+        gpus=usable_gpus,
+        free_gpus=free_gpus,
         closure=offer.closure,
     )
 
 
 def format_free(free: float | None, total: float | None, unit: Callable[[float], str], separator: str = " of ") -> str:
-    """Return `2 of 8`, or "" if the node has none or the total is unknown."""
-    return f"{'?' if free is None else unit(free)}{separator}{unit(total)}" if total else ""
+    """Say how much of a resource is free, such as `2 of 8`. Return "" if the total is zero or unknown."""
+    if not total:
+        return ""
+    free_text = "?" if free is None else unit(free)
+    total_text = unit(total)
+    return f"{free_text}{separator}{total_text}"
 
 
 def describe_refusals(
     refusals: Mapping[str, str], drained: bool, fold: Callable[[Iterable[str]], str]
 ) -> Sequence[str]:
-    """Turn the result of `Jobs.forward_drain` into one line per reason."""
-    groups: dict[str, list[str]] = {}
-    for node, reason in refusals.items():
-        groups.setdefault(reason, []).append(node)
+    """Say why engines have refused to drain or undrain nodes, in one line per reason.
+
+    `refusals` has the reason for each node, and `fold` joins node names into a short text.
+    """
+    groups = _group_by_reason(refusals)
     done = "drained" if drained else "undrained"
     return [f"{fold(nodes)}: {done} only in this queue: {reason}" for reason, nodes in groups.items()]
 
@@ -96,23 +112,33 @@ def summarise_command(spec: Spec) -> str:
 
 
 def describe_verification(rule: Verification | None) -> str:
+    """Describe how a job's results are verified, or return "" if they are not."""
     if rule is None:
         return ""
     text = f"{rule.quorum} equal results in at most {rule.limit} runs"
-    text += f", compared by {rule.compare}" if rule.compare else ""
-    return text + (f", {rule.sample:.0%} of those from reliable nodes" if rule.sample < 1 else "")
+    if rule.compare:
+        text += f", compared by {rule.compare}"
+    if rule.sample < 1:
+        text += f", {rule.sample:.0%} of those from reliable nodes"
+    return text
 
 
 def format_place(job: Job) -> str:
-    """Return the node, and the job's cards after it: `gpu1:gpu0,2`; or all nodes."""
+    """Say where a job runs: its node and cards, such as `gpu1:gpu0,2`, or all its nodes if it has several."""
     if job.peers:
         return ",".join((job.node, *job.peers))
-    return f"{job.node}:gpu{','.join(job.gpus)}" if job.node and job.gpus else job.node
+    if job.node and job.gpus:
+        cards = ",".join(job.gpus)
+        return f"{job.node}:gpu{cards}"
+    return job.node
 
 
 def overall_state(counts: Mapping[JobState, int]) -> JobState:
     """Choose one state for a submission: active, else waiting, else the worst result."""
-    return next((state for state in STATE_ORDER if counts.get(state)), JobState.QUEUED)
+    for state in STATE_ORDER:
+        if counts.get(state):
+            return state
+    return JobState.QUEUED
 
 
 def format_counts(counts: Mapping[JobState, int]) -> str:
@@ -122,7 +148,13 @@ def format_counts(counts: Mapping[JobState, int]) -> str:
 
 def session_bound_warnings(by_node: Mapping[str, str], fold: Callable[[Iterable[str]], str]) -> list[str]:
     """Warn about nodes whose jobs do not outlive the dispatcher's connection, one line per reason."""
-    reasons: dict[str, list[str]] = {}
-    for node, reason in by_node.items():
-        reasons.setdefault(reason, []).append(node)
-    return [f"jobs on {fold(names)} end when the dispatcher disconnects: {reason}" for reason, names in reasons.items()]
+    groups = _group_by_reason(by_node)
+    return [f"jobs on {fold(nodes)} end when the dispatcher disconnects: {reason}" for reason, nodes in groups.items()]
+
+
+def _group_by_reason(reasons: Mapping[str, str]) -> dict[str, list[str]]:
+    """Turn the reason of each node into the nodes of each reason."""
+    groups: dict[str, list[str]] = {}
+    for node, reason in reasons.items():
+        groups.setdefault(reason, []).append(node)
+    return groups

@@ -1,7 +1,12 @@
 """The fleet as jobs see it.
 
-Health is judged as `ansible_user`. But programs, devices and the owners of GPU processes look different to the job login, and some users
-have no other. So if the inventory has job logins, placement takes its own samples. They are never shown, recorded or announced as health.
+A node may have a *job login*: a separate user that runs its jobs. Health is judged as `ansible_user`. But programs,
+devices and the owners of GPU processes look different to the job login, and some users have no other. So if the
+inventory has job logins, placement takes its own samples through them. These samples are never shown, recorded or
+announced as health.
+
+`live.monitor` is the fleet's own monitor, and `live.job_monitor` the one for the job logins. Each is None unless it
+runs.
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ import asyncio
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
@@ -35,16 +40,22 @@ if TYPE_CHECKING:
 
 IDLE_AFTER = 300.0
 """Seconds without jobs after which a monitored fleet closes its job logins."""
+_STATE_OTHER_THAN_REACHABILITY = r"(?i)state\W+(?!up|down|asleep|maintenance)\w"
+"""Matches `state=critical`, but not `state=up`: any login can find out whether a node is up."""
 
 
 @lru_cache(1024)
 def _tests_health(where: str) -> bool:
-    with suppress(SelectionError):  # placement reports it
-        fields = inventories.select(where).fields if where.strip() else ()
-        if "state" in fields and re.search(r"(?i)state\W+(?!up|down|asleep|maintenance)\w", where):
-            return True
-        return any(name.startswith((*FROM_COMMANDS, "posture.")) for name in fields)
-    return False
+    """Whether a node selection uses values that only the fleet's own monitor has, and the job logins' does not."""
+    if not where.strip():
+        return False
+    try:
+        fields = inventories.select(where).fields
+    except SelectionError:  # placement reports it
+        return False
+    if "state" in fields and re.search(_STATE_OTHER_THAN_REACHABILITY, where):
+        return True
+    return any(name.startswith((*FROM_COMMANDS, "posture.")) for name in fields)
 
 
 @renamed_members(holding="hold_connections")
@@ -70,11 +81,14 @@ class JobView:
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""
         self._bus: EventBus | None = None
         self._tasks: dict[object, asyncio.Task[None]] = {}
-        """By the method that each runs."""
+        """The background tasks, by the method that each runs."""
         self._users = 0
+        """How many `monitoring` contexts are open."""
         self._needed_at = 0.0
-        self._logins: tuple[object, bool] = None, False
-        """The nodes that `_has_logins` has last seen, and its answer."""
+        """When jobs last needed the samples of the job logins."""
+        self._checked_nodes: Mapping[str, Node] | None = None
+        """The nodes for which `_any_job_login` was found out. A reload replaces the mapping."""
+        self._any_job_login = False
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -98,19 +112,22 @@ class JobView:
 
     @property
     def _has_logins(self) -> bool:
-        if self._logins[0] is not self.nodes:
-            self._logins = self.nodes, any(node.for_jobs() is not node for node in self.nodes.values())
-        return self._logins[1] and not self.access.prometheus
+        """Whether placement needs samples of its own: some node has a job login, and the samples come over SSH."""
+        if self._checked_nodes is not self.nodes:
+            self._any_job_login = any(node.for_jobs() is not node for node in self.nodes.values())
+            self._checked_nodes = self.nodes
+        return self._any_job_login and not self.access.prometheus
 
     @asynccontextmanager
     async def monitoring(self) -> AsyncIterator[None]:
+        """Keep the nodes sampled for placement while this context is open. Several callers may use it at once."""
         async with AsyncExitStack() as stack:
             if self.live.monitor or self.judges_health or not self._has_logins:
                 await stack.enter_async_context(self.live.monitoring())
             self._users += 1
             try:
                 if not self.live.monitor:
-                    self.sample_for([""])
+                    self.sample_for([""])  # the empty selection means all nodes
                 yield
             finally:
                 self._users -= 1
@@ -119,19 +136,26 @@ class JobView:
 
     def sample_for(self, selections: Iterable[str]) -> None:
         """Make `status` and `select` valid for jobs with these selections. Repeat it while there are such jobs."""
-        if self._has_logins and self._users and (distinct := set(selections)):
-            self._needed_at = time.monotonic()
-            self._start(self._sample_job_logins)
-            if any(map(_tests_health, distinct)):
-                self._start(self._monitor_health)
+        if not self._has_logins or not self._users:
+            return
+        distinct = set(selections)
+        if not distinct:
+            return
+
+        self._needed_at = time.monotonic()
+        self._start(self._sample_job_logins)
+        if any(map(_tests_health, distinct)):
+            self._start(self._monitor_health)
 
     def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run `work` in the background, unless it already runs. If its task has failed, raise that error."""
         if work not in self._tasks:
             self._tasks[work] = asyncio.create_task(work())
         elif self._tasks[work].done():
-            self._tasks.pop(work).result()  # raises
+            self._tasks.pop(work).result()
 
     async def close(self) -> None:
+        """End the background tasks, and wait for them."""
         tasks = self._tasks.values()
         self._tasks = {}
         self.live.job_monitor = None
@@ -141,31 +165,45 @@ class JobView:
             await asyncio.wait(tasks)
 
     async def _monitor_health(self) -> None:
+        """Keep the fleet's own monitor running until this task is cancelled."""
         async with self.live.monitoring():
             await asyncio.Future()
 
     async def _sample_job_logins(self) -> None:
+        """Run a monitor that samples the nodes through their job logins.
+
+        If the fleet's own monitor runs too, this one ends when no job has needed it for `IDLE_AFTER` seconds.
+        """
         from ..monitor.job_logins import JobLoginMonitor
 
         async with self.hold_connections() as pool, AsyncExitStack() as stack, asyncio.TaskGroup() as group:
-            monitor = self.live.job_monitor = JobLoginMonitor(self.nodes, self.settings, pool, self.live.alerts.store)
+            monitor = JobLoginMonitor(self.nodes, self.settings, pool, self.live.alerts.store)
+            self.live.job_monitor = monitor
             stack.push_async_callback(monitor.close)
             await monitor.start()
-            parts = [self._forward(monitor.events()), self._report_failed_logins(monitor)]
-            parts += [] if self.live.monitor else self.live.list_upkeep(monitor)
-            tasks = list(map(group.create_task, parts))
+
+            coroutines = [self._forward(monitor.events()), self._report_failed_logins(monitor)]
+            if not self.live.monitor:  # otherwise that one does the upkeep
+                coroutines += self.live.list_upkeep(monitor)
+            tasks = [group.create_task(coroutine) for coroutine in coroutines]
+
             while not self.live.monitor or time.monotonic() - self._needed_at < IDLE_AFTER:  # noqa: ASYNC110
                 await asyncio.sleep(IDLE_AFTER / 10)
+
             self.live.job_monitor = None
             del self._tasks[self._sample_job_logins]
-            pool.retire(login for node in self.nodes.values() if (login := node.for_jobs()) is not node)
+            pool.retire(node.for_jobs() for node in self.nodes.values() if node.for_jobs() is not node)
             for task in tasks:
                 task.cancel()
 
     async def _report_failed_logins(self, monitor: Monitor) -> None:
+        """Publish a warning whenever a job login or its shell fails."""
         async for event in monitor.events(False):
             is_failure = isinstance(event, VerdictChanged) and event.after.layer in (Layer.LOGIN, Layer.SHELL)
-            if is_failure and event.node and (status := monitor.status(event.node)).node.job_user:
+            if not is_failure or not event.node:
+                continue
+            status = monitor.status(event.node)
+            if status.node.job_user:
                 self.alarm(event.node, f"cannot start jobs: {status.reach.error}")
 
     def alarm(self, node: str | None, text: str) -> None:
@@ -174,29 +212,41 @@ class JobView:
             self.access.alarm(node, text)
 
     def status(self, name: str) -> Status:
+        """Return a node's status for placement: as its job login sees it, if job logins are being sampled."""
         try:
             if self.live.job_monitor:
                 status = self.live.job_monitor.status(name)
+            elif self._sample_job_logins in self._tasks:  # that monitor is still starting
+                status = self.live.build_status(name)
             else:
-                status = (
-                    self.live.build_status(name) if self._sample_job_logins in self._tasks else self.live.status(name)
-                )
+                status = self.live.status(name)
         except KeyError:  # removed from the inventory before sampling began
             status = self.live.status(name)
-        if self._monitor_health in self._tasks and name in self.nodes:
-            watch = self.live.monitor and self.live.monitor.watch(name)
-            if not watch or watch.reach.pending or (watch.reach.up and not watch.is_complete):
-                return replace(status, sample=None)  # or `! state=critical` would match too early
+
+        if self._monitor_health in self._tasks and name in self.nodes and not self._is_health_known(name):
+            # A node without a sample gets no jobs. Otherwise, `! state=critical` would match too early.
+            return replace(status, sample=None)
         return status
 
+    def _is_health_known(self, name: str) -> bool:
+        """Whether the fleet's own monitor has found a node down, or has a complete picture of it."""
+        watch = self.live.monitor.watch(name) if self.live.monitor else None
+        if not watch or watch.reach.pending:
+            return False
+        return not watch.reach.up or watch.is_complete
+
     def select(self, text: str) -> list[str]:
+        """Return the names of the nodes that a job's selection matches now. Raises SelectionError."""
+
         def read_health(name: str) -> Status:
+            """Return the status from the fleet's own monitor, with the facts that the job login sees."""
             status = self.live.status(name)
             return replace(status, facts=self.status(name).facts)
 
-        chosen = inventories.select(text, self.access.inventory)
-        self._selector.validate(chosen)
-        return chosen.resolve(self.access.inventory, read_health if _tests_health(text) else self.status)
+        selection = inventories.select(text, self.access.inventory)
+        self._selector.validate(selection)
+        read_status = read_health if _tests_health(text) else self.status
+        return selection.resolve(self.access.inventory, read_status)
 
     async def events(self) -> AsyncIterator[Event]:
         """Yield the updates of `status`."""
@@ -211,6 +261,7 @@ class JobView:
             forwarding.cancel()
 
     async def _forward(self, events: AsyncIterator[Event]) -> None:
+        """Tell the readers of `events` of each node whose status a monitor has updated."""
         async for event in events:
             if self._bus and isinstance(event, StatusUpdated):
                 self._bus.notify_status(event.node)

@@ -1,6 +1,11 @@
-"""Reach the nodes briefly, for commands that do not stay to dispatch: hand jobs over, stop them, or collect their results.
+"""Reach the nodes briefly, for commands that do not stay to dispatch.
 
-If another process dispatches, these functions wait for it to do the work, and take its place if it ends.
+Such a *visit* hands jobs over, stops them, or collects their results. If another process dispatches, it waits for that
+one to do the work, and takes its place if it ends.
+
+Jobs that are *handed over* go into *backlogs*: lists that the nodes work through without this machine. To *recall* an
+attempt is to take it out of its backlog. An attempt is *abandoned* if it was given up because its node stopped
+answering; it may still run there.
 """
 
 from __future__ import annotations
@@ -10,8 +15,9 @@ import contextlib
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from .._base.fanout import Stop
@@ -24,20 +30,28 @@ from .queue.inventories import identify_node
 
 if TYPE_CHECKING:
     from .dispatch.dispatcher import Dispatcher
-    from .queue import Queue
+    from .queue import PlacedAttempt, Queue
+    from .queue.handovers import HandedSubmission
     from .queue.lease import DispatcherInfo
     from .replicas import Replicas
     from .view import JobView
 
-GLANCE_TIMEOUT, VISIT_TIMEOUT = 5.0, 15.0
-"""Seconds that a query, and a change, wait for nodes. Transfers of a handover have no limit."""
+GLANCE_TIMEOUT = 5.0
+"""Seconds that a query waits for nodes."""
+VISIT_TIMEOUT = 15.0
+"""Seconds that a change waits for nodes. Transfers of a handover have no limit."""
 _POLL_INTERVAL = 0.1
 _STOP_DELAY = 1.0
 """Seconds after which a node knows which processes of a lost attempt it cannot stop. It is asked only once."""
 
+_Requests = dict[str, dict[AttemptKey, str]]
+"""By node and attempt, one of "cancel", "hold", "release" and "recall"."""
+
 
 @dataclass(slots=True)
 class Handover:
+    """Where the jobs are after a handover, and which of them still need this machine."""
+
     nodes: dict[str, int] = field(default_factory=dict)
     """Jobs in the backlog of each node."""
     remaining: dict[int, str] = field(default_factory=dict)
@@ -45,6 +59,7 @@ class Handover:
     independent: Counter[str] = field(default_factory=Counter)
     """Jobs that go on without this machine, running or not, by node or scheduler."""
     dependent: int = 0
+    """The number of jobs that still need this machine."""
     volatile: list[str] = field(default_factory=list)
     """Nodes that are known not to resume after a reboot."""
 
@@ -57,8 +72,23 @@ class Handover:
         self.volatile = sorted({*self.volatile, *other.volatile})
 
 
+def _add_dependent(handover: Handover, number: int, count: int, reason: str) -> None:
+    """Count jobs of a submission that still need this machine. The submission's first reason is kept."""
+    handover.dependent += count
+    handover.remaining.setdefault(number, reason)
+
+
+def _choose_request(placed: PlacedAttempt) -> str:
+    """Return the request that brings an attempt on its node into the state that the user wants."""
+    if placed.cancelled:
+        return "cancel"
+    if placed.held:
+        return "hold"
+    return "release"
+
+
 class NodeVisit:
-    """Methods raise like `Jobs.dispatch`."""
+    """Short contacts with the nodes for the jobs of one queue. Methods raise like `Jobs.dispatch`."""
 
     def __init__(
         self,
@@ -82,7 +112,14 @@ class NodeVisit:
         awaited: Collection[int] | None = None,
         asked: Collection[str] = (),
     ) -> set[str]:
-        """See `Dispatcher.visit`. `is_done` judges the work of another dispatcher."""
+        """Dispatch until the queue and the nodes agree, and return the nodes that did not answer.
+
+        The engines that `starts` accepts also start jobs. Unless `awaited` is None, the timeout cuts off neither
+        transfers to nodes nor the results of these submissions. The `asked` nodes are polled even if their attempts
+        count as lost.
+
+        If another process is the dispatcher, this waits until `is_done` or the timeout, and returns no nodes.
+        """
         deadline = time.monotonic() + timeout
         while True:
             with contextlib.suppress(LockedError):
@@ -90,114 +127,188 @@ class NodeVisit:
                     silent = await dispatcher.visit(timeout, starts, awaited, asked)
                     self._holder = self._queue.dispatcher_info()
                     return silent
-            holder = self._holder = self._queue.dispatcher_info()
-            is_stalled = holder is None or holder.silence > timeout
-            extension = 0.0 if is_stalled or awaited is None else self._fleet.settings.jobs.lost_after
+
+            # Another process dispatches. As long as it is alive, it gets more time for transfers.
+            self._holder = self._queue.dispatcher_info()
+            is_alive = self._holder is not None and self._holder.silence <= timeout
+            extension = 0.0
+            if is_alive and awaited is not None:
+                extension = self._fleet.settings.jobs.lost_after
             if is_done() or time.monotonic() > deadline + extension:
                 return set()
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def collect(self, numbers: Collection[int] = ()) -> set[str]:
-        """Update the states of all jobs, and return the nodes that did not answer. Waits for the finished results of `numbers`."""
+        """Update the states of all jobs, and return the nodes that did not answer.
+
+        For the submissions `numbers`, it also waits until the results of ended attempts are fetched.
+        """
 
         def is_done() -> bool:
-            return not any(
-                placed.attempt.ended and placed.attempt.key.id.number in numbers for placed in self._queue.placed()
-            )
+            # An attempt that has ended stays placed until its results are fetched.
+            attempts = (placed.attempt for placed in self._queue.placed())
+            return not any(attempt.ended and attempt.key.id.number in numbers for attempt in attempts)
 
         return await self._visit(GLANCE_TIMEOUT, is_done, awaited=numbers or None)
 
     async def hand_over(self, numbers: Sequence[int], *, starts: bool) -> Handover:
-        """Get the jobs of these handed-over submissions to the nodes. With `starts`, also start what fits now, and wake nodes."""
+        """Get the jobs of these handed-over submissions to the nodes, and say where they are then.
+
+        With `starts`, also start what fits now, and wake nodes.
+        """
         queue = self._queue
         deadline = time.monotonic() + VISIT_TIMEOUT
         try:
             queue.lease.require_backlogs()
         except UsageError as error:
             return self.describe(numbers, str(error))
+
         queue.handovers.set_reasons(dict.fromkeys(numbers, ""))
         queue.wake()
-        own = {number for number in numbers if self._uses_backlogs(number)}
+        for_backlogs = {number for number in numbers if self._uses_backlogs(number)}
 
         def is_done() -> bool:
-            awaited = own if time.monotonic() > deadline else set(numbers)
-            handed = queue.handovers.read()
-            ready = {submission.number for submission in queue.dispatch.ready_jobs(time.time())}
-            return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
-                map(queue.handovers.list_unconfirmed, awaited)
-            )
+            # After the deadline, wait only for transfers to backlogs, and no longer for schedulers.
+            is_late = time.monotonic() > deadline
+            return self._is_handover_settled(for_backlogs if is_late else set(numbers))
 
-        await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or is_scheduler(engine), awaited=())
+        def may_start(engine: str) -> bool:
+            return starts or is_scheduler(engine)  # a scheduler gets its jobs by a start request
+
+        await self._visit(VISIT_TIMEOUT, is_done, may_start, awaited=())
         holder = queue.dispatcher_info()
         return self.describe(numbers, holder.describe_stall() if holder else "")
 
+    def _is_handover_settled(self, numbers: set[int]) -> bool:
+        """Whether each ready job of these submissions is confirmed by its node, or has a reason for being unsent."""
+        handed = self._queue.handovers.read()
+        ready = {submission.number for submission in self._queue.dispatch.ready_jobs(time.time())}
+        with_unsent_jobs = numbers & ready & handed.keys()
+        if not all(handed[number].unsent for number in with_unsent_jobs):
+            return False
+        return not any(self._queue.handovers.list_unconfirmed(number) for number in numbers)
+
     def _uses_backlogs(self, number: int) -> bool:
+        """Whether the engine of a submission hands jobs over by putting them into backlogs."""
         with contextlib.suppress(UsageError):
             engine = EngineRouter(self._fleet).engine_for(self._queue.spec(number))
             return features_of(engine).has_backlogs
         return False
 
     def describe(self, numbers: Sequence[int], obstacle: str = "") -> Handover:
-        """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
-        queue = self._queue
+        """Say where the jobs of these submissions are, according to the queue. `obstacle` is why nothing was tried."""
         result = Handover()
-        wanted = set(numbers)
-        handed = queue.handovers.read()
-        holder = queue.dispatcher_info() or self._holder
-        stored = Counter[str]()
-        drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
-        unconfirmed = {id for number in numbers for id in queue.handovers.list_unconfirmed(number)}
-
-        def record_dependent(number: int, count: int, reason: str) -> None:
-            result.dependent += count
-            result.remaining.setdefault(number, reason)
-
-        for placed in queue.placed():
-            attempt = placed.attempt
-            number = placed.attempt.key.id.number
-            if number not in wanted or placed.cancelled or placed.held:
-                continue
-            place = attempt.engine if is_scheduler(attempt.engine) else attempt.node
-            if attempt.key.id in unconfirmed or (obstacle and placed.is_in_backlog and place in drained):
-                record_dependent(number, 1, obstacle or f"{place} has not confirmed them")
-            elif holder and place in holder.fleeting:
-                record_dependent(number, 1, f"on {place}, {holder.fleeting[place]}")
-            elif placed.state is not JobState.HELD:
-                result.independent.update({**dict.fromkeys(attempt.peers, 0), place: 1})
-                stored[place] += placed.is_in_backlog
-        for submission in queue.active_submissions():
-            number = submission.number
-            if number in wanted and (count := queue.count_waiting(number)):
-                reason = (
-                    submission.why if submission.waits else obstacle or (number in handed and handed[number].unsent)
-                )
-                record_dependent(number, count, reason or "not ready to start yet")
-        result.nodes = dict(+stored)
-        result.volatile = sorted(holder.volatile.intersection(result.independent)) if holder else []
+        handed = self._queue.handovers.read()
+        holder = self._queue.dispatcher_info() or self._holder
+        self._count_placed(result, numbers, obstacle, holder)
+        self._count_waiting(result, set(numbers), obstacle, handed)
+        if holder:
+            result.volatile = sorted(holder.volatile.intersection(result.independent))
         return result
 
-    async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
-        """Deliver the requests to cancel, hold or release `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
-        await self._follow_edits()
+    def _count_placed(
+        self, result: Handover, numbers: Sequence[int], obstacle: str, holder: DispatcherInfo | None
+    ) -> None:
+        """Add the jobs that nodes or schedulers have to `result`. Cancelled and held jobs do not count."""
         queue = self._queue
-        handed = self._queue.handovers.read()
-        requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
+        wanted = set(numbers)
+        drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
+        unconfirmed: set[JobId] = set()
+        for number in numbers:
+            unconfirmed |= queue.handovers.list_unconfirmed(number)
+
+        in_backlog = Counter[str]()
         for placed in queue.placed():
-            key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
-            if is_scheduler(placed.attempt.engine):
+            attempt = placed.attempt
+            number = attempt.key.id.number
+            if number not in wanted or placed.cancelled or placed.held:
+                continue
+
+            place = attempt.engine if is_scheduler(attempt.engine) else attempt.node
+            is_stuck = obstacle and placed.is_in_backlog and place in drained
+            if attempt.key.id in unconfirmed or is_stuck:
+                _add_dependent(result, number, 1, obstacle or f"{place} has not confirmed them")
+            elif holder and place in holder.fleeting:  # jobs there end with the dispatcher's connection
+                _add_dependent(result, number, 1, f"on {place}, {holder.fleeting[place]}")
+            elif placed.state is not JobState.HELD:
+                for peer in attempt.peers:
+                    result.independent[peer] += 0  # a job's further nodes are listed, but it counts only once
+                result.independent[place] += 1
+                in_backlog[place] += int(placed.is_in_backlog)
+        result.nodes = {node: count for node, count in in_backlog.items() if count}
+
+    def _count_waiting(
+        self, result: Handover, numbers: set[int], obstacle: str, handed: Mapping[int, HandedSubmission]
+    ) -> None:
+        """Add the jobs that no node or scheduler has yet to `result`, each submission with the reason for that."""
+        for submission in self._queue.active_submissions():
+            number = submission.number
+            if number not in numbers:
+                continue
+            count = self._queue.count_waiting(number)
+            if not count:
+                continue
+
+            reason = obstacle
+            if submission.waits:  # for a dependency
+                reason = submission.why
+            elif not obstacle and number in handed:
+                reason = handed[number].unsent
+            _add_dependent(result, number, count, reason or "not ready to start yet")
+
+    async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
+        """Deliver the requests to cancel, hold or release `ids`, and empty the backlogs of `nodes`.
+
+        Returns the errors by node.
+        """
+        await self._follow_edits()
+        handed = self._queue.handovers.read()
+        requests = self._build_requests(ids, nodes, handed)
+        abandoned = self._add_abandoned(requests, ids, nodes, handed)
+        errors = await self._send_requests(requests)
+        delivered = {node: by_key for node, by_key in requests.items() if node not in errors}
+
+        asked = set(abandoned.values()) - errors.keys()
+        if asked:
+            cancelled = (key for key, node in abandoned.items() if node in asked and requests[node][key] == "cancel")
+            self._queue.handovers.confirm_cancels(cancelled)
+            await asyncio.sleep(_STOP_DELAY)
+        if delivered:
+            await self._visit(GLANCE_TIMEOUT, lambda: self._have_taken_effect(delivered), asked=asked)
+        return errors
+
+    def _build_requests(self, ids: Collection[JobId], nodes: Collection[str], handed: Collection[int]) -> _Requests:
+        """Return the requests for the attempts of `ids`, and recalls for the `handed` submissions on `nodes`."""
+        requests: _Requests = defaultdict(dict)
+        for placed in self._queue.placed():
+            attempt = placed.attempt
+            key = attempt.key
+            if is_scheduler(attempt.engine):
                 continue
             if is_among(key.id, ids):
-                for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):
-                    requests[node][key.of_rank(rank)] = request
-            elif placed.attempt.node in nodes and key.id.number in handed:
-                requests[placed.attempt.node][key] = "recall"
+                for rank, node in enumerate((attempt.node, *attempt.peers)):
+                    requests[node][key.of_rank(rank)] = _choose_request(placed)
+            elif attempt.node in nodes and key.id.number in handed:
+                requests[attempt.node][key] = "recall"
+        return requests
+
+    def _add_abandoned(
+        self, requests: _Requests, ids: Collection[JobId], nodes: Collection[str], handed: Collection[int]
+    ) -> dict[AttemptKey, str]:
+        """Add requests for the abandoned attempts of `ids` or on `nodes`. Return these attempts, each with its node."""
+        queue = self._queue
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
         being_cancelled = {key.id for key in queue.requests.list_cancels()}
         being_held = {key.id for key in queue.requests.list_holds()}
-        abandoned: dict[AttemptKey, str] = {}
-        for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
-            if (node, key.id) in current or not (node in nodes or is_among(key.id, ids)):
+        numbers = {id.number for id in ids} or handed
+
+        abandoned = {}
+        for key, node in queue.handovers.list_abandoned(numbers).items():
+            is_concerned = node in nodes or is_among(key.id, ids)
+            has_newer_attempt_there = (node, key.id) in current
+            if not is_concerned or has_newer_attempt_there:
                 continue
+
             abandoned[key] = node
             state = queue.job(key.id).state
             if key.id in being_cancelled or state is JobState.CANCELLED:
@@ -206,45 +317,46 @@ class NodeVisit:
                 requests[node][key] = "hold"
             else:
                 requests[node][key] = "recall"
+        return abandoned
+
+    async def _send_requests(self, requests: _Requests) -> dict[str, str]:
+        """Send requests to all their nodes at once, and return the errors by node."""
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
         engine = SshEngine(self._fleet)
         errors = {}
 
         async def send(node: str) -> None:
-            if not await engine.control_jobs(node, requests[node], self._fleet.settings.jobs.grace):
-                errors[node] = engine.last_error(node).removeprefix(f"{node}: ") or (
-                    "no confirmation" if node in self._fleet.nodes else "not in the inventory"
-                )
+            is_confirmed = await engine.control_jobs(node, requests[node], self._fleet.settings.jobs.grace)
+            if is_confirmed:
+                return
+            error = engine.last_error(node).removeprefix(f"{node}: ")
+            if not error:
+                error = "no confirmation" if node in self._fleet.nodes else "not in the inventory"
+            errors[node] = error
 
         try:
             await asyncio.gather(*map(send, requests))
         finally:
             await engine.close()
-        reached = {
-            (node, key)
-            for node in requests.keys() - errors
-            for key, request in requests[node].items()
-            if request != "release"
-        }
-
-        def is_done() -> bool:
-            """A dispatcher may have been sending one of the jobs meanwhile."""
-            unstarted = (
-                placed.attempt for placed in queue.placed() if placed.state in (JobState.QUEUED, JobState.STARTING)
-            )
-            return reached.isdisjoint((attempt.node, attempt.key) for attempt in unstarted)
-
-        asked = set(abandoned.values()) - errors.keys()
-        if asked:
-            cancelled = (key for key, node in abandoned.items() if node in asked and requests[node][key] == "cancel")
-            queue.handovers.confirm_cancels(cancelled)
-            await asyncio.sleep(_STOP_DELAY)
-        if requests.keys() - errors:
-            await self._visit(GLANCE_TIMEOUT, is_done, asked=asked)
         return errors
 
+    def _have_taken_effect(self, delivered: _Requests) -> bool:
+        """Whether the queue no longer expects any attempt to start that these requests have stopped or recalled.
+
+        A dispatcher may have been sending one of them meanwhile.
+        """
+        for placed in self._queue.placed():
+            if placed.state in (JobState.QUEUED, JobState.STARTING):
+                request = delivered.get(placed.attempt.node, {}).get(placed.attempt.key)
+                if request is not None and request != "release":
+                    return False
+        return True
+
     async def _follow_edits(self) -> None:
-        """Open a dispatcher if attempts may have to get other node names. Otherwise, a request could go to the wrong machine."""
+        """Let the attempts follow their machines if the inventory has renamed nodes or changed their addresses.
+
+        Opening a dispatcher does that. Without it, a request could go to the wrong machine.
+        """
         nodes = {name: identify_node(node, self._fleet.settings.ssh) for name, node in self._fleet.nodes.items()}
         if self._queue.renames.has_renamed_attempts(nodes) or self._queue.renames.list_readdressed(nodes):
             with contextlib.suppress(LockedError):  # that dispatcher still has the right connections
@@ -252,26 +364,39 @@ class NodeVisit:
                     pass
 
     async def recall_share(self, opened: Collection[str]) -> set[int]:
-        """Take back the ends of the backlogs for nodes that accept jobs again. Returns the submissions to hand over anew."""
+        """Take back the ends of the backlogs, so that the `opened` nodes, which accept jobs again, get their share.
+
+        Returns the submissions to hand over anew.
+        """
         await self.collect()
-        backlogs: dict[int, dict[str, list[AttemptKey]]] = defaultdict(lambda: defaultdict(list))
-        for placed in self._queue.placed():
-            if placed.is_in_backlog and (key := placed.attempt.key).attempt == 1:
-                backlogs[key.id.number][placed.attempt.node].append(key)
         shares: dict[str, list[AttemptKey]] = defaultdict(list)
-        for number, holders in backlogs.items():
+        for number, backlogs in self._list_first_attempts_in_backlogs().items():
             spec = self._queue.spec(number)
-            takers = set(opened).intersection(find_candidates(self._fleet, spec.where)) - holders.keys()
-            # A GPU that a colleague uses by now would not take its jobs again.
-            for node, keys in holders.items() if takers and not spec.needs.gpus else ():
-                kept = math.ceil(len(keys) * len(holders) / (len(holders) + len(takers)))
+            new_nodes = set(opened).intersection(find_candidates(self._fleet, spec.where)) - backlogs.keys()
+            # GPU jobs stay, because a GPU that a colleague uses by now would not take its jobs again.
+            if not new_nodes or spec.needs.gpus:
+                continue
+            # For example, if one node joins three others, each of these keeps three quarters of its backlog.
+            all_nodes = len(backlogs) + len(new_nodes)
+            for node, keys in backlogs.items():
+                kept = math.ceil(len(keys) * len(backlogs) / all_nodes)
                 shares[node] += sorted(keys, key=lambda key: key.id)[kept:]
+
         engine = SshEngine(self._fleet)
         try:
             await asyncio.gather(*(engine.recall(node, keys) for node, keys in shares.items() if keys))
         finally:
             await engine.close()
-        return {key.id.number for keys in shares.values() for key in keys}
+        return {key.id.number for key in chain.from_iterable(shares.values())}
+
+    def _list_first_attempts_in_backlogs(self) -> dict[int, dict[str, list[AttemptKey]]]:
+        """Return the attempts that wait in backlogs and are not retries, by submission and node."""
+        backlogs: dict[int, dict[str, list[AttemptKey]]] = defaultdict(lambda: defaultdict(list))
+        for placed in self._queue.placed():
+            key = placed.attempt.key
+            if placed.is_in_backlog and key.attempt == 1:
+                backlogs[key.id.number][placed.attempt.node].append(key)
+        return backlogs
 
     async def copy_queue(self) -> None:
         """Update the replicas, and warn about those that are unreachable."""
