@@ -230,7 +230,8 @@ SAME = {
     """,
     "computed_attribute": """
         import small
-        def look_up(name): return getattr(config, name), {key: value for key, value in vars(small).items() if key.isupper()}
+        def look_up(name):
+            return getattr(config, name), {key: value for key, value in vars(small).items() if key.isupper()}
         def computed_attribute(pool):
             config.UNNAMED = small.SECOND = "new"
             return pool.submit(look_up, "UNNAMED").result()
@@ -280,14 +281,17 @@ SAME = {
                 return list(pool.map(read_counts, [config.Model()]))
     """,
     "dataclass_and_enum": """
-        def rescore(score): return config.Score(score.value + 1, score.colour), isinstance(score, config.Score), score.colour is config.Colour.RED
+        def rescore(score):
+            rescored = config.Score(score.value + 1, score.colour)
+            return rescored, isinstance(score, config.Score), score.colour is config.Colour.RED
         def dataclass_and_enum(pool):
             (result,) = pool.map(rescore, [config.Score(1, config.Colour.RED)])
             return result, type(result[0]) is config.Score
     """,
     "classes_that_refer_to_their_module": """
         import models
-        def use_models(model): return models.BY_NAME["Small"] is type(model), models.CREATED, models.Setting(2).is_current()
+        def use_models(model):
+            return models.BY_NAME["Small"] is type(model), models.CREATED, models.Setting(2).is_current()
         def classes_that_refer_to_their_module(pool):
             models.CURRENT.add(models.Setting(2))
             return pool.submit(use_models, models.Small()).result(), list(pool.map(use_models, [models.Small()]))
@@ -320,7 +324,10 @@ SAME = {
     """,
     "subclasses": """
         import shapes
-        def list_subclasses(base): return shapes.Square.__name__, [(kind.__name__, len(kind.__subclasses__())) for kind in base.__subclasses__()]
+        def list_subclasses(base):
+            return shapes.Square.__name__, [
+                (kind.__name__, len(kind.__subclasses__())) for kind in base.__subclasses__()
+            ]
         def subclasses(pool):
             return pool.submit(list_subclasses, shapes.Shape).result(), list(pool.map(list_subclasses, [shapes.Shape]))
     """,
@@ -385,7 +392,8 @@ OTHERS = """
     import paths
     def use_paths(argument):
         used = [paths.DATA, paths.TABLE, paths.__file__, __file__, argument]
-        return all(os.path.exists(path) and str(path).startswith(os.getcwd()) for path in used), list(paths.DATA.glob("*.csv")), f"read {paths.TABLE}"
+        are_inside = all(os.path.exists(path) and str(path).startswith(os.getcwd()) for path in used)
+        return are_inside, list(paths.DATA.glob("*.csv")), f"read {paths.TABLE}"
     def project_paths(pool):
         are_in_copy, *returned = pool.submit(use_paths, paths.DATA / "a.csv").result()
         return are_in_copy, returned == [[paths.DATA / "a.csv"], f"read {paths.TABLE}"]

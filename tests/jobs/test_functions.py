@@ -171,7 +171,7 @@ async def test_futures(fleet: Fleet, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_dispatching_ends_with_the_last_call(fleet: Fleet) -> None:
-    """Another process may know nodes that this one does not. Calls that come while it ends are answered all the same."""
+    """Another process may know nodes that this one does not. Calls that come while it ends are still answered."""
     complaints: list[Any] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: complaints.append(context))
     async with asyncio.timeout(60):

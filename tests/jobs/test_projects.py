@@ -44,7 +44,10 @@ def test_the_ignored_files_are_gits(tmp_path, start):
         ".gitignore": "\ufeff*.log\r\n!keep.log\r\n/top\r\nbuild/\r\n# note\r\n\\#hash\r\ndocs/**/*.pdf\r\n[\r\n!\r\n",
         "src/.gitignore": "!debug.log\ndata/*\n!data/small\n",
     }
-    names = "a.log keep.log top src/top build/keep.log src/build #hash docs/a/b.pdf src/debug.log src/x.log src/data/big src/data/small"
+    names = (
+        "a.log keep.log top src/top build/keep.log src/build #hash docs/a/b.pdf "
+        "src/debug.log src/x.log src/data/big src/data/small"
+    )
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     write(tmp_path, rules | dict.fromkeys([*names.split(), "src/private"], "") | {".git/info/exclude": "private"})
     listed = subprocess.check_output(["git", "ls-files", "-oz", "--exclude-standard"], cwd=tmp_path / start, text=True)
@@ -168,7 +171,10 @@ def test_a_job_is_named_after_its_program(command, name):
 @pytest.mark.parametrize(
     ("line", "option"),
     [
-        ("/home/a/.local/state/gridtui/jobs/spool/k/cmd: 2: .: cannot open /home/a/venv/bin/activate: No such file", "--mount DIR,"),
+        (
+            "/home/a/.local/state/gridtui/jobs/spool/k/cmd: 2: .: cannot open /home/a/venv/bin/activate: No such file",
+            "--mount DIR,",
+        ),
         ("python3: can't open file '/var/spool/k/work/train.py': [Errno 2] No such file or directory", "--input"),
         ("curl: (6) Could not resolve host: example.net", "--network"),
         ("OSError: [Errno 30] Read-only file system: '/data/x'", "--mount DIR:rw"),

@@ -138,7 +138,8 @@ def compute(size):
     return "x" * size + ("!" if os.environ["GRIDTUI_NODE"] == "b" else "")
 async def main():
     async with Fleet.open(["inventory.yaml"]) as fleet:
-        print([len(one) for one in await fleet.map(compute, [1, 2, 9000, 9001] * 2, verify=2, sandbox="plain", cpus=0.1)])
+        results = await fleet.map(compute, [1, 2, 9000, 9001] * 2, verify=2, sandbox="plain", cpus=0.1)
+        print([len(one) for one in results])
 asyncio.run(main())"""
     with bob_runs_all(program):
         done = subprocess.run(

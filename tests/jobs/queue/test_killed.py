@@ -92,7 +92,10 @@ def test_confirmed_operations_survive_sigkill(tmp_path: Path) -> None:
 
 
 def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
-    code = "from tests.jobs.queue import test_killed as t; import sys, pathlib; t.submitting(pathlib.Path(sys.argv[1]), int(sys.argv[2]))"
+    code = (
+        "from tests.jobs.queue import test_killed as t; import sys, pathlib; "
+        "t.submitting(pathlib.Path(sys.argv[1]), int(sys.argv[2]))"
+    )
     others = [subprocess.Popen([sys.executable, "-c", code, str(tmp_path), str(seed)], cwd=ROOT) for seed in range(2)]
     rng = random.Random(1)
     now = 1000.0

@@ -1,6 +1,7 @@
 """A process that uses a queue until it is killed: `python -m tests.jobs.queue.worker DIRECTORY SEED COUNT`.
 
-It sends itself SIGKILL within a transaction, after COUNT SQLite instructions, and prints one line per committed operation.
+It sends itself SIGKILL within a transaction, after COUNT SQLite instructions, and prints one line per committed
+operation.
 """
 
 from __future__ import annotations
