@@ -1,4 +1,9 @@
-"""`check-*.json`: what the checks of one inventory and selection have reported, so that the next one knows what is news."""
+"""The files `check-*.json`: what the checks of one inventory and selection have reported.
+
+With that, the next check knows what is new. A problem is "announced" once `check --changed` has reported it. A verdict
+is a node's health state with its reasons, and a "soft" reason is one that further runs have not confirmed yet. The
+"memory of the inventory" is another file, which all checks share (`FleetMemory`).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from .._base import store
 from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import NewerFormatError, StateError
-from ..model import Layer, ReasonPhase, State, Verdict, clean, split_key, worst
+from ..model import Layer, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import is_recovering
@@ -34,11 +39,11 @@ class Announcement(NamedTuple):
     state: State
     text: str
     is_unmeasured: bool = False
-    """Whether its end would not be a recovery."""
+    """Whether the problem is no longer measured, so that its end would not be a recovery."""
 
     def describe_end(self) -> str:
-        word = "no longer measured" if self.is_unmeasured else "resolved"
-        return f"{word}: {self.text}"
+        ending = "no longer measured" if self.is_unmeasured else "resolved"
+        return f"{ending}: {self.text}"
 
     def to_json(self) -> tuple[State, str]:
         prefix = _STORED_CLOSED if self.is_unmeasured else _STORED_RESOLVED
@@ -52,7 +57,7 @@ class Announcement(NamedTuple):
 
 
 Announced = dict[str, Announcement]
-"""By `Reason.key`."""
+"""The announced problems of one node, by `Reason.key`."""
 
 
 @dataclass(slots=True)
@@ -65,12 +70,13 @@ class CheckState:
     has_thresholds: bool = False
     """Whether the check has thresholds of its own, whose results do not belong into the memory of the inventory."""
     counters: dict[str, Mapping[str, Any]] = field(default_factory=dict)
-    """Stored in the memory of the inventory; only read from here after an upgrade."""
+    """Each node's counters. They are saved in the memory of the inventory. Only files of earlier releases have them."""
     announced: dict[str, Announced] = field(default_factory=dict)
     """What `--changed` has reported. Other checks leave it alone, or cron would miss what they have seen first."""
     announced_reboots: dict[str, float] = field(default_factory=dict)
+    """The reboots that `--changed` has reported, and when."""
     shown_reboots: dict[str, float] = field(default_factory=dict)
-    """By any check."""
+    """The reboots that any check has shown, and when."""
     posture: PostureSchedule = field(default_factory=PostureSchedule)
     ended: dict[tuple[str, str], float] = field(default_factory=dict)
     """When each node's acknowledged problems were resolved, if this run and the previous one agree."""
@@ -84,8 +90,8 @@ class CheckState:
     ) -> Iterator[CheckState]:
         """Lock and load the state, and save it on a clean exit. Raises LockedError.
 
-        `identity` is the inventory and selection. Storage errors go to `on_error` and the check continues. Without `keep`, the state is
-        only read and not locked.
+        `identity` is the inventory and selection. Storage errors go to `on_error` and the check continues. Without
+        `keep`, the state is only read and not locked.
         """
         on_error = on_error or (lambda _: None)
         path = cls.locate(identity)
@@ -99,18 +105,23 @@ class CheckState:
             except StateError as error:
                 on_error(error)
             yield stored
-            if not keep:
-                return
-            file = spare.VitalFile(path.stem)
-            try:
-                file.write(stored.to_json())
-            except StateError as error:
-                on_error(error)
-                with suppress(StateError):
-                    file.write(stored.to_json())  # `on_error` may have added to `warnings`
+            if keep:
+                stored.save(on_error)
+
+    def save(self, on_error: Callable[[StateError], None]) -> None:
+        """Write the state to its file. If that fails, report the error and try once more."""
+        assert self.path is not None
+        file = spare.VitalFile(self.path.stem)
+        try:
+            file.write(self.to_json())
+        except StateError as error:
+            on_error(error)
+            with suppress(StateError):
+                file.write(self.to_json())  # `on_error` may have added to `warnings`
 
     @staticmethod
     def locate(identity: Sequence[str]) -> Path:
+        """Return the path of the state file for an inventory and selection."""
         with suppress(StateError):  # writing reports it
             store.ensure_state_dir()
         return state_folder() / f"check-{identify(identity)}.json"
@@ -127,89 +138,120 @@ class CheckState:
 
     def is_new(self, warning: str) -> bool:
         """Record a warning, and return whether it is new since the previous run."""
-        new = warning not in self.previous_warnings | self.warnings
+        is_new = warning not in self.previous_warnings | self.warnings
         self.warnings.add(warning)
-        return new
+        return is_new
 
     def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, dict[str, str]]:
-        """Return whether the node has a problem that was not announced in this state, and how announced ones ended.
+        """Mark a node's problems as announced, and return what is new.
 
-        The latter are texts by `Reason.key`.
+        The first value says whether the node has a problem that was not announced yet in its present state. The second
+        has a text for each announced problem that has ended, by `Reason.key`.
         """
-        known = self.announced.get(verdict.node, {})
-        if not known and verdict.state is State.OK:
+        before = self.announced.get(verdict.node, {})
+        if not before and verdict.state is State.OK:
             return False, {}
-        flaps = verdict.flapping and FLAPPING in known  # then only what gets worse is news, which cannot repeat
-        present = {reason.key for reason in verdict.reasons}
-        confirmed = [reason for reason in verdict.reasons if not reason.soft]
-        is_ending = bool(confirmed) and all(map(is_recovering, confirmed))  # the next run can report all at once
-        ended = [] if flaps or is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
-        current = {key: entry for key, entry in known.items() if key not in ended}
+
+        # Once a node is announced as flapping, only what gets worse is news. Such news cannot repeat.
+        is_flapping = verdict.flapping and FLAPPING in before
+        ended_keys = [] if is_flapping else _list_ended_keys(verdict, before)
+        current = {key: entry for key, entry in before.items() if key not in ended_keys}
+
         has_news = False
-        if not verdict.known and verdict.alert and not known:
+        if not verdict.known and verdict.alert and not before:
             current[""] = Announcement(State.UNKNOWN, "not checked in time")
             has_news = True
-        for reason in confirmed:
-            state, text, _ = known.get(reason.key, Announcement(State.OK, ""))
-            is_alert = verdict.alert and reason.key not in verdict.acknowledged and not is_recovering(reason)
-            if is_alert and state is not (worst(state, reason.state) if flaps else reason.state):
-                # The fix for a failed login is of no use once it works.
-                state = reason.state
-                text = reason.text.split("; ")[0] if verdict.layer else reason.text
+        for reason in _list_confirmed(verdict):
+            state, text, _ = before.get(reason.key, Announcement(State.OK, ""))
+            if _is_news(reason, verdict, state, is_flapping):
                 has_news = True
+                state = reason.state
+                # For a node that is down, leave out the fix after the `;`. It is of no use once the login works again.
+                text = reason.text.split("; ")[0] if verdict.layer else reason.text
             if state is not State.OK:
                 current[reason.key] = Announcement(state, text, reason.phase is ReasonPhase.UNMEASURED)
         self.announced[verdict.node] = current
+
         endings = {}
-        for key in ended:
-            announcement = known[key]
-            if rules and rules._is_off(key):
+        for key in ended_keys:
+            announcement = before[key]
+            if rules and rules._is_off(key):  # its rule was switched off, so it was not repaired
                 announcement = announcement._replace(is_unmeasured=True)
             endings[key] = announcement.describe_end()
         return has_news, endings
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
-        """Return the state from the memory of the inventory, except for the metrics that have thresholds of this check."""
+        """Merge a node's state from the memory of the inventory (`shared`) with the state that this check has stored.
+
+        `metrics` are those for which this check has its own thresholds. Their levels and limits come from this check.
+        """
         own = self.states.get(shared.verdict.node)
         if own is None:
             return shared
-        levels = {key: level for key, level in shared.levels.items() if split_key(key)[0] not in metrics}
-        levels |= {key: level for key, level in own.levels.items() if split_key(key)[0] in metrics}
-        limits = {**shared.limits, **{name: text for name, text in own.limits.items() if name in metrics}}
-        return replace(own, reach=shared.reach, probe=shared.probe, levels=levels, limits=limits, source_rules=None)
+
+        def has_own_threshold(key: str) -> bool:
+            metric, _ = split_key(key)
+            return metric in metrics
+
+        shared_levels = {key: level for key, level in shared.levels.items() if not has_own_threshold(key)}
+        own_levels = {key: level for key, level in own.levels.items() if has_own_threshold(key)}
+        own_limits = {name: text for name, text in own.limits.items() if name in metrics}
+        return replace(
+            own,
+            reach=shared.reach,
+            probe=shared.probe,
+            levels=shared_levels | own_levels,
+            limits={**shared.limits, **own_limits},
+            source_rules=None,
+        )
 
     def read(self) -> None:
+        """Load the state from its file. Damaged parts are left out. Raises StateError."""
         assert self.path is not None
         document = spare.VitalFile(self.path.stem).read()
         if not isinstance(document, dict) or document.get("schema") != SCHEMA:
             return
-        nodes = document.get("nodes")
-        warned = document.get("warnings")
-        self.previous_warnings = frozenset(map(str, warned)) if isinstance(warned, list) else frozenset()
+
+        warnings = document.get("warnings")
+        self.previous_warnings = frozenset(map(str, warnings)) if isinstance(warnings, list) else frozenset()
         stamp = document.get("posture")
         self.posture.stamp = stamp if isinstance(stamp, int) else 0
-        self.posture.read(nodes if isinstance(nodes, dict) else {})
-        for name, entry in nodes.items() if isinstance(nodes, dict) else ():
+
+        nodes = document.get("nodes")
+        if not isinstance(nodes, dict):
+            nodes = {}
+        self.posture.read(nodes)
+        for name, entry in nodes.items():
             if isinstance(entry, dict) and "memory" in entry:
                 self.states[name] = health.HealthState.from_json(name, entry["memory"])
                 if isinstance(entry.get("counters"), dict):
                     self.counters[name] = entry["counters"]
-        with suppress(LookupError, TypeError, ValueError, AttributeError, OverflowError):
-            self.announced_reboots, self.shown_reboots = (
-                {key: float(when) for key, when in reboots.items()} for reboots in document["reboots"]
-            )
-            self.announced = {
-                name: {key: Announcement.from_json(entry) for key, entry in known.items()}
-                for name, known in document["announced"].items()
-            }
-            return
-        for state in self.states.values():  # up to 0.3.0, every stored problem was announced
-            reasons = (reason for reason in state.verdict.reasons if not (reason.soft or state.verdict.blamed))
-            self.announced[state.verdict.node] = {
-                reason.key: Announcement(reason.state, reason.text) for reason in reasons
-            }
+
+        try:
+            self._read_announcements(document)
+        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
+            self._assume_all_announced()
+
+    def _read_announcements(self, document: Mapping[str, Any]) -> None:
+        """Load the reported reboots and problems. Raises if the document lacks them, or if they are damaged."""
+        announced_reboots, shown_reboots = map(_parse_times, document["reboots"])
+        self.announced_reboots = announced_reboots
+        self.shown_reboots = shown_reboots
+
+        announced = {}
+        for name, entries in document["announced"].items():
+            announced[name] = {key: Announcement.from_json(entry) for key, entry in entries.items()}
+        self.announced = announced
+
+    def _assume_all_announced(self) -> None:
+        """Mark the stored problems as announced. Releases up to 0.3.0 announced each problem that they stored."""
+        for state in self.states.values():
+            verdict = state.verdict
+            reasons = [] if verdict.blamed else _list_confirmed(verdict)
+            self.announced[verdict.node] = {reason.key: Announcement(reason.state, reason.text) for reason in reasons}
 
     def to_json(self) -> dict[str, Any]:
+        """Return the content of the state's file."""
         nodes = {
             name: {"memory": state.to_json()}
             for name, state in self.states.items()
@@ -217,16 +259,45 @@ class CheckState:
         }
         for name, summary in tuple(self.posture.summaries.items()):
             nodes.setdefault(name, {})["posture"] = summary.to_json()
+
+        announced = {}
+        for name, problems in self.announced.items():
+            if problems:
+                announced[name] = {key: entry.to_json() for key, entry in problems.items()}
+
         return {
             "schema": SCHEMA,
             "time": time.time(),
             "posture": self.posture.stamp,
             "warnings": sorted(self.warnings),
-            "announced": {
-                name: {key: entry.to_json() for key, entry in known.items()}
-                for name, known in self.announced.items()
-                if known
-            },
+            "announced": announced,
             "reboots": [dict(self.announced_reboots), dict(self.shown_reboots)],
             "nodes": nodes,
         }
+
+
+def _parse_times(times: Any) -> dict[str, float]:
+    return {key: float(when) for key, when in times.items()}
+
+
+def _list_confirmed(verdict: Verdict) -> list[Reason]:
+    return [reason for reason in verdict.reasons if not reason.soft]
+
+
+def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
+    """Return the keys of the announced problems whose end should be reported now."""
+    confirmed = _list_confirmed(verdict)
+    if confirmed and all(map(is_recovering, confirmed)):
+        return []  # the other problems are ending too, so the next run can report all at once
+    if is_unobserved(verdict):
+        return []
+    present_keys = {reason.key for reason in verdict.reasons}
+    return [key for key in announced if key not in present_keys]
+
+
+def _is_news(reason: Reason, verdict: Verdict, announced_state: State, is_flapping: bool) -> bool:
+    """Whether a problem must be announced. `announced_state` is the state in which it was last announced, or OK."""
+    if not verdict.alert or reason.key in verdict.acknowledged or is_recovering(reason):
+        return False
+    new_state = worst(announced_state, reason.state) if is_flapping else reason.state
+    return new_state is not announced_state

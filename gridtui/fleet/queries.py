@@ -38,7 +38,11 @@ class NodePing:
 
 
 class Queries:
-    """`where` selects nodes and `exclude` leaves some out; `names` overrides both. Questions to a single node need a running monitor."""
+    """The questions that can be put to the nodes of one inventory, such as a health check or a ping.
+
+    `where` selects nodes, and `exclude` leaves some out. `names` overrides both. Questions to a single node need a
+    running monitor.
+    """
 
     def __init__(self, access: NodeAccess, live: LiveState, selector: NodeSelector) -> None:
         self._access = access
@@ -61,14 +65,26 @@ class Queries:
     ) -> CheckReport:
         """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
-        Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without
-        `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result` gets each node's result, `on_error` non-fatal
-        storage errors, and `on_warning` the `warnings` that are new since the previous run.
+        Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive
+        runs agree. Without `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result`
+        gets each node's result, `on_error` non-fatal storage errors, and `on_warning` the `warnings` that are new since
+        the previous run.
         """
-        from .check import run_check
+        from .check import CheckOptions, CheckRun
 
-        options = where, exclude, warn, crit, max_runtime, on_result, on_error, on_warning, keep, damp
-        return await run_check(self._access, self._live, self._selector, *options)
+        options = CheckOptions(
+            where=where,
+            exclude=exclude,
+            warn=warn,
+            crit=crit,
+            max_runtime=max_runtime,
+            on_result=on_result,
+            on_error=on_error,
+            on_warning=on_warning,
+            keep=keep,
+            damp=damp,
+        )
+        return await CheckRun(self._access, self._live, self._selector, options).finish()
 
     async def facts(
         self,
@@ -102,27 +118,38 @@ class Queries:
     ) -> dict[str, PostureReport]:
         """Return and store a posture report for each selected node. Raises SelectionError.
 
-        Reports younger than `every` seconds are reused. `sudo` defaults to the setting. With `password`, non-root logins use sudo, and a
-        rejection is that node's `error`. Callbacks: `on_result` gets each new report, `on_error` non-fatal storage errors.
+        Reports younger than `every` seconds are reused. `sudo` defaults to the setting. With `password`, non-root
+        logins use sudo, and a rejection is that node's `error`. Callbacks: `on_result` gets each new report, `on_error`
+        non-fatal storage errors.
         """
         from ..exec.posture import SudoPosture
         from ..monitor import posture_scans
 
         nodes = await self._selector.resolve_nodes(names, where, exclude)
-        stored = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
-        settings = self._access.settings.posture if sudo is None else replace(self._access.settings.posture, sudo=sudo)
-        if self._access.ask_sudo and settings.sudo and not (password or every):
+        store = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
+        settings = self._access.settings.posture
+        if sudo is not None:
+            settings = replace(settings, sudo=sudo)
+
+        may_ask = self._access.ask_sudo and settings.sudo and not every
+        if may_ask and not password:
             password = await self._access.find_sudo_password(nodes)
+
         gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
-        as_root = SudoPosture(password, gate).ask if password and sudo is not False else None
+        as_root = None
+        if password and sudo is not False:
+            as_root = SudoPosture(password, gate).ask
         return await posture_scans.collect_reports(
-            nodes, stored, every, settings, self._access.hold_connections, gate, as_root, on_result, on_error
+            nodes, store, every, settings, self._access.hold_connections, gate, as_root, on_result, on_error
         )
 
     async def attest(
         self, where: str = "", exclude: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
     ) -> dict[str, Attestation]:
-        """Verify a fresh TPM quote of each selected node, as its job login. `enrol` makes it the baseline. Raises SelectionError."""
+        """Verify a fresh TPM quote of each selected node, as its job login.
+
+        `enrol` makes it the baseline. Raises SelectionError.
+        """
         from ..monitor.attestation import Attestation, AttestationStatus, attest_node
 
         async def attest(node: Node) -> Attestation:
@@ -133,18 +160,22 @@ class Queries:
 
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         async with self._access.hold_connections() as pool:
-            return {result.node: result for result in await asyncio.gather(*map(attest, nodes))}
+            results = await asyncio.gather(*map(attest, nodes))
+            return {result.node: result for result in results}
 
     async def stored_posture(
         self, on_error: Callable[[StateError], None] | None = None
     ) -> AsyncIterator[PostureReport]:
-        """Yield the stored posture reports without contacting any node. Each takes 1 ms, so other tasks run in between."""
+        """Yield the stored reports of security scans, without contacting any node.
+
+        Each takes 1 ms to build, so other tasks get a turn in between.
+        """
         from ..monitor import posture_scans
 
-        record = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
+        store = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
         for name in self._access.nodes:
-            if record.answer(name):
-                yield record.build_report(name)
+            if store.answer(name):
+                yield store.build_report(name)
                 await asyncio.sleep(0)
 
     async def ping(
@@ -176,17 +207,21 @@ class Queries:
 
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         password = SudoPassword(ask or self._access.ask_sudo)
-        chosen = [node.name for node in nodes]
-        # Only when it is needed, because it may ask for the vault's password.
-        unlock = cache(lambda: asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes)))
+        node_names = [node.name for node in nodes]
+
+        @cache
+        def start_unlocking() -> asyncio.Future[Sequence[Node]]:
+            """Decrypt the nodes' sudo passwords, once. This waits for the need, because the vault may ask the user."""
+            return asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes))
 
         async def verify(node: Node, run: RunCommand) -> str | None:
-            return await password.verify((await asyncio.shield(unlock()))[chosen.index(node.name)], run)
+            unlocked_nodes = await asyncio.shield(start_unlocking())
+            unlocked_node = unlocked_nodes[node_names.index(node.name)]
+            return await password.verify(unlocked_node, run)
 
         async with self._access.hold_connections() as pool:
-            stream = LogStream(
-                query, chosen, lambda: self._access.nodes, pool, self._access.settings.posture.sudo, on_notice, verify
-            )
+            may_use_sudo = self._access.settings.posture.sudo
+            stream = LogStream(query, node_names, lambda: self._access.nodes, pool, may_use_sudo, on_notice, verify)
             async with aclosing(stream.batches()) as batches:
                 async for batch in batches:
                     yield batch
@@ -204,32 +239,43 @@ class Queries:
         return await read_uses(await self._live.connect_admin(name))
 
     async def journal(self, name: str, unit: str, lines: int = 300) -> Journal:
-        """Return a unit's result and latest journal lines, with sudo if needed and allowed by `posture.sudo`. Raises like `top`."""
+        """Return a unit's result and latest journal lines, with sudo if needed and allowed by `posture.sudo`.
+
+        Raises like `top`.
+        """
         from ..monitor import probes, queries
 
-        journal = await queries.read_journal(
-            await self._live.connect_admin(name), unit, lines, self._access.settings.posture.sudo
-        )
-        if journal.barred and self._access.ask_sudo and self._access.settings.posture.sudo:
-            async with self._access.run_scripts([node := self._access.nodes[name]]) as runner:
-                done = await runner.run(node, probes.journal_command(unit, lines), root=True)
-            if done.ok:
-                return probes.parse_journal(unit, 0, done.stdout, done.stderr)
-            return replace(journal, error=f"{journal.error}; {done.error}")
-        return journal
+        connection = await self._live.connect_admin(name)
+        journal = await queries.read_journal(connection, unit, lines, self._access.settings.posture.sudo)
+        if not (journal.barred and self._can_ask_for_sudo()):
+            return journal
+
+        node = self._access.nodes[name]
+        async with self._access.run_scripts([node]) as runner:
+            result = await runner.run(node, probes.journal_command(unit, lines), root=True)
+        if result.ok:
+            return probes.parse_journal(unit, 0, result.stdout, result.stderr)
+        return replace(journal, error=f"{journal.error}; {result.error}")
 
     async def containers(self, name: str) -> Containers:
-        """Return a node's Docker and Podman containers, with sudo if needed and allowed by `posture.sudo`. Raises SshError."""
+        """Return a node's Docker and Podman containers, with sudo if needed and allowed by `posture.sudo`.
+
+        Raises SshError.
+        """
         from ..exec.containers import add_root_containers
         from ..monitor import queries
 
-        containers = await queries.list_containers(
-            await self._live.connect_admin(name), self._access.settings.posture.sudo
-        )
-        if containers.is_partial and self._access.ask_sudo and self._access.settings.posture.sudo:
-            async with self._access.run_scripts([node := self._access.nodes[name]]) as runner:
+        connection = await self._live.connect_admin(name)
+        containers = await queries.list_containers(connection, self._access.settings.posture.sudo)
+        if containers.is_partial and self._can_ask_for_sudo():
+            node = self._access.nodes[name]
+            async with self._access.run_scripts([node]) as runner:
                 return await add_root_containers(containers, partial(runner.run, node))
         return containers
+
+    def _can_ask_for_sudo(self) -> bool:
+        """Whether the settings allow sudo for queries, and someone can supply its password."""
+        return bool(self._access.ask_sudo and self._access.settings.posture.sudo)
 
     def playbooks(self) -> Catalogue:
         """Return the bundled playbooks and those in `playbooks.paths`."""

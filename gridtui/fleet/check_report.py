@@ -1,0 +1,383 @@
+"""Turns the examinations of one health check into its report. check.py runs the check.
+
+- An examination is what was measured on one node. It is None if the node was not reached in time.
+- A verdict is a node's health state, with the reasons for it.
+- A problem is confirmed when several runs in a row have seen it. This is called damping.
+- The controller is the machine on which gridtui runs. It has a verdict too, named `health.CONTROLLER`.
+- A node is blamed on its parent, or on the controller, if their failure explains why it is down.
+- A mute is an acknowledgement, a silence, maintenance, or a planned sleep or reboot. It holds back alerts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from .._base import platform
+from ..model import NOTHING, Layer, Reach, State, Verdict
+from ..monitor import health, shortage
+from ..monitor.commands import NodeCommands
+from ..monitor.health.evaluation import drop_unmeasured
+from ..monitor.health.mutes import is_planned_outage
+from ..monitor.mutes import MuteStore
+from ..monitor.oneshot import Examination
+from ..monitor.posture_schedule import PostureDigest
+from ..monitor.reboots import list_reboots, take_unreported
+from ..monitor.state import copy_metrics, trip_metrics
+from .check_state import CheckState
+
+
+def build_report(
+    started: float,
+    exams: Mapping[str, Examination | None],
+    rules: Mapping[str, health.Rules],
+    parents: Mapping[str, str | None],
+    stored: CheckState,
+    mutes: MuteStore | None = None,
+    damp: bool = True,
+    states: Mapping[str, health.HealthState] = NOTHING,
+) -> health.CheckReport:
+    """Evaluate all examinations, and update `stored` for the next run.
+
+    Each node continues from its entry in `states`, or else from the previous run. Without `damp`, the report shows what
+    this run has seen, even if that is not confirmed. The stored state and the field `changed` are always damped.
+
+    `parents` must name every node of the inventory. The state of other nodes is dropped, so that the file does not grow
+    forever.
+    """
+    return _ReportBuilder(started, exams, rules, parents, stored, mutes, damp, states).build()
+
+
+class _ReportBuilder:
+    """The steps of one call of `build_report`, which explains the arguments."""
+
+    def __init__(
+        self,
+        started: float,
+        exams: Mapping[str, Examination | None],
+        rules: Mapping[str, health.Rules],
+        parents: Mapping[str, str | None],
+        stored: CheckState,
+        mutes: MuteStore | None,
+        damp: bool,
+        states: Mapping[str, health.HealthState],
+    ) -> None:
+        self._started = started
+        self._exams, self._clock_skew = _correct_clocks(exams)
+        self._rules = rules
+        self._parents = parents
+        self._stored = stored
+        self._mutes = mutes
+        self._damp = damp
+        self._known_states = states
+
+        # Many nodes share one `Rules` object, so each object is converted only once.
+        rules_by_id = {id(node_rules): node_rules for node_rules in rules.values()}
+        self._undamped_rules_by_id = {key: node_rules.undamped() for key, node_rules in rules_by_id.items()}
+
+        controller_state = stored.states.get(health.CONTROLLER)
+        self._previous_controller = controller_state.verdict if controller_state else None
+
+        # `_evaluate_node` fills these, by the node's name.
+        self._previous_states: dict[str, health.HealthState] = {}
+        self._metrics: dict[str, dict[str, float]] = {}
+        self._damped_verdicts: dict[str, Verdict] = {}
+        self._undamped_verdicts: dict[str, Verdict] = {}
+        """Filled only without `damp`, and only for the nodes for which damping may make a difference."""
+
+    def build(self) -> health.CheckReport:
+        """Evaluate each node, store the confirmed verdicts, find out what has changed, and return the report."""
+        self._forget_removed_nodes()
+        previous_verdicts: dict[str, Verdict | None] = {
+            name: state.verdict for name, state in self._stored.states.items()
+        }
+        previous_verdicts[health.CONTROLLER] = self._previous_controller
+
+        for name, exam in self._exams.items():
+            self._evaluate_node(name, exam)
+        confirmed = self._confirm_verdicts()
+
+        if self._damp:
+            changes = self._announce_changes(confirmed)
+        else:
+            changes = {
+                name: {"changed": health.has_changed(previous_verdicts.get(name), verdict)}
+                for name, verdict in confirmed.items()
+            }
+
+        shown = self._list_undamped_verdicts() if self._undamped_verdicts else confirmed
+        return self._assemble_report(shown, changes)
+
+    def _forget_removed_nodes(self) -> None:
+        """Drop what is stored about nodes that are no longer in the inventory."""
+        stored = self._stored
+        for name in stored.states.keys() - self._parents.keys():
+            del stored.states[name]
+            stored.counters.pop(name, None)
+        for name in stored.posture.summaries.keys() - self._parents.keys():
+            del stored.posture.summaries[name]
+
+    def _evaluate_node(self, name: str, exam: Examination | None) -> None:
+        """Compute a node's new health state from its previous state and its examination, and store it."""
+        stored = self._stored
+        rules = self._rules[name]
+        previous = self._known_states.get(name) or stored.states.get(name)
+        if previous:
+            self._previous_states[name] = previous
+            previous, exam = self._drop_dismissed_problems(previous, exam)
+
+        posture = stored.posture.summaries.get(name)
+        self._metrics[name] = _collect_metrics(exam, posture)
+        observation = _build_observation(exam, self._started, posture, self._metrics[name])
+
+        is_inconclusive = exam is not None and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
+        if is_inconclusive and previous:
+            same_verdict = replace(previous.verdict, maintenance=rules.maintenance, mute=None)
+            state = replace(previous, verdict=same_verdict)
+        else:
+            state = health.evaluate(previous or health.HealthState.blank(name, self._started), observation, rules)
+        stored.states[name] = state
+        self._damped_verdicts[name] = state.verdict
+
+        damping_matters = is_inconclusive or bool(state.verdict.reasons)
+        if damping_matters and not self._damp:
+            start = previous if previous and exam else health.HealthState.blank(name, self._started)
+            undamped_rules = self._undamped_rules_by_id[id(rules)]
+            self._undamped_verdicts[name] = health.evaluate(start, observation, undamped_rules).verdict
+
+        if exam and exam.counters:
+            stored.counters[name] = exam.counters
+
+    def _drop_dismissed_problems(
+        self, state: health.HealthState, exam: Examination | None
+    ) -> tuple[health.HealthState, Examination | None]:
+        """Return both arguments without the acknowledged problems that are no longer measured, such as a removed GPU.
+
+        Nothing else would end these problems.
+        """
+        if not self._mutes:
+            return state, exam
+        dismissed_keys = self._mutes.find_dismissed(state.verdict)
+        if not dismissed_keys:
+            return state, exam
+
+        state = drop_unmeasured(state, dismissed_keys)
+        if exam and exam.counters and "commands" in exam.counters:
+            commands = NodeCommands(exam.counters["commands"])
+            commands.forget_gpus(dismissed_keys)
+            exam = replace(exam, counters={**exam.counters, "commands": commands.to_json()})
+        return state, exam
+
+    def _confirm_verdicts(self) -> dict[str, Verdict]:
+        """Add blame and mutes to the damped verdicts, and store them. Return them, with that of the controller."""
+        states = self._stored.states
+        verdicts, controller = self._assign_blame(self._damped_verdicts)
+        if controller.state is not State.OK:
+            states[health.CONTROLLER] = health.HealthState(controller, self._started)
+
+        mutes = self._mutes
+        if mutes is not None and mutes.names:
+            for name in mutes.names & verdicts.keys():
+                self._record_resolved_problems(name, verdicts[name], mutes)
+                verdicts[name] = mutes.apply(verdicts[name], self._started)
+
+        for name, verdict in verdicts.items():
+            # Store blame and mutes too: it is a change when a node stays down after its parent recovers.
+            if states[name].verdict is not verdict:
+                states[name] = replace(states[name], verdict=verdict)
+        return verdicts | {health.CONTROLLER: controller}
+
+    def _record_resolved_problems(self, name: str, verdict: Verdict, mutes: MuteStore) -> None:
+        """Note the end of each acknowledged problem that is absent both now and in the node's previous state."""
+        previous = self._previous_states.get(name)
+        if not previous:
+            return
+        for key in mutes.find_resolved(previous.verdict) & mutes.find_resolved(verdict):
+            self._stored.ended[name, key] = min(previous.time, self._started)  # the clock may have been set back
+
+    def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
+        """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""
+        nodes_by_fault = self._find_controller_faults(verdicts)
+        first_rules = next(iter(self._rules.values()), None)
+        clock_rule = first_rules.metrics.get("clock") if first_rules is not None else None
+        controller = health.evaluate_controller(
+            nodes_by_fault, self._clock_skew, clock_rule, self._started, self._previous_controller
+        )
+
+        # For a node that the controller has cut off and that has no parent, the controller counts as the parent.
+        parents = dict(self._parents)
+        for names in nodes_by_fault.values():
+            for name in names:
+                if name in parents and not parents[name]:
+                    parents[name] = health.CONTROLLER
+
+        blamed = health.assign_blame({**verdicts, health.CONTROLLER: controller}, parents)
+        controller = blamed.pop(health.CONTROLLER)
+        return blamed, controller
+
+    def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:
+        """Return the faults of this machine that explain why nodes are down, each with those nodes.
+
+        A fault is a lost network route, or else a shortage, such as a full disk.
+        """
+        planned_outages = self._find_planned_outages(verdicts)
+
+        def get_route(name: str) -> str | None:
+            exam = self._exams[name]
+            return exam.route if exam else None
+
+        silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, self._exams[name]))
+        lost_routes = health.find_lost_routes(silent - planned_outages, self._exams, get_route)
+        if lost_routes:
+            return lost_routes
+
+        down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in planned_outages]
+        return shortage.find_shortages(down, len(verdicts), lambda name: verdicts[name].layer)
+
+    def _find_planned_outages(self, verdicts: Mapping[str, Verdict]) -> set[str]:
+        """Return the names of the nodes whose mutes say that they are down on purpose."""
+        mutes = self._mutes
+        if not mutes:
+            return set()
+        muted = mutes.names & verdicts.keys()
+        return {name for name in muted if is_planned_outage(mutes.apply(verdicts[name], self._started))}
+
+    def _announce_changes(self, confirmed: Mapping[str, Verdict]) -> dict[str, dict[str, Any]]:
+        """Mark the problems as reported. Return, for each node, the fields of `NodeReport` that say what is new."""
+        news = {name: self._stored.announce(verdict, self._rules.get(name)) for name, verdict in confirmed.items()}
+
+        changes = {}
+        for name, verdict in confirmed.items():
+            if verdict.blamed:  # it is reported together with its cause
+                has_new_problem, _ = news[verdict.blamed]
+                endings: dict[str, str] = {}
+            else:
+                has_new_problem, endings = news[name]
+            changes[name] = {
+                "changed": has_new_problem or bool(endings),
+                "ended": tuple(endings.values()),
+                "ended_keys": tuple(endings),
+            }
+        return changes
+
+    def _list_undamped_verdicts(self) -> dict[str, Verdict]:
+        """Return the verdicts of this run alone, with blame and mutes, and with that of the controller."""
+        verdicts, controller = self._assign_blame(self._damped_verdicts | self._undamped_verdicts)
+        if self._mutes:
+            verdicts = {name: self._mutes.apply(verdict, self._started) for name, verdict in verdicts.items()}
+        return verdicts | {health.CONTROLLER: controller}
+
+    def _assemble_report(
+        self, verdicts: Mapping[str, Verdict], changes: Mapping[str, dict[str, Any]]
+    ) -> health.CheckReport:
+        """Return the report, and mark its reboots as reported. `changes` has more fields for each `NodeReport`."""
+        nodes = tuple(self._build_node_report(name, verdicts[name], changes[name]) for name in self._exams)
+        controller = health.NodeReport(verdicts[health.CONTROLLER], **changes[health.CONTROLLER])
+        shows_controller = controller.changed or controller.verdict.state is not State.OK
+
+        reboots_of_nodes = ((node.verdict, node.parts.get("reboots", ())) for node in nodes)
+        recent_reboots = list_reboots(reboots_of_nodes, self._mutes)
+        # Every check marks the reboots as shown. A damped check also keeps its own record, and reports by that.
+        reboots = take_unreported(self._stored.shown_reboots, recent_reboots, self._started)
+        if self._damp:
+            reboots = take_unreported(self._stored.announced_reboots, recent_reboots, self._started)
+
+        return health.CheckReport(
+            self._started,
+            time.time() - self._started,
+            nodes,
+            controller if shows_controller else None,
+            reboots=tuple(reboots),
+        )
+
+    def _build_node_report(self, name: str, verdict: Verdict, change: Mapping[str, Any]) -> health.NodeReport:
+        exam = self._exams[name]
+        return health.NodeReport(
+            verdict,
+            exam.reach if exam else None,
+            self._metrics[name],
+            self._rules[name],
+            setup_error=exam.setup_error if exam else None,
+            parts=exam.sample.parts if exam and exam.sample else {},
+            **change,
+        )
+
+
+def _is_inconclusive(counters: Mapping[str, Any], previous_counters: Mapping[str, Any]) -> bool:
+    """Whether Prometheus has no new data about a node, so that this run cannot confirm anything.
+
+    The counter `scrape` identifies Prometheus's latest scrape of the node, and is 0 if there is none. Either the
+    previous run saw the same scrape, or this is the first run without one, as after a restart of Prometheus.
+    """
+    previous_scrape = previous_counters.get("scrape")
+    if not previous_scrape:
+        return False
+    return counters.get("scrape") in (0, previous_scrape)
+
+
+def _correct_clocks(exams: Mapping[str, Examination | None]) -> tuple[Mapping[str, Examination | None], float]:
+    """Make each node's metric `clock`, its offset in seconds, relative to the majority of the nodes.
+
+    Return the corrected examinations, and the seconds by which the controller's clock is behind that majority.
+    """
+    clocks = {}
+    for name, exam in exams.items():
+        if exam and exam.sample and not exam.node.local and "clock" in exam.sample.metrics:
+            clocks[name] = exam.sample.metrics["clock"]
+
+    skew = health.estimate_skew(clocks.values())
+    if not skew:
+        return exams, skew
+
+    corrected = dict(exams)
+    for name, clock in clocks.items():
+        exam = exams[name]
+        if exam and exam.sample:
+            metrics = {**exam.sample.metrics, "clock": clock - skew}
+            corrected[name] = replace(exam, sample=replace(exam.sample, metrics=metrics))
+    return corrected, skew
+
+
+def _is_silent(verdict: Verdict, exam: Examination | None) -> bool:
+    """Whether the node is down and answered neither ping nor TCP."""
+    return (
+        health.is_down(verdict)
+        and verdict.layer in (Layer.ICMP, Layer.TCP)
+        and exam is not None
+        and not exam.trips.received
+    )
+
+
+def _build_observation(
+    exam: Examination | None, now: float, posture: PostureDigest | None, metrics: Mapping[str, float]
+) -> health.Observation:
+    """Convert an examination to the input of `health.evaluate`. `posture` sums up the latest security scan."""
+    boot_clock = platform.read_boot_clock()
+    if exam is None:
+        return health.Observation(reach=Reach(now, pending=True), time=now, boot_clock=boot_clock)
+    parts = exam.sample.parts if exam.sample else {}
+    if posture and posture.worse:
+        parts = {**parts, "posture": posture.worse}
+    return health.Observation(
+        exam.reach,
+        metrics if exam.reach.up else None,
+        parts,
+        now,
+        setup=exam.setup_error is not None,
+        boot_clock=boot_clock,
+    )
+
+
+def _collect_metrics(exam: Examination | None, posture: PostureDigest | None) -> dict[str, float]:
+    """Return a node's metrics: those of its sample, of its pings, and of its latest security scan (`posture`)."""
+    if exam is None:
+        return {}
+    sampled_metrics = copy_metrics(exam.sample) if exam.sample else {}
+    metrics = sampled_metrics | trip_metrics(exam.trips)
+
+    # Old posture metrics must not hide that a node sends no samples.
+    if posture and exam.sample and exam.sample.metrics:
+        return {**metrics, **posture.metrics()}
+    return metrics
