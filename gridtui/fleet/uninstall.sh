@@ -11,23 +11,34 @@
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
 #   list_leftovers           print what remains of gridtui, as far as this account can see
 #
-# Each line of output is a word and a value. uninstall.py reads them.
+# Each line of output is a word and a value. uninstall.py reads them. It sends this file without comments and
+# indentation.
+#
+# The "login" is the account with which gridtui logs in. The "dedicated key" is the SSH key of gridtui's cron job and
+# background monitor. The playbook `base` sets up the account that runs jobs.
+
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 export LC_ALL PATH
 
 STATE=/var/lib/gridtui
+# One directory for each applied playbook, which records what its undo has to restore.
 RECORDS=$STATE/record
 BACKUPS=/var/backups/gridtui
+# The files of the latest `gridtui updates --apply`.
 UPGRADE=/var/lib/gridtui-upgrade
 PROVISION_LOCK=/run/gridtui-provision.lock
 
+# fail MESSAGE
+# Print the message as an error, and end the script.
 fail() {
-    echo "$1" >&2
+    local message="$1"
+    echo "$message" >&2
     exit 1
 }
 
-# The files of no playbook, and those that an undo may leave. Anything else in $STATE is not ours to delete.
+# Print the paths of gridtui's own files that exist: those that belong to no playbook, and those that an undo may leave.
+# Anything else in $STATE is not ours to delete.
 list_own_files() {
     local path
     for path in \
@@ -41,19 +52,33 @@ list_own_files() {
     done
 }
 
+# Print those of gridtui's directories that exist and are empty.
 list_empty_directories() {
     find "$RECORDS" "$STATE" /etc/gridtui -maxdepth 0 -type d -empty 2>/dev/null
 }
 
-# Prints the interface through which this login has come.
+# Print `interface NAME` for the network interface through which this SSH login has come.
 find_interface() {
     local address
+    # SSH_CONNECTION is `CLIENT_ADDRESS CLIENT_PORT SERVER_ADDRESS SERVER_PORT`.
     address=$(echo "${SSH_CONNECTION-}" | cut -d ' ' -f 3)
     if [ -n "$address" ]; then
-        ip -o address show to "${address%\%*}" 2>/dev/null | awk '{ print "interface", $2; exit }'
+        # Remove the zone from an IPv6 address such as fe80::1%eth0.
+        address=${address%\%*}
+        # A line of `ip -o` begins with `2: eth0`.
+        ip -o address show to "$address" 2>/dev/null | awk '{
+            print "interface", $2
+            exit
+        }'
     fi
 }
 
+# inspect_login JOB_USER
+# Print `login NAME`, and those of these lines that apply:
+#   job_user NAME      the account JOB_USER exists; the argument may be empty
+#   needs_root yes     gridtui has files that only root can remove
+#   shared_home NAME   the login's home is on a network file system
+#   interface NAME     the login has come through this interface
 inspect_login() {
     local job_user="$1"
     echo "login $(id -un)"
@@ -69,50 +94,72 @@ inspect_login() {
     find_interface
 }
 
+# is_home_shared HOME
+# Succeed if the directory is on a network file system. The timeout is for one that hangs.
 is_home_shared() {
-    timeout 5 stat -f -c %T -- "$1" 2>/dev/null | grep -qE '^(nfs|cifs|smb|ceph|lustre|gpfs|afs|fuse)'
+    local home="$1"
+    # `stat -f -c %T` prints the type of the file system.
+    timeout 5 stat -f -c %T -- "$home" 2>/dev/null | grep -qE '^(nfs|cifs|smb|ceph|lustre|gpfs|afs|fuse)'
 }
 
+# find_home ACCOUNT
+# Print the account's home directory, which is the sixth field of its entry in passwd(5).
 find_home() {
-    getent passwd "$1" | cut -d : -f 6
+    local account="$1"
+    getent passwd "$account" | cut -d : -f 6
 }
 
+# Print `playbook NAME` for each playbook that is applied, which means that it has a directory in $RECORDS.
 inspect_records() {
     local record
     for record in "$RECORDS"/*/; do
         if [ -d "$record" ]; then
+            # Remove the final slash, and then everything up to the last remaining one.
             record=${record%/}
             echo "playbook ${record##*/}"
         fi
     done
 }
 
-# As in the role `record`: can the home move to the backups?
-is_home_movable() { # account, home
-    if [ -L "$2" ] || [ "$(timeout 5 stat -c %U -- "$2")" != "$1" ]; then
+# is_home_movable ACCOUNT HOME
+# Succeed if the undo of `base` can move the home to the backups. The role `record` decides this in the same way.
+is_home_movable() {
+    local account="$1" home="$2"
+    # It must not be a link, and the account must own it.
+    if [ -L "$home" ] || [ "$(timeout 5 stat -c %U -- "$home")" != "$account" ]; then
         return 1
     fi
-    if grep -qF -e " $2 " -e " $2/" /proc/mounts; then
+    # No file system may be mounted on it, or below it.
+    if grep -qF -e " $home " -e " $home/" /proc/mounts; then
         return 1
     fi
-    stat -f -c %T -- "$2" | grep -qE '^(ext[234]|xfs|btrfs|bcachefs|zfs|f2fs|tmpfs|overlay)'
+    # The type of its file system must be a local one.
+    stat -f -c %T -- "$home" | grep -qE '^(ext[234]|xfs|btrfs|bcachefs|zfs|f2fs|tmpfs|overlay)'
 }
 
-# Prints why an account must stay, if it must. The next new user would get its uid, and with it a home that remains.
+# explain_needed_account ACCOUNT
+# Print why an account must stay, or nothing if it can be removed:
+#   fixed_home ACCOUNT     its home would remain, and the next new user would get its uid, and with it that home
+#   shared_group ACCOUNT   its group has further members
 explain_needed_account() {
     local account="$1"
     local home
     home=$(find_home "$account")
     if [ -e "$home" ] && ! is_home_movable "$account" "$home"; then
         echo "fixed_home $account"
-    elif [ -n "$(getent group "$account" | cut -d : -f 4)" ]; then
+    elif [ -n "$(getent group "$account" | cut -d : -f 4)" ]; then # the fourth field lists the members
         echo "shared_group $account"
     fi
 } 2>/dev/null
 
-# The account that the playbook `base` has set up for jobs, and those that it has created.
+# Print what the playbook `base` has recorded about accounts:
+#   grid_user NAME     the account that it has set up for jobs
+#   account NAME       each account that it has created, and that still exists
+#   shared_home NAME   each of those whose home is on a network file system
+# The lines of explain_needed_account are among them.
 inspect_accounts() {
     local account
+    # Turn the line `user NAME` into `grid_user NAME`.
     sed -n 's/^user /grid_user /p' "$RECORDS/base/manages" 2>/dev/null
     if [ ! -f "$RECORDS/base/users" ]; then
         return
@@ -128,12 +175,23 @@ inspect_accounts() {
     done <"$RECORDS/base/users"
 }
 
+# Print `armed ID` if a playbook's change waits for its confirmation, or is being rolled back.
+# The program $STATE/guard rolls back changes that nobody confirms. Its `status` prints one line for each change.
 find_armed_change() {
     if [ -x "$STATE/guard" ]; then
-        "$STATE/guard" status | awk '$3 == "armed" || $3 == "rolling-back" { print "armed", $1; exit }'
+        "$STATE/guard" status | awk '
+            {
+                change = $1
+                state = $3
+            }
+            state == "armed" || state == "rolling-back" {
+                print "armed", change
+                exit
+            }'
     fi
 }
 
+# Succeed if an upgrade of packages is running: it began in this boot, has no outcome yet, and its process is alive.
 is_upgrading() {
     local pid
     if [ -e "$UPGRADE/outcome" ] || [ ! -e /run/gridtui-upgrade ] || [ ! -r "$UPGRADE/owner" ]; then
@@ -143,12 +201,40 @@ is_upgrading() {
     kill -0 "$pid" 2>/dev/null
 }
 
+# Succeed if `gridtui provision` is running, which means that its lock cannot be taken.
 is_provisioning() {
-    [ -e "$PROVISION_LOCK" ] && command -v flock >/dev/null && ! flock -n "$PROVISION_LOCK" true
+    [ -e "$PROVISION_LOCK" ] || return 1
+    command -v flock >/dev/null || return
+    ! flock -n "$PROVISION_LOCK" true
 }
 
-inspect_system() {
+# Print `person NAME` for each person whom the playbook `users` manages.
+list_people() {
+    # The names are the keys on the second level of the file, in lines such as `  "ann": {`.
+    sed -n 's/^  "\(.*\)": {.*/person \1/p' "$STATE/users.json" 2>/dev/null
+}
+
+# Print `mesh_interface NAME` if the playbook `mesh` has set up its encrypted network.
+find_mesh_interface() {
+    # The settings have a line INTERFACE="NAME".
+    sed -n 's/^INTERFACE="\(.*\)"$/mesh_interface \1/p' /etc/gridtui/mesh/settings 2>/dev/null
+}
+
+# Print `own_playbook NAME` for each file in $STATE/applied. Every successful playbook leaves one, also the user's own.
+list_applied_playbooks() {
     local path
+    for path in "$STATE"/applied/*; do
+        if [ -f "$path" ]; then
+            # The name is the part after the last slash.
+            echo "own_playbook ${path##*/}"
+        fi
+    done
+}
+
+# Print everything that the plan needs from root. Besides the lines of the functions that it calls, these are:
+#   running WHAT   another change of gridtui is running
+#   file PATH      a file or empty directory that the uninstall removes
+inspect_system() {
     inspect_records
     inspect_accounts
     find_armed_change
@@ -158,23 +244,26 @@ inspect_system() {
     if is_provisioning; then
         echo 'running gridtui provision'
     fi
-    # The names are the keys on the second level of the file.
-    sed -n 's/^  "\(.*\)": {.*/person \1/p' "$STATE/users.json" 2>/dev/null
-    sed -n 's/^INTERFACE="\(.*\)"$/mesh_interface \1/p' /etc/gridtui/mesh/settings 2>/dev/null
-    for path in "$STATE"/applied/*; do
-        if [ -f "$path" ]; then
-            echo "own_playbook ${path##*/}"
-        fi
-    done
-    { list_own_files; list_empty_directories; } | sed 's/^/file /'
+    list_people
+    find_mesh_interface
+    list_applied_playbooks
+    {
+        list_own_files
+        list_empty_directories
+    } | sed 's/^/file /'
 }
 
+# has_key KEY
+# Print `key yes` if this account accepts the public key.
 has_key() {
-    if grep -qaF -- "$1" "$HOME/.ssh/authorized_keys" 2>/dev/null; then
+    local key="$1"
+    if grep -qaF -- "$key" "$HOME/.ssh/authorized_keys" 2>/dev/null; then
         echo 'key yes'
     fi
 }
 
+# run_as ACCOUNT
+# Run the script in $payload as the account, with only HOME and PATH set. uninstall.py sets $payload before this file.
 run_as() {
     local account="$1"
     cd / || exit
@@ -182,29 +271,48 @@ run_as() {
     printf '%s\n' "$payload" | runuser -u "$account" -- env -i "HOME=$(find_home "$account")" "PATH=$PATH" /bin/sh
 }
 
-# Prints the sessions of the job runner's helpers, which the cleanup ends.
-list_runner_sessions() { # account
-    local arguments
-    local pid
-    local session
-    ps -ww -u "$1" -o pid=,sid=,args= | while read -r pid session arguments; do
+# list_runner_sessions ACCOUNT
+# Print the session id of each of the account's processes that belongs to the job runner, gridtui's script that starts
+# jobs. The cleanup ends those. They work in one of the runner's directories, or have one in their command line.
+list_runner_sessions() {
+    local account="$1"
+    local arguments pid session
+    ps -ww -u "$account" -o pid=,sid=,args= | while read -r pid session arguments; do
         case "$arguments $(readlink "/proc/$pid/cwd")" in
             */gridtui/jobs/runner-* | */gridtui/jobs/run/*) echo "$session" ;;
         esac
     done
 } 2>/dev/null
 
-# Prints the processes that would keep `base` from removing an account, unless they end within seconds.
+# list_blocking_processes ACCOUNT
+# Print the processes that now keep `base` from removing the account, as `login sshd (PID)` or `process NAME (PID)`.
+list_blocking_processes() {
+    local account="$1"
+    # xargs joins the ids of the runner's sessions with spaces.
+    ps -u "$account" -o stat=,sid=,pid=,comm= | awk -v runner_ids=" $(list_runner_sessions "$account" | xargs) " '
+        {
+            state = $1
+            session = $2
+            pid = $3
+            name = $4
+        }
+        # Skip zombies, and the processes of the job runner.
+        state ~ /^Z/ || index(runner_ids, " " session " ") { next }
+        # Skip the background programs that systemd and Podman start for any account.
+        / (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$/ { next }
+        {
+            kind = (name ~ /^sshd/) ? "login" : "process"
+            print kind, name, "(" pid ")"
+        }'
+}
+
+# list_processes ACCOUNT
+# Like list_blocking_processes, but look up to five times, a second apart. Print nothing if they end in that time.
 list_processes() {
     local account="$1"
     local processes
     for _ in 1 2 3 4 5; do
-        processes=$(
-            ps -u "$account" -o stat=,sid=,pid=,comm= | awk -v ours=" $(list_runner_sessions "$account" | xargs) " '
-                $1 ~ /^Z/ || index(ours, " " $2 " ") { next }
-                / (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$/ { next }
-                { print ($4 ~ /^sshd/ ? "login" : "process"), $4, "(" $3 ")" }'
-        )
+        processes=$(list_blocking_processes "$account")
         if [ -z "$processes" ]; then
             return
         fi
@@ -213,8 +321,9 @@ list_processes() {
     echo "$processes"
 }
 
-# The undo removes only the accounts that its record lists.
-prepare() {
+# Rewrite the list of accounts that `base` has recorded, without those that must stay.
+# Its undo removes only the accounts that are listed there.
+spare_needed_accounts() {
     local account
     local users="$RECORDS/base/users"
     if [ ! -f "$users" ]; then
@@ -225,11 +334,13 @@ prepare() {
             echo "$account" || exit
         fi
     done <"$users" >"$users.new" || exit
-    # The time of the record tells which files have been edited since.
-    touch -r "$users" "$users.new" && mv "$users.new" "$users"
+    # Keep the record's modification time, because the undo compares it to find the files that were edited since.
+    touch -r "$users" "$users.new" || return
+    mv "$users.new" "$users"
 }
 
-remove() {
+# Remove gridtui's own files, and its directories if they are then empty. Fail if another change is under way.
+remove_own_files() {
     if [ -n "$(find_armed_change)" ] || is_upgrading || is_provisioning; then
         fail 'another change has started on it; fix: repeat this command when that has ended'
     fi
@@ -238,37 +349,49 @@ remove() {
     return 0
 }
 
+# Print this account's home. As root, also print the homes of all local accounts, except those of system services.
 list_homes() {
     if [ "$(id -u)" = 0 ]; then
+        # The third field of passwd(5) is the uid, and the sixth is the home. People's uids begin at 1000.
         awk -F : '$3 == 0 || $3 >= 1000 { print $6 }' /etc/passwd
     fi
     echo "$HOME"
 }
 
-# Prints the files that ended jobs have left, in any home.
+# Print `result PATH` for each directory in which an ended job has left files that nobody has fetched, in any home.
 list_results() {
     local home
     list_homes | sort -u | while read -r home; do
+        # Such a directory is named after the job's attempt, in four parts with dots between them.
+        # It does not count if it contains a file `forgotten`.
         timeout 5 find "$home/.local/state/gridtui/jobs/kept" -mindepth 1 -maxdepth 1 -type d -name '*.*.*.*' \
             ! -exec test -e '{}/forgotten' ';' -print
     done 2>/dev/null | sed 's/^/result /'
 }
 
+# list_home_leftovers HOME
+# Print what remains of gridtui in one home: its state directory, and a dedicated key. The timeouts are for a network
+# file system that hangs.
 list_home_leftovers() {
     local home="$1"
     if timeout 5 test -e "$home/.local/state/gridtui"; then
         echo "$home/.local/state/gridtui"
     fi
+    # The line of a dedicated key ends with `gridtui-service`. It does not count if it begins with `#`.
     if timeout 5 grep -qs '^[^#].* gridtui-service$' "$home/.ssh/authorized_keys"; then
         echo "a dedicated key of gridtui in $home/.ssh/authorized_keys"
     fi
 }
 
+# Print `left WHAT` for everything that remains of gridtui, as far as this account can see.
 list_leftovers() {
     local home
     {
-        find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 ! -path "$RECORDS"
+        # The entries of gridtui's own directories.
+        find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 \
+            ! -path "$RECORDS"
         find /var/lib -maxdepth 1 -name 'gridtui-*'
+        # Other files and directories with gridtui in their names, without the contents of such directories.
         find /etc /usr/libexec /usr/local/sbin -xdev -path /etc/gridtui -prune -o -name '*gridtui*' -print -prune
         list_homes | sort -u | while read -r home; do
             list_home_leftovers "$home"
@@ -279,9 +402,10 @@ list_leftovers() {
 verb=$2
 shift 2
 case $verb in
-    inspect_login | inspect_system | has_key | run_as | list_processes | list_results | \
-        prepare | remove | list_leftovers)
+    inspect_login | inspect_system | has_key | run_as | list_processes | list_results | list_leftovers)
         "$verb" "$@"
         ;;
+    prepare) spare_needed_accounts ;;
+    remove) remove_own_files ;;
     *) fail "unknown verb $verb" ;;
 esac
