@@ -1,12 +1,15 @@
 """The Python API (docs/reference/python.md), and the interface of the front ends.
 
-core                          `FleetCore` creates the objects below and those of `nodes`, `ops` and `jobs`; the front ends use them
-queries, changes              what has an engine of its own; `check` and `gpus` are the two large queries
-upkeep                        health checks, drains and playbooks, for the operations of `ops`
-uninstall                     the one operation that needs both the job queue and the playbooks
-grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
-interface, sync, chores       `Fleet` and `SyncFleet`, the adapters for programs of the first releases
-executor, joblib              Python functions as jobs
+core                     `FleetCore` creates the objects below, and those of `nodes`, `ops` and `jobs`.
+                         The front ends use them.
+queries, changes         The questions and changes that have their own code to run on many nodes.
+check, gpus              The two large queries. `check_report` and `check_state` are parts of `check`.
+upkeep                   Health checks, drains and playbooks, for the operations of `ops`.
+uninstall                The one operation that needs both the job queue and the playbooks.
+grid, job, results       `connect_async`. `conversions` builds its results.
+blocking, loop           `connect`, which runs the former in a thread.
+interface, sync, chores  `Fleet` and `SyncFleet`, the adapters for programs of the first releases.
+executor, joblib         Python functions as jobs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The API for scripts and notebooks: `gridtui.connect`. It has the methods of `grid.py` and `job.py` as blocking calls."""
+"""The API for scripts and notebooks: `gridtui.connect`.
+
+It has the methods of `grid.py` and `job.py` as blocking calls.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +27,11 @@ class Job(Proxy):
     """A job, or an array whose elements are `job[index]`. It starts only while something dispatches, as `wait` does."""
 
     def __init__(self, thread: LoopThread, job: AsyncJob) -> None:
-        """Use `submit` or `job`."""
+        """Wrap a job that lives in `thread`. Programs use `submit` or `job` instead."""
         super().__init__(thread, lambda: job)
         self._job = job
         self.id = job.id
-        """As `gridtui job` takes it: `12`, or `12.7` in an array."""
+        """The id in the form that `gridtui job` takes: `12`, or `12.7` in an array."""
 
     @property
     def state(self) -> str:
@@ -41,7 +44,8 @@ class Job(Proxy):
     __iter__ = None  # as in `AsyncJob`
 
     def __repr__(self) -> str:
-        return f"<Job {self._describe() if self._thread.can_wait else self.id}>"
+        text = self._describe() if self._thread.can_wait else self.id
+        return f"<Job {text}>"
 
     _describe = plain(AsyncJob._describe)
     wait = blocking(AsyncJob.wait)
@@ -52,11 +56,12 @@ class Job(Proxy):
 class NodeGroup(Proxy):
     """Some nodes. Any thread may call its methods, except from within `on_event`. Ctrl-C stops what runs on the nodes.
 
-    A node that fails is in the results. Errors are raised only for invalid arguments, in read-only mode, or for unusable state files.
+    A node that fails is in the results. Errors are raised only for invalid arguments, in read-only mode, or for
+    unusable state files.
     """
 
     def __init__(self, thread: LoopThread, group: AsyncNodeGroup) -> None:
-        """Use `on`."""
+        """Wrap a group that lives in `thread`. Programs use `on` instead."""
         super().__init__(thread, lambda: group)
         self._group = group
 
@@ -92,26 +97,40 @@ class NodeGroup(Proxy):
     mutes = blocking(AsyncNodeGroup.mutes)
 
     def submit(self, command: str, **options: object) -> Job:
-        """Queue a job for any of these nodes. `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`."""
-        return Job(self._thread, self._thread.run(lambda: self._group.submit(command, **options)))
+        """Queue a job for any of these nodes.
+
+        `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`.
+        """
+        job = self._thread.run(lambda: self._group.submit(command, **options))
+        return Job(self._thread, job)
 
 
 class Grid(NodeGroup):
-    """All nodes of an inventory. It connects to a node when an operation needs it, and keeps the connection until `close`."""
+    """All nodes of an inventory.
+
+    It connects to a node when an operation needs it, and keeps the connection until `close`.
+    """
 
     def __init__(self, thread: LoopThread, grid: AsyncGrid) -> None:
-        """Use `connect`."""
+        """Wrap a grid that lives in `thread`. Programs use `connect` instead."""
         super().__init__(thread, grid)
         self._grid = grid
         self.warnings = grid.warnings
         """What may be wrong in the inventory, one line each."""
 
     def on(self, nodes: Nodes = "", *, exclude: Nodes = "") -> NodeGroup:
-        """Select nodes, as in `on("@web", exclude="web3")` or `on(results.failed)`. Raises SelectionError if there are none."""
-        return NodeGroup(self._thread, self._thread.run(lambda: self._grid.on(nodes, exclude=exclude)))
+        """Select nodes, as in `on("@web", exclude="web3")` or `on(results.failed)`.
+
+        Raises SelectionError if there are none.
+        """
+        group = self._thread.run(lambda: self._grid.on(nodes, exclude=exclude))
+        return NodeGroup(self._thread, group)
 
     def job(self, id: int | str) -> Job:
-        """Return a job that any process has submitted: `12`, or `"12.7"` in an array. Raises UsageError if it is unknown."""
+        """Return a job that any process has submitted: `12`, or `"12.7"` in an array.
+
+        Raises UsageError if it is unknown.
+        """
         return Job(self._thread, self._thread.call(lambda: self._grid.job(id)))
 
     def close(self) -> None:

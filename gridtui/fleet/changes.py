@@ -1,4 +1,10 @@
-"""The changes that have engines of their own: commands, transfers, playbooks and provisioning. Each passes the gate."""
+"""The changes that have their own code to run on many nodes: commands, transfers, playbooks and provisioning.
+
+Each change first passes the gate (`ChangeGate`), which refuses it in read-only mode. The gate returns a permit, which
+supplies sudo passwords and records the change in the audit log.
+
+A "guarded" change of a playbook is one that the node rolls back by itself, unless it is confirmed in time.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +45,11 @@ _Outcome = TypeVar("_Outcome", bound="ExecResult | TransferResult | ProvisionOut
 
 
 class Changes:
-    """Nodes are selected as in `Queries`. `on_result` gets each node's result, and `stop` ends a run early."""
+    """Changes the nodes of one inventory.
+
+    `where` selects nodes, and `exclude` leaves some out. `names` overrides both. `on_result` gets each node's result,
+    and `stop` ends a run early.
+    """
 
     def __init__(
         self,
@@ -93,25 +103,27 @@ class Changes:
                 ask=permit.ask_sudo,
                 stop=stop,
             )
-            what = f"sudo {task.command}" if task.sudo else task.command
-            return await _audit(permit, "exec", what, nodes, run.finish)
+            description = f"sudo {task.command}" if task.sudo else task.command
+            return await _run_audited(permit, "exec", description, nodes, run.finish)
 
     async def signal(
         self, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
     ) -> SignalResult:
-        """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process from `top`, and log the result. Raises UsageError.
+        """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process from `top`, and log the result.
+
+        Raises UsageError.
 
         A process that has reused the pid is never signalled. `ask` prompts for the sudo password.
         """
         from ..ops.processes import SignalProcess
 
         outcomes = await self._get_executor().run(SignalProcess(process, signal, sudo=sudo), [name], ask=ask)
-        done = outcomes[name].require_value()
+        result = outcomes[name].require_value()
         through = " through sudo" if sudo else ""
         if self._live.monitor:
-            text = f"SIG{signal} to {process.pid} {process.name} of {process.user}{through}: {done.text}"
+            text = f"SIG{signal} to {process.pid} {process.name} of {process.user}{through}: {result.text}"
             self._live.monitor.emit(MessageLogged(time.time(), name, text))
-        return done
+        return result
 
     async def push(
         self,
@@ -133,8 +145,8 @@ class Changes:
     ) -> dict[str, TransferResult]:
         """Copy files to or from the selected nodes. Raises SelectionError or UsageError.
 
-        `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a line when the topology
-        changes. `ask` prompts for the sudo password.
+        `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a
+        line when the topology changes. `ask` prompts for the sudo password.
         """
         from ..push import FANOUT, Direction, SftpMode, TransferRun
         from ..push.run import create_masters
@@ -147,28 +159,28 @@ class Changes:
         if plan.options.sudo:
             nodes = await permit.unlock(nodes)
 
-        async def send_via_peers() -> dict[str, TransferResult]:
+        async def send_via_peers(stack: AsyncExitStack) -> dict[str, TransferResult]:
             from ..push.peers import broadcast
 
             pool = await stack.enter_async_context(self._access.hold_connections())
-            ssh = self._access.settings.ssh
-            done = await broadcast(
+            results = await broadcast(
                 plan,
                 nodes,
                 pool,
-                ssh,
+                self._access.settings.ssh,
                 on_progress,
                 on_result=on_result,
                 on_notice=on_notice,
                 stop=stop,
                 timeout=timeout,
             )
-            return {outcome.node: outcome for outcome in done}
+            return {result.node: result for result in results}
 
-        what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
+        description = _describe_transfer(plan)
         async with AsyncExitStack() as stack:
             if via_peers:
-                return await _audit(permit, "push", what, nodes, send_via_peers)
+                return await _run_audited(permit, "push", description, nodes, lambda: send_via_peers(stack))
+
             masters = await stack.enter_async_context(create_masters(plan, self._access.settings.ssh, self._access.ask))
             run = TransferRun(
                 plan,
@@ -185,10 +197,12 @@ class Changes:
                 stop=stop,
                 _masters=masters,
             )
-            return await _audit(permit, "push", what, nodes, run.finish, masters)
+            return await _run_audited(permit, "push", description, nodes, run.finish, masters)
 
     def shell(self, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
-        """Return the arguments for an interactive shell or `command` on a node. Raises KeyError, ResolveError or UsageError.
+        """Return the arguments for an interactive shell or `command` on a node.
+
+        Raises KeyError, ResolveError or UsageError.
 
         Uses the system's `ssh` with gridtui's route, identity and host keys, or the local shell. May read files.
         """
@@ -196,8 +210,12 @@ class Changes:
 
         self._gate.admit()
         node = self._access.nodes[name]
-        argv = system.session_argv(node.for_jobs() if job_login else node, self._access.settings.ssh, command)
-        self._gate.get_audit().add_shell(name, "inside a job" if job_login else command or "login shell")
+        description = command or "login shell"
+        if job_login:
+            node = node.for_jobs()
+            description = "inside a job"
+        argv = system.session_argv(node, self._access.settings.ssh, command)
+        self._gate.get_audit().add_shell(name, description)
         return argv
 
     async def playbook(
@@ -222,9 +240,7 @@ class Changes:
         """
         from ..playbooks import PlaybookNotice, PlaybookRun
 
-        if self._access.prometheus and not self._access.inventory.sources:
-            fix = f"fix: gridtui --source prometheus={self._access.prometheus.url} inventory import > inventory.yaml"
-            raise UsageError("cannot run playbooks without an inventory file", hint=fix)
+        self._require_inventory_file()
         forced_task = await _find_forced_task(plan)
         permit = self._admit_playbook(plan, forced_task, ask)
         if forced_task and on_progress:
@@ -232,6 +248,7 @@ class Changes:
             on_progress(PlaybookNotice(clean(text), alarm=True))
         if not plan.check:
             on_result = self._with_refresh(on_result)
+
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         run = PlaybookRun(
             plan,
@@ -251,21 +268,24 @@ class Changes:
         )
         if plan.undo and not plan.check:
             _forget_provisioning(nodes, [playbook.name for playbook in plan.playbooks])
-        # The values of variables may be secrets.
-        words = [
-            *(playbook.name for playbook in plan.playbooks),
-            *["--undo"] * plan.undo,
-            *(f"-e {name}" for name in plan.extra),
-        ]
-        if forced_task:
-            words.append("--dry-run (has check_mode: false)")
-        async with permit.record("playbook", " ".join(words), nodes, witness=not plan.check) as statuses:
+
+        description = _describe_playbook_run(plan, forced_task)
+        async with permit.record("playbook", description, nodes, witness=not plan.check) as statuses:
             result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
             return replace(result, forced_task=forced_task)
 
+    def _require_inventory_file(self) -> None:
+        """Raise UsageError if the nodes come only from Prometheus, because Ansible needs an inventory."""
+        if self._access.prometheus and not self._access.inventory.sources:
+            fix = f"fix: gridtui --source prometheus={self._access.prometheus.url} inventory import > inventory.yaml"
+            raise UsageError("cannot run playbooks without an inventory file", hint=fix)
+
     def _admit_playbook(self, plan: PlaybookPlan, forced_task: str, ask: SecretPrompt | None) -> Permit:
-        """A dry run counts as a change if some of its tasks run for real."""
+        """Pass the gate with a playbook run. Raises UsageError in read-only mode, except for a harmless dry run.
+
+        A dry run counts as a change if it has a `forced_task`, which runs for real.
+        """
         if not forced_task:
             return self._gate.admit(is_change=not plan.check, ask=ask)
         try:
@@ -280,7 +300,9 @@ class Changes:
 
         if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
             return None
-        return self._get_jobs().drained if queue_exists() and self._get_jobs().has_active_jobs() else None
+        if queue_exists() and self._get_jobs().has_active_jobs():
+            return self._get_jobs().drained
+        return None
 
     async def confirm_playbook(
         self,
@@ -291,11 +313,13 @@ class Changes:
         password: str | None = None,
         on_progress: PlaybookCallback | None = None,
     ) -> dict[str, GuardResult]:
-        """Confirm a run's guarded changes through a new login to each node. `run` is an id or prefix; the default is the last run.
+        """Confirm a run's guarded changes through a new login to each node.
+
+        `run` is an id or prefix; the default is the last run.
 
         Raises SelectionError, StateError, or UsageError for a run that is unknown, unguarded or on other nodes.
         """
-        return await self._decide("confirm", run, where, exclude, password, on_progress)
+        return await self._confirm_or_roll_back("confirm", run, where, exclude, password, on_progress)
 
     async def rollback_playbook(
         self,
@@ -307,11 +331,11 @@ class Changes:
         on_progress: PlaybookCallback | None = None,
     ) -> dict[str, GuardResult]:
         """Roll back a run's guarded changes, even if they were confirmed. Raises like `confirm_playbook`."""
-        results = await self._decide("rollback", run, where, exclude, password, on_progress)
+        results = await self._confirm_or_roll_back("rollback", run, where, exclude, password, on_progress)
         self._live.refresh(results)
         return results
 
-    async def _decide(
+    async def _confirm_or_roll_back(
         self,
         verb: str,
         run: str,
@@ -320,28 +344,37 @@ class Changes:
         password: str | None,
         on_progress: PlaybookCallback | None,
     ) -> dict[str, GuardResult]:
+        """Confirm or roll back the guarded changes of a stored playbook run. `verb` is `confirm` or `rollback`."""
         from ..playbooks import artefacts, guard
         from ..playbooks.guard import GuardAccess
 
         permit = self._gate.admit()
         stored = artefacts.find_guarded(run)
-        chosen = await self._selector.choose(where, exclude) if where or exclude else list(self._access.nodes)
+        chosen = list(self._access.nodes)
+        if where or exclude:
+            chosen = await self._selector.choose(where, exclude)
         nodes = [self._access.nodes[name] for name in chosen if name in stored.nodes]
         if not nodes:
             raise UsageError(
                 f"run {stored.run} was on none of the selected nodes, so nothing was changed",
                 hint=f"find the run with `gridtui playbook runs`, and give its id to `playbook {verb}`",
             )
+
         if password is None and self._access.ask_sudo:
             password = await self._access.find_sudo_password(nodes)
         if verb == "rollback":
             _forget_provisioning(nodes, stored.playbooks)
-        async with permit.record("playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes) as statuses:
+
+        playbook_names = ", ".join(stored.playbooks)
+        async with permit.record("playbook", f"{verb} {playbook_names} ({stored.run})", nodes) as statuses:
             access = GuardAccess(self._access.settings.ssh, password, self._access.ask)
             results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
             statuses.update((name, result.status) for name, result in results.items())
-        for name in chosen if where else ():
-            results.setdefault(name, guard.GuardResult(name, guard.GuardVerdict.UNCHANGED, f"not in run {stored.run}"))
+
+        if where:  # the user has named nodes, so report those too on which the run did not take place
+            for name in chosen:
+                unchanged = guard.GuardResult(name, guard.GuardVerdict.UNCHANGED, f"not in run {stored.run}")
+                results.setdefault(name, unchanged)
         return results
 
     async def provision(
@@ -357,7 +390,9 @@ class Changes:
         stop: Stop | None = None,
         confirm_losses: ConfirmLosses | None = None,
     ) -> dict[str, ProvisionOutcome]:
-        """Provision the selected nodes; idempotent. `confirm_host_keys` asks the user to confirm all unknown host keys at once.
+        """Provision the selected nodes; idempotent.
+
+        `confirm_host_keys` asks the user to confirm all unknown host keys at once.
 
         `confirm_losses` sees what hardening would take away, and can decline.
 
@@ -379,8 +414,8 @@ class Changes:
             stop=stop,
             confirm_losses=confirm_losses,
         )
-        what = f"profile {plan.profile or 'default'}"
-        return await _audit(permit, "provision", what, nodes, run.finish)
+        profile = plan.profile or "default"
+        return await _run_audited(permit, "provision", f"profile {profile}", nodes, run.finish)
 
     async def run_as_job_user(self, task: Task, where: str) -> Mapping[str, ExecResult]:
         """Run a command as the job login on all candidates of a selection."""
@@ -391,9 +426,11 @@ class Changes:
         nodes = [self._access.nodes[name].for_jobs() for name in names]
         async with self._access.hold_connections() as pool:
             run = ExecRun(task, nodes, pool, ExecPlan())
-            return await _audit(permit, "job", "prepare a Python environment", nodes, run.finish)
+            return await _run_audited(permit, "job", "prepare a Python environment", nodes, run.finish)
 
     def _with_refresh(self, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
+        """Return a callback that makes the monitor sample the changed node again, and then calls `on_result`."""
+
         def refresh(result: _Result) -> None:
             self._live.refresh([result.node])
             if on_result:
@@ -402,21 +439,44 @@ class Changes:
         return refresh
 
 
-async def _audit(
+async def _run_audited(
     permit: Permit,
     kind: str,
-    what: str,
+    description: str,
     nodes: Sequence[Node],
     change: Callable[[], Awaitable[dict[str, _Outcome]]],
     masters: ControlMasters | None = None,
 ) -> dict[str, _Outcome]:
-    async with permit.record(kind, what, nodes, masters=masters) as statuses:
+    """Run `change`, and record it in the audit log with each node's status. Return its results."""
+    async with permit.record(kind, description, nodes, masters=masters) as statuses:
         results = await change()
         statuses.update((name, result.status) for name, result in results.items())
         return results
 
 
+def _describe_transfer(plan: TransferPlan) -> str:
+    """Return the text for the audit log, such as `site/ → /srv/www/ (--delete)`."""
+    sources = " ".join(plan.sources)
+    text = f"{sources} → {plan.destination}"
+    return f"{text} (--delete)" if plan.options.delete else text
+
+
+def _describe_playbook_run(plan: PlaybookPlan, forced_task: str) -> str:
+    """Return the text for the audit log, such as `firewall --undo -e ports`."""
+    words = [playbook.name for playbook in plan.playbooks]
+    if plan.undo:
+        words.append("--undo")
+    words += [f"-e {name}" for name in plan.extra]  # without the values, which may be secrets
+    if forced_task:
+        words.append("--dry-run (has check_mode: false)")
+    return " ".join(words)
+
+
 async def _find_forced_task(plan: PlaybookPlan) -> str:
+    """Name a task that would run for real in this dry run, because it has `check_mode: false`.
+
+    Return "" if there is none, or if the plan is no dry run.
+    """
     from ..playbooks import analysis, catalogue
 
     if not plan.check:
@@ -425,9 +485,13 @@ async def _find_forced_task(plan: PlaybookPlan) -> str:
 
 
 def _apply_login(node: Node, plan: PlaybookPlan) -> Node:
-    """As in Ansible, `-e` overrides the inventory, and the inventory overrides `--user`."""
-    is_unnamed = plan.user and node.vars.keys().isdisjoint(("ansible_user", "ansible_ssh_user"))
-    return inventories.override_login(replace(node, user=plan.user) if is_unnamed else node, plan.extra)
+    """Return the node with the login that the playbook run uses.
+
+    As in Ansible, `-e` overrides the inventory, and the inventory overrides `--user`.
+    """
+    if plan.user and "ansible_user" not in node.vars and "ansible_ssh_user" not in node.vars:
+        node = replace(node, user=plan.user)
+    return inventories.override_login(node, plan.extra)
 
 
 def _forget_provisioning(nodes: Iterable[Node], playbooks: Sequence[str]) -> None:

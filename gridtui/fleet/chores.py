@@ -1,4 +1,7 @@
-"""`Fleet.updates` and `Fleet.reboots`, for programs of release 0.4. They only adapt the operations, and get no new members."""
+"""`Fleet.updates` and `Fleet.reboots`, for programs that were written for release 0.4.
+
+They only adapt the operations of `gridtui.ops`, and get no new members.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,8 @@ View = TypeVar("View")
 
 @dataclass(frozen=True, slots=True)
 class UpgradeOptions:
+    """The options of `Updates.apply`, like those of `gridtui updates --apply`."""
+
     security: bool = False
     reboot: bool = False
     batches: Sequence[str] = BATCHES
@@ -29,11 +34,14 @@ class UpgradeOptions:
 
 @dataclass(frozen=True, slots=True)
 class Updates:
+    """Lists and installs the package updates of nodes."""
+
     executor: OperationExecutor
 
     async def list(
         self, names: Sequence[str], *, refresh: bool = False, ask: SecretPrompt | None = None
     ) -> dict[str, NodeUpdates]:
+        """Return the pending updates of each node. With `refresh`, download the package lists first."""
         operation = RefreshUpdates() if refresh else ListUpdates()
         outcomes = await self.executor.run(operation, names, ask=ask)
         return {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
@@ -41,6 +49,7 @@ class Updates:
     async def apply(
         self, names: Sequence[str], options: UpgradeOptions, **hooks: Any
     ) -> dict[str, UpgradeResult] | None:
+        """Install the updates, and return each node's result. Return None if the plan was not confirmed."""
         operation = InstallUpdates(
             security=options.security, reboot=options.reboot, batches=options.batches, refresh=options.refresh
         )
@@ -49,11 +58,14 @@ class Updates:
 
 @dataclass(frozen=True, slots=True)
 class Reboots:
+    """Reboots nodes."""
+
     executor: OperationExecutor
 
     async def run(
         self, names: Sequence[str], *, when_free: bool = False, force: bool = False, **hooks: Any
     ) -> dict[str, RebootResult] | None:
+        """Reboot the nodes in turn, and return each node's result. Return None if the plan was not confirmed."""
         operation = Reboot(when_free=when_free, force=force)
         return await _run(self.executor, operation, names, RebootResult.from_outcome, **hooks)
 
@@ -68,7 +80,10 @@ async def _run(
     on_result: Callable[[View], object],
     **options: Any,
 ) -> dict[str, View] | None:
-    """The callbacks get views, and a plan that was not confirmed gives None."""
+    """Run an operation, and return each node's result in the form that release 0.4 had.
+
+    `view` converts an outcome to that form, also for the callbacks. Return None if `confirm` has not accepted the plan.
+    """
     is_confirmed = False
 
     async def confirm_views(plans: Sequence[Outcome[Value]]) -> bool:
@@ -76,7 +91,10 @@ async def _run(
         is_confirmed = await confirm([view(plan) for plan in plans])
         return is_confirmed
 
-    outcomes = await executor.run(
-        operation, names, confirm=confirm_views, on_result=lambda outcome: on_result(view(outcome)), **options
-    )
-    return {name: view(outcome) for name, outcome in outcomes.items()} if is_confirmed else None
+    def report_view(outcome: Outcome[Value]) -> object:
+        return on_result(view(outcome))
+
+    outcomes = await executor.run(operation, names, confirm=confirm_views, on_result=report_view, **options)
+    if not is_confirmed:
+        return None
+    return {name: view(outcome) for name, outcome in outcomes.items()}

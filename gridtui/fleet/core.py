@@ -36,10 +36,14 @@ if TYPE_CHECKING:
 
 
 class FleetCore:
-    """Creates and closes the objects that the front ends and `Grid` use. As an async context manager, it monitors the nodes."""
+    """Creates and closes the objects that the front ends and `Grid` use.
+
+    As an async context manager, it monitors the nodes.
+    """
 
     def __init__(self, inventory: Inventory, settings: Settings, ask: SecretPrompt | None = None) -> None:
-        self.access = access = NodeAccess(inventory, settings, ask)
+        access = NodeAccess(inventory, settings, ask)
+        self.access = access
         self._jobs: Jobs | None = None
         self._calls: FunctionCalls | None = None
         self._forwards: Forwards | None = None
@@ -118,32 +122,42 @@ class FleetCore:
         return inventories.fold(list_names(names))
 
     async def prepare_environments(self, submissions: Iterable[Submission]) -> Sequence[Submission]:
-        """Create the Python environments that submissions require, before `Jobs.submit_all`. Raises like `environment`."""
-        return [
-            await self.calls.prepare(submission) if submission.requirements else submission
-            for submission in submissions
-        ]
+        """Create the Python environments that submissions require, before `Jobs.submit_all`.
+
+        Raises like `environment`.
+        """
+        prepared = []
+        for submission in submissions:
+            if submission.requirements:
+                submission = await self.calls.prepare(submission)
+            prepared.append(submission)
+        return prepared
 
     @cached_property
     def live(self) -> LiveState:
+        """The current state of the nodes, and the monitor that keeps it current."""
         return LiveState(self.access)
 
     @cached_property
     def selector(self) -> NodeSelector:
+        """Resolves selections such as `@web` to nodes."""
         return NodeSelector(self.access, self.live)
 
     @cached_property
     def queries(self) -> Queries:
+        """The questions to nodes, which change nothing."""
         from .queries import Queries
 
         return Queries(self.access, self.live, self.selector)
 
     @cached_property
     def gate(self) -> ChangeGate:
+        """Admits each change of a node: it refuses in read-only mode, and records the change in the audit log."""
         return ChangeGate(self.access, lambda: self.audit)
 
     @cached_property
     def changes(self) -> Changes:
+        """Runs commands, transfers, playbooks and provisioning."""
         from .changes import Changes
 
         return Changes(self.access, self.live, self.selector, self.gate, lambda: self.jobs, lambda: self.operations)
@@ -169,7 +183,9 @@ class FleetCore:
 
         access = self.access
         return AuditTrail(
-            access, lambda: access.pool.keys.list_login_keys() if access.pool else {}, on_warning=access.warn
+            access,
+            lambda: access.pool.keys.list_login_keys() if access.pool else {},
+            on_warning=access.warn,
         )
 
     @cached_property
@@ -197,6 +213,7 @@ class FleetCore:
 
     @cached_property
     def job_view(self) -> JobView:
+        """What the job system sees of the nodes."""
         from ..jobs.view import JobView
 
         return JobView(self.access, self.live, self.selector, self.gate, lambda: self.operations)

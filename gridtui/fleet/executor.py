@@ -9,7 +9,9 @@ The fleet runs in a background thread. Calls submitted at about the same time fo
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures.thread  # at once: it cannot be loaded while a program ends, and its threads have to outlast ours
+
+# This cannot be loaded while a program ends, and its threads have to outlast ours. So it is imported at once.
+import concurrent.futures.thread
 import contextlib
 import threading
 import time
@@ -53,10 +55,10 @@ class GridFuture(Future[T]):
         return self.job.id if self.job else None
 
     def cancel(self) -> bool:
-        done = super().cancel()
-        if done and self.job and not self.job.done():
+        is_cancelled = super().cancel()
+        if is_cancelled and self.job and not self.job.done():
             self.job.get_loop().call_soon_threadsafe(self.job.cancel)
-        return done
+        return is_cancelled
 
     def follow(self, job: JobFuture[Any]) -> None:
         """Link this future to a submitted job."""
@@ -66,6 +68,7 @@ class GridFuture(Future[T]):
             job.cancel()
 
     def _resolve(self, job: JobFuture[Any]) -> None:
+        """Copy the outcome of the ended job into this future: its result, its exception or its cancellation."""
         if job.cancelled():
             super().cancel()
         if self.set_running_or_notify_cancel():
@@ -77,7 +80,10 @@ class GridFuture(Future[T]):
 
 
 class Executor(concurrent.futures.Executor):
-    """Run calls as jobs on the nodes of an inventory. Like `ProcessPoolExecutor`, but running calls can be cancelled."""
+    """Run calls as jobs on the nodes of an inventory.
+
+    Like `ProcessPoolExecutor`, but running calls can be cancelled.
+    """
 
     def __init__(
         self,
@@ -95,8 +101,9 @@ class Executor(concurrent.futures.Executor):
 
         Relative paths in options refer to the working directory of this moment.
 
-        The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers` limits the jobs of
-        each `map`, and of calls that are submitted together. Each job is a new process, so the last two have no effect.
+        The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers`
+        limits the jobs of each `map`, and of calls that are submitted together. Each job is a new process, so the last
+        two have no effect.
         """
         if isinstance(inventory, int):
             max_workers = inventory
@@ -105,15 +112,20 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("max_workers must be greater than 0")
         options = resolve_paths(options)
         self._fleet = FleetCore.open(inventory or (), settings)
-        self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
+        defaults: dict[str, Any] = {"trust": False}
+        if max_workers:
+            defaults["at_once"] = max_workers
+        self._options = defaults | options
         check_initialiser(initializer)
         self._initializer = partial(initializer, *initargs) if initializer else None
+
         self._lock = threading.Lock()
         self._batch: list[tuple[payload.PackedCalls, GridFuture[Any]]] = []
         """Calls waiting to be submitted as one array."""
         self._pending: set[Future[Any]] = set()
         """Futures that are not done."""
         self._closed = False
+
         # Like the standard executors, wait for pending calls if the program exits without `shutdown`.
         self._thread = LoopThread(at_exit=self.shutdown)
         self._thread.cleanup.push_async_callback(self._fleet.close)
@@ -121,12 +133,13 @@ class Executor(concurrent.futures.Executor):
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
-        work = payload.pack_calls([((self._wrap(fn), *args), kwargs)])
+        function_and_arguments = (self._add_initializer(fn), *args)
+        packed_call = payload.pack_calls([(function_and_arguments, kwargs)])
         with self._lock:
             (future,) = self._create_futures(1)
-            self._batch.append((work, future))
-            if len(self._batch) == 1:
-                self._thread.start(lambda: self._send_batch(_name(fn)))
+            self._batch.append((packed_call, future))
+            if len(self._batch) == 1:  # the first call of a batch schedules its sending
+                self._thread.start(lambda: self._send_batch(_name_function(fn)))
         return future
 
     def map(
@@ -136,11 +149,15 @@ class Executor(concurrent.futures.Executor):
         timeout: float | None = None,
         chunksize: int | None = None,
     ) -> Iterator[T]:
-        """Schedule one call per item, with `chunksize` calls per job. By default, the time of the first calls decides."""
+        """Schedule one call per item, with `chunksize` calls per job, and return an iterator over the results.
+
+        Without `chunksize`, the time that the first calls take decides how many calls form a job.
+        """
         deadline = None if timeout is None else time.monotonic() + timeout
         calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
-        options: dict[str, Any] = {"name": suggest_name(_name(fn)) or None} | self._options
-        function = payload.pack_function(self._wrap(fn))  # now, because the caller may go on to change its variables
+        options: dict[str, Any] = {"name": suggest_name(_name_function(fn)) or None} | self._options
+        # Pickle the function now, because the caller may go on to change its variables.
+        function = payload.pack_function(self._add_initializer(fn))
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
             if chunksize is not None:
@@ -154,14 +171,19 @@ class Executor(concurrent.futures.Executor):
             self._thread.start(lambda: self._send(futures, submit()))
         return _iter_results(deque(futures), deadline)
 
-    def _wrap(self, function: Callable[..., T]) -> Callable[..., T]:
-        """One pickle has both, so that they share their global variables."""
+    def _add_initializer(self, function: Callable[..., T]) -> Callable[..., T]:
+        """Return a function that calls the initializer, if there is one, and then `function`.
+
+        Both end up in one pickle, so that they share their global variables.
+        """
         return partial(call_initialised, self._initializer, function) if self._initializer else function
 
     def _count_slots(self) -> int:
+        """Return how many jobs with this executor's options the nodes can run at once."""
         return self._thread.run(lambda: self._fleet.calls.count_slots(self._options))
 
     def _create_futures(self, count: int) -> list[GridFuture[Any]]:
+        """Create futures, and count them as pending. The caller holds the lock."""
         if self._closed:
             raise RuntimeError("cannot schedule new futures after shutdown")
         futures = [GridFuture[Any]() for _ in range(count)]
@@ -171,6 +193,7 @@ class Executor(concurrent.futures.Executor):
         return futures
 
     async def _send_batch(self, name: str) -> None:
+        """Wait a moment for further calls, and then submit the whole batch under the job name `name`."""
         await asyncio.sleep(BATCH_WINDOW)
         with self._lock:
             batch = self._batch
@@ -179,12 +202,18 @@ class Executor(concurrent.futures.Executor):
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
             # The jobs of an array share their environment variables.
-            for _, similar in groupby((work for work, _ in batch), key=lambda work: work.variables.sent):
-                yield await self._fleet.calls.submit_calls(None, list(similar).copy, **options)
+            calls = [call for call, _ in batch]
+            for _, group in groupby(calls, key=lambda call: call.variables.sent):
+                get_calls = list(group).copy  # `submit_calls` takes a function that returns them
+                yield await self._fleet.calls.submit_calls(None, get_calls, **options)
 
         await self._send([future for _, future in batch], submit())
 
     async def _send(self, futures: Sequence[GridFuture[Any]], parts: AsyncIterator[list[JobFuture[Any]]]) -> None:
+        """Link each future to its job. `parts` submits the jobs, and yields them in the order of `futures`.
+
+        If submitting fails, the futures that have no job yet get the exception.
+        """
         unsent = deque(futures)
         try:
             async for jobs in parts:  # raises TypeError for reserved options such as `bundle`
@@ -215,14 +244,16 @@ class Executor(concurrent.futures.Executor):
             self._thread.join()
 
     async def _cancel_queued(self) -> None:
+        """Cancel the calls that are not submitted yet, or whose jobs still wait in the queue."""
         futures = [future for future in self._pending.copy() if isinstance(future, GridFuture)]
         numbers = {future.id.number for future in futures if future.id}
-        queued = (
-            self._fleet.jobs.list(numbers=list(numbers), states=(JobState.QUEUED, JobState.HELD)) if numbers else ()
-        )
-        ids = {None, *(job.id for job in queued)}
+        queued_ids = set()
+        if numbers:
+            queued_jobs = self._fleet.jobs.list(numbers=list(numbers), states=(JobState.QUEUED, JobState.HELD))
+            queued_ids = {job.id for job in queued_jobs}
+
         for future in futures:
-            if future.id in ids:
+            if future.id is None or future.id in queued_ids:
                 future.cancel()
 
     def __exit__(
@@ -234,7 +265,8 @@ class Executor(concurrent.futures.Executor):
         self.shutdown()
 
 
-def _name(function: object) -> str:
+def _name_function(function: object) -> str:
+    """Return a function's name for use as a job's name. `<lambda>` becomes `lambda`."""
     return str(getattr(function, "__name__", "function")).strip("<>")
 
 
@@ -242,7 +274,8 @@ def _iter_results(futures: deque[GridFuture[T]], deadline: float | None) -> Iter
     """Yield results in order. Cancel the remaining calls if iteration stops early."""
     try:
         while futures:
-            result = futures[0].result(None if deadline is None else deadline - time.monotonic())
+            seconds_left = None if deadline is None else deadline - time.monotonic()
+            result = futures[0].result(seconds_left)
             futures.popleft()
             yield result
     finally:

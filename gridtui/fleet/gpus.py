@@ -1,4 +1,8 @@
-"""The GPU board: who uses which card, which one is free, and which one is broken."""
+"""The GPU board: who uses which card, which one is free, and which one is broken.
+
+A card is "held" by the processes on it, and by the jobs that have claimed (reserved) it. It is "idle" if it is held,
+but has no load. The metric `share` is its load in percent.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +27,17 @@ if TYPE_CHECKING:
 
 CardState = Literal["free", "busy", "idle", "broken", "integrated"]
 HIDDEN = "(hidden)"
+"""Stands for a user whose name we cannot see."""
 HIDDEN_NOTE = "users are hidden on {}: /proc is mounted with hidepid, or the processes are outside this container"
+_GIGABYTE = 2**30
+_QUEUE_ID_LENGTH = 8
+"""The key of a job's attempt begins with the id of its queue."""
+_SCRIPT_SUFFIXES = (".py", ".sh", ".jl", ".R")
 
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """One row of the board."""
+    """One GPU of one node, as the board shows it."""
 
     node: str
     gpu: Gpu
@@ -37,55 +46,64 @@ class Card:
 
     @property
     def label(self) -> str:
+        """The card's name in the column GPU; `?` if the driver does not list the card."""
         return "?" if self.gpu.index < 0 else name_gpu(self.gpu.number)
 
     @property
     def state(self) -> CardState:
         gpu = self.gpu
-        if gpu.problem and not (gpu.state is State.WARNING and gpu.processes):  # a hot card still works
+        works_despite_warning = gpu.state is State.WARNING and gpu.processes  # a hot card still works
+        if gpu.problem and not works_despite_warning:
             return "broken"
         if self.idle is not None:
             return "idle"
         if gpu.processes or gpu.claims or gpu.is_loaded:
             return "busy"
-        return (
-            "integrated"
-            if gpu.integrated
-            else "busy"
-            if is_filled(gpu.memory, gpu.memory_free, gpu.unified)
-            else "free"
-        )
+        if gpu.integrated:
+            return "integrated"
+        if is_filled(gpu.memory, gpu.memory_free, gpu.unified):
+            return "busy"
+        return "free"
 
     @property
     def holders(self) -> list[GpuProcess]:
-        """The processes, without secrets, and with PID 0 the jobs that have no process on the card."""
-        running = {process.job for process in self.gpu.processes}
+        """The processes on the card, with secrets masked in their commands.
+
+        A job that has claimed the card, but has no process on it, follows as a process with the PID 0.
+        """
         processes = [replace(process, command=mask_secrets(process.command)) for process in self.gpu.processes]
-        return processes + [GpuProcess(0, user=user, job=job) for job, user in self.gpu.claims if job not in running]
+        running_jobs = {process.job for process in self.gpu.processes}
+        claims = [GpuProcess(0, user=user, job=job) for job, user in self.gpu.claims if job not in running_jobs]
+        return processes + claims
 
     def format_state(self) -> str:
         return f"idle {duration(self.idle)}" if self.state == "idle" and self.idle else self.state
 
     def format_values(self) -> tuple[str, str, str]:
-        """Return load, memory and temperature."""
+        """Return the texts for load, memory and temperature. A value that is unknown gives ""."""
         gpu = self.gpu
-        return (
-            "" if gpu.share is None else f"{gpu.share:.0f} %",
-            f"{(gpu.memory_used or 0) / 2**30:.1f}/{gpu.memory / 2**30:.3g} GB"
-            if gpu.memory and gpu.memory_used is not None
-            else "",
-            "" if gpu.celsius is None else f"{gpu.celsius:.0f} °C",
-        )
+        load = "" if gpu.share is None else f"{gpu.share:.0f} %"
+        memory = ""
+        if gpu.memory and gpu.memory_used is not None:
+            used = gpu.memory_used / _GIGABYTE
+            total = gpu.memory / _GIGABYTE
+            memory = f"{used:.1f}/{total:.3g} GB"
+        temperature = "" if gpu.celsius is None else f"{gpu.celsius:.0f} °C"
+        return load, memory, temperature
 
     def describe(self) -> str:
-        """Return what the processes do not explain."""
-        return self.gpu.problem or (
-            "no compute process is visible" if self.state == "busy" and not self.holders else ""
-        )
+        """Return a note about the card: its problem, or that it is busy for no visible reason. Usually it is ""."""
+        if self.gpu.problem:
+            return self.gpu.problem
+        if self.state == "busy" and not self.holders:
+            return "no compute process is visible"
+        return ""
 
 
 @dataclass(slots=True)
 class UserTotal:
+    """What one user holds: how many cards, how many of those are idle, and how many bytes of their memory."""
+
     user: str
     cards: int = 0
     idle: int = 0
@@ -94,6 +112,8 @@ class UserTotal:
 
 @dataclass(frozen=True, slots=True)
 class Board:
+    """The GPUs of the selected nodes at one moment."""
+
     time: float
     cards: Sequence[Card]
     unreachable: Mapping[str, str] = field(default_factory=dict)
@@ -101,88 +121,126 @@ class Board:
 
     def summarise(self) -> str:
         """Return `8 GPUs: 2 free, 5 busy, 1 idle`."""
-        states = [card.state for card in self.cards if card.state != "integrated"]
-        counts = [
-            f"{states.count(word)} {word}" for word in ("free", "busy", "idle", "broken") if word in (*states, "free")
-        ]
-        return f"{len(states)} GPU{'s' * (len(states) != 1)}: {', '.join(counts)}"
+        states: list[str] = [card.state for card in self.cards if card.state != "integrated"]
+        # The number of free cards is shown even if it is 0.
+        shown_states = ["free", *(state for state in ("busy", "idle", "broken") if state in states)]
+        counts = [f"{states.count(state)} {state}" for state in shown_states]
+        total = "1 GPU" if len(states) == 1 else f"{len(states)} GPUs"
+        return f"{total}: " + ", ".join(counts)
 
     def total_users(self) -> list[UserTotal]:
         """Return each user's share, the largest first. A shared card counts for each of its users."""
         totals: dict[str, UserTotal] = {}
         for card in self.cards:
-            holders = [*card.gpu.processes, *(GpuProcess(0, user=user) for _, user in card.gpu.claims)]
+            claims = [GpuProcess(0, user=user) for _job, user in card.gpu.claims]
+            holders = [*card.gpu.processes, *claims]
             for user in {process.user for process in holders}:
                 total = totals.setdefault(user, UserTotal(user or HIDDEN))
                 total.cards += 1
-                total.idle += card.state == "idle"
+                if card.state == "idle":
+                    total.idle += 1
                 total.memory += sum(process.memory or 0 for process in holders if process.user == user)
         return sorted(totals.values(), key=lambda total: (-total.cards, -total.memory, total.user))
 
     def list_hiding(self) -> list[str]:
-        """Return the nodes that do not say whose a process is."""
-        return list(
-            dict.fromkeys(card.node for card in self.cards for process in card.gpu.processes if not process.user)
-        )
+        """Return the nodes on which we cannot see the user of some process."""
+        hidden_cards = [card for card in self.cards if any(not process.user for process in card.gpu.processes)]
+        nodes = [card.node for card in hidden_cards]
+        return list(dict.fromkeys(nodes))  # without duplicates
 
 
 def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> list[Card]:
-    """Return a sample's cards. A monitor's sample includes its history."""
+    """Return the cards in the `parts` of a node's sample. Each gets the longest idle time that any history has for it.
+
+    A monitor's sample brings its own history, which counts too.
+    """
+    all_histories = [parts.get("idle", {}), *histories]
     cards = []
     for gpu in get_gpus(parts):
-        spans = [idle[gpu.key] for idle in (parts.get("idle", {}), *histories) if gpu.key in idle]
-        cards.append(Card(node, gpu, max((last - since for since, last, _ in spans), default=None)))
+        idle_seconds = []
+        for history in all_histories:
+            if gpu.key in history:
+                first_seen, last_seen, _holders = history[gpu.key]
+                idle_seconds.append(last_seen - first_seen)
+        cards.append(Card(node, gpu, max(idle_seconds, default=None)))
     return cards
 
 
 async def read_board(
     access: NodeAccess, selector: NodeSelector, where: str, exclude: str, max_runtime: float | None = None
 ) -> Board:
-    """Sample the selected nodes. Idle times continue from earlier boards, from `check` and from the background monitor."""
+    """Sample the selected nodes.
+
+    Idle times continue from earlier boards, from `check` and from the background monitor.
+    """
     from .check import read_history
 
-    exams, checked = await asyncio.gather(
+    exams, history_of_checks = await asyncio.gather(
         selector.examine(where, exclude, max_runtime=max_runtime), read_history(access)
     )
-    samples = {name: exam.sample for name, exam in exams.items() if exam and exam.sample}
-    unreachable = {
-        name: (exam.reach.error or "no sample") if exam else "not reached in time"
-        for name, exam in exams.items()
-        if name not in samples and not access.nodes[name].ping_only
-    }
-    return Board(time.time(), await asyncio.to_thread(_continue_history, samples, checked), unreachable)
+
+    samples = {}
+    unreachable = {}
+    for name, exam in exams.items():
+        if exam and exam.sample:
+            samples[name] = exam.sample
+        elif access.nodes[name].ping_only:
+            continue
+        elif exam:
+            unreachable[name] = exam.reach.error or "no sample"
+        else:
+            unreachable[name] = "not reached in time"
+
+    now = time.time()
+    cards = await asyncio.to_thread(_continue_history, samples, history_of_checks)
+    return Board(now, cards, unreachable)
 
 
-def _continue_history(samples: Mapping[str, Sample], checked: Mapping[str, Any]) -> list[Card]:
+def _continue_history(samples: Mapping[str, Sample], history_of_checks: Mapping[str, Any]) -> list[Card]:
+    """Return the cards of the samples with their idle times, and store those times for the next board.
+
+    There are two earlier records of idle cards: that of the previous board, in gpus.json, and that of the checks.
+    """
     path = state_folder() / "gpus.json"
-    cards = []
     try:
-        stored = dict(files.read_json(path)["idle"])
+        old_idle_by_node = dict(files.read_json(path)["idle"])
     except (StateError, OSError, LookupError, TypeError, ValueError):
-        stored = {}
-    before = dict(stored)
+        old_idle_by_node = {}
+
+    idle_by_node = dict(old_idle_by_node)
+    cards = []
     for name, sample in samples.items():
-        earlier = stored.pop(name, None), checked.get(name, {}).get("idle")
-        histories = [track_idle(restore_idle(data), get_gpus(sample.parts), sample.time) for data in earlier]
-        cards += list_cards(name, sample.parts, *histories)
-        if histories[0]:
-            stored[name] = {key: min(idle[key] for idle in histories) for key in histories[0]}
-    if stored != before:
+        gpus = get_gpus(sample.parts)
+        board_record = restore_idle(idle_by_node.pop(name, None))
+        check_record = restore_idle(history_of_checks.get(name, {}).get("idle"))
+        idle_for_board = track_idle(board_record, gpus, sample.time)
+        idle_for_checks = track_idle(check_record, gpus, sample.time)
+        cards += list_cards(name, sample.parts, idle_for_board, idle_for_checks)
+        if idle_for_board:  # for each card, keep the entry that begins earlier
+            idle_by_node[name] = {key: min(idle_for_board[key], idle_for_checks[key]) for key in idle_for_board}
+
+    if idle_by_node != old_idle_by_node:
         files.ensure_state_dir()
-        files.write_json(path, {"schema": 1, "idle": stored})
+        files.write_json(path, {"schema": 1, "idle": idle_by_node})
     return cards
 
 
 # ---- formats ----
 
 HEAD = ("NODE", "GPU", "MODEL", "STATE", "LOAD", "MEMORY", "TEMP", "USER", "PID", "USES", "AGE", "JOB", "COMMAND")
-NUMBER_COLUMNS = (4, 5, 6, 8, 9, 10)
+NUMBER_COLUMNS = tuple(HEAD.index(title) for title in ("LOAD", "MEMORY", "TEMP", "PID", "USES", "AGE"))
+_NO_HOLDER = ("",) * 6
+"""Empty cells for the columns from USER to COMMAND."""
 USERS_HEAD = ("USER", "GPUS", "IDLE", "MEMORY")
 
 
 def format_job(key: str) -> str:
-    """Return `12` or `12.3` for an attempt's key."""
-    return ".".join(key.split(".")[1:3]).removesuffix(".-")
+    """Return the id of a job, such as `12` or `12.3`, for the key of one of its attempts.
+
+    A key begins with `QUEUE.NUMBER.INDEX`. The index is `-` if the job is not in an array.
+    """
+    number_and_index = key.split(".")[1:3]
+    return ".".join(number_and_index).removesuffix(".-")
 
 
 def format_holder(process: GpuProcess) -> tuple[str, ...]:
@@ -201,12 +259,20 @@ def format_holder(process: GpuProcess) -> tuple[str, ...]:
 
 def format_rows(card: Card) -> list[tuple[str, ...]]:
     """Return one row per process. Each names its node and card, for grep."""
-    own = (card.gpu.name.removeprefix("NVIDIA "), card.format_state(), *card.format_values())
-    rest = [*map(format_holder, card.holders), *([("",) * 5 + (note,)] if (note := card.describe()) else [])]
-    return [
-        (card.node, card.label, *(("",) * len(own) if at else own), *cells)
-        for at, cells in enumerate(rest or [("",) * 6])
-    ]
+    model = card.gpu.name.removeprefix("NVIDIA ")
+    card_cells: tuple[str, ...] = (model, card.format_state(), *card.format_values())
+    holder_rows = [format_holder(process) for process in card.holders]
+    note = card.describe()
+    if note:
+        holder_rows.append((*_NO_HOLDER[:-1], note))  # in the column COMMAND
+    if not holder_rows:
+        holder_rows.append(_NO_HOLDER)
+
+    rows = []
+    for holder_cells in holder_rows:
+        rows.append((card.node, card.label, *card_cells, *holder_cells))
+        card_cells = ("",) * len(card_cells)  # only the first row has them
+    return rows
 
 
 def format_users(board: Board) -> list[tuple[str, ...]]:
@@ -214,6 +280,7 @@ def format_users(board: Board) -> list[tuple[str, ...]]:
 
 
 def build_card_document(card: Card) -> dict[str, Any]:
+    """Return a card's entry in `gpus --json`."""
     gpu = card.gpu
     return {
         "node": card.node,
@@ -229,18 +296,19 @@ def build_card_document(card: Card) -> dict[str, Any]:
         "memory_used": gpu.memory_used,
         "celsius": gpu.celsius,
         "watts": gpu.watts,
-        "processes": [
-            {
-                "pid": process.pid or None,
-                "user": process.user or None,
-                "command": process.command or None,
-                "memory": process.memory,
-                "age": process.age,
-                "job": format_job(process.job) or None,
-                "queue": process.job[:8] or None,
-            }
-            for process in card.holders
-        ],
+        "processes": [_encode_holder(process) for process in card.holders],
+    }
+
+
+def _encode_holder(process: GpuProcess) -> dict[str, Any]:
+    return {
+        "pid": process.pid or None,
+        "user": process.user or None,
+        "command": process.command or None,
+        "memory": process.memory,
+        "age": process.age,
+        "job": format_job(process.job) or None,
+        "queue": process.job[:_QUEUE_ID_LENGTH] or None,
     }
 
 
@@ -258,25 +326,45 @@ td:last-child { white-space: normal; }
 
 
 def format_page(board: Board, cards: Iterable[Card]) -> str:
-    """Return a page without scripts. It is meant to be published, so it omits the arguments of commands."""
+    """Return the board as an HTML page without scripts.
 
-    def element(tag: str, text: str) -> str:
-        return f"<{tag}>{html.escape(text)}</{tag}>"
+    The page is meant to be published, so it omits the arguments of commands.
+    """
+    notes = []
+    if board.unreachable:
+        notes.append("not reached: " + ", ".join(board.unreachable))
+    hiding_nodes = board.list_hiding()
+    if hiding_nodes:
+        notes.append(HIDDEN_NOTE.format(", ".join(hiding_nodes)))
 
-    def table(head: Iterable[str], rows: Iterable[tuple[str, Iterable[str]]]) -> str:
-        body = [f'<tr class="{kind}">{"".join(element("td", cell) for cell in cells)}</tr>' for kind, cells in rows]
-        return "\n".join(["<table>", f"<tr>{''.join(element('th', cell) for cell in head)}</tr>", *body, "</table>"])
+    card_rows = []
+    for card in cards:
+        card_rows += [(card.state, cells) for cells in format_rows(drop_arguments(card))]
+    user_rows = [("user", cells) for cells in format_users(board)]
 
-    notes = [f"not reached: {', '.join(board.unreachable)}"] * bool(board.unreachable)
-    notes += [HIDDEN_NOTE.format(", ".join(nodes))] if (nodes := board.list_hiding()) else []
     parts = [
-        element("h1", board.summarise()),
-        element("p", time.strftime("Measured at %Y-%m-%d %H:%M %Z", time.localtime(board.time))),
-        *(element("p", note) for note in notes),
-        table(HEAD, [(card.state, row) for card in cards for row in format_rows(drop_arguments(card))]),
-        table(USERS_HEAD, [("user", row) for row in format_users(board)]),
+        _format_element("h1", board.summarise()),
+        _format_element("p", time.strftime("Measured at %Y-%m-%d %H:%M %Z", time.localtime(board.time))),
+        *(_format_element("p", note) for note in notes),
+        _format_table(HEAD, card_rows),
+        _format_table(USERS_HEAD, user_rows),
     ]
     return _PAGE + "\n".join(parts) + "\n</body></html>\n"
+
+
+def _format_element(tag: str, text: str) -> str:
+    return f"<{tag}>{html.escape(text)}</{tag}>"
+
+
+def _format_table(head: Iterable[str], rows: Iterable[tuple[str, Iterable[str]]]) -> str:
+    """Return an HTML table. Each row is a pair of its CSS class and its cells."""
+    head_html = "".join(_format_element("th", title) for title in head)
+    lines = ["<table>", f"<tr>{head_html}</tr>"]
+    for css_class, cells in rows:
+        cells_html = "".join(_format_element("td", cell) for cell in cells)
+        lines.append(f'<tr class="{css_class}">{cells_html}</tr>')
+    lines.append("</table>")
+    return "\n".join(lines)
 
 
 def drop_arguments(card: Card) -> Card:
@@ -284,7 +372,10 @@ def drop_arguments(card: Card) -> Card:
 
     def shorten(process: GpuProcess) -> GpuProcess:
         words = process.command.split()
-        scripts = [word for word in words[1:2] if word.endswith((".py", ".sh", ".jl", ".R"))]
-        return replace(process, command=" ".join(word.rpartition("/")[2] for word in words[:1] + scripts))
+        has_script = len(words) > 1 and words[1].endswith(_SCRIPT_SUFFIXES)
+        paths = words[:2] if has_script else words[:1]
+        file_names = [path.rpartition("/")[2] for path in paths]
+        return replace(process, command=" ".join(file_names))
 
-    return replace(card, gpu=replace(card.gpu, processes=tuple(map(shorten, card.gpu.processes))))
+    processes = tuple(shorten(process) for process in card.gpu.processes)
+    return replace(card, gpu=replace(card.gpu, processes=processes))

@@ -1,4 +1,7 @@
-"""`Fleet`: the API of the first releases, as an adapter for the objects of `FleetCore`. It gets no new members; `gridtui.connect` does."""
+"""`Fleet`: the API of the first releases, as an adapter for the objects of `FleetCore`.
+
+It gets no new members. Those go to `gridtui.connect`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ R = TypeVar("R")
 
 
 def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -> Callable[Concatenate[Fleet, P], R]:
-    """Return a method that calls `method` of one of the fleet's objects. `renamed` has its old keywords."""
+    """Return a method for `Fleet` that calls `method` on the object `fleet.PART`.
+
+    `renamed` maps the keywords of earlier releases to the present ones, as in `leave="exclude"`.
+    """
 
     def call(self: Fleet, /, *arguments: P.args, **keywords: P.kwargs) -> R:
         return method(getattr(self, part), *arguments, **keywords)
@@ -40,14 +46,23 @@ def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -
     async def await_call(*arguments: Any, **keywords: Any) -> Any:
         return await call(*arguments, **keywords)  # type: ignore[misc]
 
-    adapter: Any = functools.wraps(method)(await_call if inspect.iscoroutinefunction(method) else call)
-    return renamed_keywords(**renamed)(adapter) if renamed else adapter  # type: ignore[no-any-return]
+    wrapper = await_call if inspect.iscoroutinefunction(method) else call
+    adapter: Any = functools.wraps(method)(wrapper)
+    if renamed:
+        adapter = renamed_keywords(**renamed)(adapter)
+    return adapter  # type: ignore[no-any-return]
 
 
 def _attribute(part: str, name: str) -> Any:
-    return property(
-        lambda self: getattr(getattr(self, part), name), lambda self, value: setattr(getattr(self, part), name, value)
-    )
+    """Return a property that reads and writes `fleet.PART.NAME`."""
+
+    def get_value(fleet: Fleet) -> Any:
+        return getattr(getattr(fleet, part), name)
+
+    def set_value(fleet: Fleet, value: Any) -> None:
+        setattr(getattr(fleet, part), name, value)
+
+    return property(get_value, set_value)
 
 
 @renamed_members(
@@ -61,11 +76,13 @@ def _attribute(part: str, name: str) -> Any:
     holding="hold_connections",
 )
 class Fleet(FleetCore):
-    """The nodes of one inventory. As an async context manager it monitors them; one-shot methods such as `check` need no start.
+    """The nodes of one inventory.
 
-    `where` selects nodes and `exclude` leaves some out; `names` (one or several) overrides both, and an unknown one raises UnknownNodeError.
-    Results are in inventory order, or that of `names`. `on_result` gets each node's result, and `stop` ends a run early.
-    In read-only mode, methods that change nodes raise UsageError, except for dry runs.
+    As an async context manager it monitors them; one-shot methods such as `check` need no start.
+
+    `where` selects nodes and `exclude` leaves some out; `names` (one or several) overrides both, and an unknown one
+    raises UnknownNodeError. Results are in inventory order, or that of `names`. `on_result` gets each node's result,
+    and `stop` ends a run early. In read-only mode, methods that change nodes raise UsageError, except for dry runs.
     """
 
     inventory: Inventory = _attribute("access", "inventory")
@@ -141,7 +158,10 @@ class Fleet(FleetCore):
         return Reboots(self.operations)
 
     async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
-        """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""
+        """Yield new events until `close`.
+
+        Each caller has its own bounded queue; updates of `statuses` coalesce per node.
+        """
         async for event in self.live.events(statuses=statuses):
             yield event
 
@@ -166,13 +186,19 @@ class Fleet(FleetCore):
         return await self.alerts.unmute(names, *hushes)
 
     async def submit(self, spec: Spec | str, **options: Any) -> int:
-        """Queue a job specification or command, and return its number. Options and errors are those of `Jobs.submit`."""
+        """Queue a job specification or command, and return its number.
+
+        Options and errors are those of `Jobs.submit`.
+        """
         from ..jobs.model import Spec
 
         return await self.jobs.submit(Spec(spec) if isinstance(spec, str) else spec, **options)
 
     async def environment(self, requirements: str | Path | Sequence[str], where: str = "") -> Environment:
-        """Create or reuse a Python environment on all reachable nodes, from a file or list. Raises UsageError if it fails everywhere."""
+        """Create or reuse a Python environment on all reachable nodes, from a file or list.
+
+        Raises UsageError if it fails everywhere.
+        """
         return await self.calls.environment(requirements, where)
 
     async def map(
@@ -187,9 +213,9 @@ class Fleet(FleetCore):
     ) -> list[R]:
         """Call `function` for each item as jobs of `bundle` items, and return the results in order.
 
-        The first exception is raised here and cancels the rest, unless `return_exceptions` is set. `options` are job options such as
-        `cpus=2, where="@render"`. `trust` allows results of any type, which lets a node run code here. Raises JobError if a call has no
-        result, and UsageError if it cannot be sent.
+        The first exception is raised here and cancels the rest, unless `return_exceptions` is set. `options` are job
+        options such as `cpus=2, where="@render"`. `trust` allows results of any type, which lets a node run code here.
+        Raises JobError if a call has no result, and UsageError if it cannot be sent.
         """
         futures = await self.submit_map(function, items, bundle=bundle, trust=trust, **options)
         return await self.calls.gather(futures, return_exceptions)
@@ -198,9 +224,8 @@ class Fleet(FleetCore):
         self, function: Callable[[T], R], items: Iterable[T], *, bundle: int = 1, trust: bool = False, **options: Any
     ) -> list[JobFuture[R]]:
         """Like `map`, but return one future per item."""
-        return await self.calls.submit(
-            function, [((item,), {}) for item in items], bundle=bundle, trust=trust, **options
-        )
+        calls: list[tuple[tuple[T], dict[str, Any]]] = [((item,), {}) for item in items]  # arguments and keywords
+        return await self.calls.submit(function, calls, bundle=bundle, trust=trust, **options)
 
     async def submit_function(
         self, function: Callable[..., R], /, *arguments: Any, trust: bool = False, **options: Any
@@ -211,5 +236,7 @@ class Fleet(FleetCore):
 
     async def results(self, *numbers: int, return_exceptions: bool = False, trust: bool = False) -> list[Any]:
         """Wait for the results of calls that any process submitted, by submission number."""
-        futures = [future for number in numbers for future in self.calls.find(number, trust=trust)]
+        futures: list[JobFuture[Any]] = []
+        for number in numbers:
+            futures += self.calls.find(number, trust=trust)
         return list(await asyncio.gather(*futures, return_exceptions=return_exceptions))

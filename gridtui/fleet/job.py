@@ -32,13 +32,13 @@ class AsyncJob:
     """A job, or an array whose elements are `job[index]`. It starts only while something dispatches, as `wait` does."""
 
     def __init__(self, fleet: FleetCore, id: JobId) -> None:
-        """Use `submit` or `job`."""
+        """Wrap a job's id. Programs use `submit` or `job` instead."""
         self._fleet = fleet
         self._id = id
 
     @property
     def id(self) -> str:
-        """As `gridtui job` takes it: `12`, or `12.7` in an array."""
+        """The id in the form that `gridtui job` takes: `12`, or `12.7` in an array."""
         return str(self._id)
 
     @property
@@ -47,17 +47,25 @@ class AsyncJob:
         return overall_state(self._count_states()).value
 
     def _count_states(self) -> Mapping[JobState, int]:
-        if self._id.index is None and (submissions := self._fleet.jobs.progress(numbers=[self._id.number])):
-            return submissions[0].counts
-        return {self._fleet.jobs.show(self._id).job.state: 1}
+        """Return how many of the array's elements are in each state. A single job counts as one element."""
+        jobs = self._fleet.jobs
+        if self._id.index is None:
+            submissions = jobs.progress(numbers=[self._id.number])
+            if submissions:
+                return submissions[0].counts
+        state = jobs.show(self._id).job.state
+        return {state: 1}
 
     def _list_elements(self) -> Sequence[Job]:
         jobs = self._fleet.jobs
-        return jobs.list(numbers=[self._id.number]) if self._id.index is None else [jobs.show(self._id).job]
+        if self._id.index is None:
+            return jobs.list(numbers=[self._id.number])
+        return [jobs.show(self._id).job]
 
     def __getitem__(self, index: int) -> AsyncJob:
         try:
-            return AsyncJob(self._fleet, self._fleet.jobs.show(JobId(self._id.number, index)).job.id)
+            element = self._fleet.jobs.show(JobId(self._id.number, index)).job
+            return AsyncJob(self._fleet, element.id)
         except UsageError:
             raise KeyError(index) from None
 
@@ -68,23 +76,31 @@ class AsyncJob:
 
     def _describe(self) -> str:
         counts = self._count_states()
-        return f"{self.id}: " + (format_counts(counts) if sum(counts.values()) > 1 else self.state)
+        is_array = sum(counts.values()) > 1
+        state = format_counts(counts) if is_array else self.state
+        return f"{self.id}: {state}"
 
     async def wait(self, timeout: float | str | None = None, *, on_event: OnEvent | None = None) -> Results:
-        """Wait for the end, and return the results by job id. After `timeout`, raise TimeoutError; the job continues."""
+        """Wait for the end, and return the results by job id.
+
+        After `timeout`, raise TimeoutError; the job continues.
+        """
 
         def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
             if on_event:
                 on_event(Progress("", "step", f"job {self._describe()}", submissions[0]))
 
         stop = Stop()
-        loop = asyncio.get_running_loop()
-        timer = None if timeout is None else loop.call_later(amounts.parse_duration(str(timeout)), stop.ask)
+        timer = None
+        if timeout is not None:
+            seconds = amounts.parse_duration(str(timeout))
+            timer = asyncio.get_running_loop().call_later(seconds, stop.ask)
         try:
             jobs = await self._fleet.jobs.wait([self._id], on_progress, stop)
         finally:
             if timer:
                 timer.cancel()
+
         if any(job.state not in ENDED for job in jobs):
             raise TimeoutError(f"job {self._describe()}")
         repeats = self._fleet.job_system.waiter.describe_repeats(jobs)
@@ -105,13 +121,17 @@ class AsyncJob:
 
     async def output(self) -> str:
         """Return the output so far, safe to print. That of an array is in the order of its indices."""
-        chunks = [
-            chunk for job in self._list_elements() if job.attempt async for chunk in self._fleet.jobs.logs(job.id)
-        ]
+        chunks = []
+        for job in self._list_elements():
+            if job.attempt:  # it has started at least once
+                chunks += [chunk async for chunk in self._fleet.jobs.logs(job.id)]
         return sanitise_output(b"".join(chunks))
 
     async def cancel(self, *, wait: bool = True) -> bool:
-        """Cancel the job, and return whether anything changed. Without `wait`, running jobs end only when something dispatches."""
+        """Cancel the job, and return whether anything changed.
+
+        Without `wait`, running jobs end only when something dispatches.
+        """
         jobs = self._fleet.jobs
         changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))
         if wait:
@@ -119,21 +139,30 @@ class AsyncJob:
         return bool(changed)
 
     def _warn_of_unstopped(self, results: Results) -> None:
+        """Log a warning for the cancelled jobs among `results` that may still be running."""
         warn = logging.getLogger("gridtui").warning
-        queue = self._fleet.job_system.queues.get_owner(self._id.number)
-        with_survivors = {
-            str(attempt.key.id): attempt for attempt in queue.results.list_with_survivors(self._id.number)
-        }
-        for id, attempt in with_survivors.items():
-            if id in results:
-                warn("job %s: %s", id, attempt.why)
-        abandoned = {key.id for key in queue.handovers.list_abandoned([self._id.number]) if str(key.id) in results}
+        number = self._id.number
+        queue = self._fleet.job_system.queues.get_owner(number)
+
+        # Processes of these jobs have survived the cancellation.
+        attempts_by_job = {str(attempt.key.id): attempt for attempt in queue.results.list_with_survivors(number)}
+        for job_id, attempt in attempts_by_job.items():
+            if job_id in results:
+                warn("job %s: %s", job_id, attempt.why)
+
+        # These jobs were handed over to nodes, which have not confirmed the cancellation.
+        abandoned = {key.id for key in queue.handovers.list_abandoned([number]) if str(key.id) in results}
         if abandoned:
             warn("%s", describe_unconfirmed_cancel(format_ids(abandoned, 200)))
 
 
 def _describe_job(job: Job, cause: Cause | None) -> Result:
+    """Return the `Result` of a job that has ended."""
     ok = job.state == "succeeded"
-    error = "" if ok else job.why or (f"exit {job.exit}" if job.exit else "")
+    error = ""
+    if not ok and job.why:
+        error = job.why
+    elif not ok and job.exit:
+        error = f"exit {job.exit}"
     seconds = job.ended - job.started if job.ended and job.started else 0.0
     return Result(job.node, job.state.value, ok, error, job.exit, seconds=seconds, details=job, cause=cause)

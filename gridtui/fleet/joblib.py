@@ -22,7 +22,7 @@ from .executor import Executor
 
 
 class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """Each batch is one job."""
+    """The joblib backend that runs each batch of calls as one job. joblib defines the names of its members."""
 
     MIN_IDEAL_BATCH_DURATION = 4.0
     MAX_IDEAL_BATCH_DURATION = 20.0
@@ -37,7 +37,10 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         self._futures: set[Future[Any]] = set()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Negative numbers count from the grid's CPUs. With 1, joblib would run everything here."""
+        """Return how many jobs to run at once.
+
+        As usual in joblib, -1 or None means as many as the grid has room for, -2 means one fewer, and so on.
+        """
         if n_jobs == 0:
             raise ValueError("n_jobs cannot be 0")
         if n_jobs is not None and n_jobs > 0:
@@ -45,9 +48,11 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         if not self._slots:
             with Executor(**self._options) as executor:
                 self._slots = executor._count_slots()
-        return max(2, self._slots + 1 + (n_jobs or -1))
+        unused_slots = 0 if n_jobs is None else -n_jobs - 1
+        return max(2, self._slots - unused_slots)  # with 1, joblib would run everything on this machine
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
+        """Submit a batch of calls (`func`) as one job. `callback` gets the future when the job has ended."""
         if self._executor is None:
             self._executor = Executor(**self._options)
         future = self._executor.submit(call_all, func.items)  # the batch itself would need joblib on the nodes

@@ -36,7 +36,7 @@ class LoopThread:
     """An event loop that runs calls for other threads."""
 
     def __init__(self, at_exit: Callable[[], object] | None = None) -> None:
-        """If the program ends first, `at_exit` is called in place of `close`."""
+        """Start the thread. If the program ends while it runs, `at_exit` is called in place of `close`."""
         self.at_exit = at_exit or self.close
         self.cleanup = AsyncExitStack()
         """Closed on the loop, after the last call."""
@@ -45,6 +45,7 @@ class LoopThread:
         self._error: Exception | None = None
         self._calls: dict[asyncio.Task[Any], Callable[[], object]] = {}
         """The running calls, and how to interrupt each."""
+
         ready = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(ready)), name="gridtui", daemon=True)
         self._thread.start()
@@ -53,6 +54,7 @@ class LoopThread:
         threading._register_atexit(_close_at_exit, weakref.ref(self))  # type: ignore[attr-defined]
 
     async def _serve(self, ready: threading.Event) -> None:
+        """The thread's main function: set `ready`, wait for `stop`, and then end the running calls and clean up."""
         self._loop = asyncio.get_running_loop()
         self._stopped = asyncio.Event()
         ready.set()
@@ -72,44 +74,57 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
+        """Whether the caller runs in the loop's thread."""
         return threading.current_thread() is self._thread
 
     @property
     def can_wait(self) -> bool:
+        """Whether the caller may use `run`: the loop is open, and the caller is in another thread."""
         return not self._closed and not self.is_current
 
     def run(self, work: Callable[[], Awaitable[R]], stop: Stop | None = None) -> R:
-        """Wait for `work`. Ctrl-C requests `stop`, or else cancels, and waits for the cleanup. Another Ctrl-C waits no longer."""
+        """Run `work` on the loop, wait for it, and return its result. Raises UsageError if the loop is closed.
+
+        Ctrl-C requests `stop`, or cancels the work if there is no `stop`, and then waits for its cleanup. A second
+        Ctrl-C cancels the work and waits no longer.
+        """
         if self.is_current:
             raise UsageError("cannot wait for the fleet inside one of its callbacks")
         done = threading.Event()
-        tasks: list[asyncio.Task[R]] = []
+        tasks: list[asyncio.Task[R]] = []  # `start` puts the one task here, in the loop's thread
 
         async def call() -> R:
             return await work()
 
         def start() -> None:
-            tasks.append(task := asyncio.create_task(call()))
+            task = asyncio.create_task(call())
+            tasks.append(task)
             self._calls[task] = stop.ask if stop else task.cancel
             task.add_done_callback(self._calls.pop)
             task.add_done_callback(lambda _: done.set())
 
+        def cancel() -> None:
+            tasks[0].cancel()
+
         self._schedule(start)
         try:
             done.wait()
-        except BaseException:
-            with contextlib.suppress(UsageError):
+        except BaseException:  # usually KeyboardInterrupt
+            with contextlib.suppress(UsageError):  # the loop is closed
                 try:
-                    self._schedule(lambda: stop.ask() if stop else tasks[0].cancel())
+                    self._schedule(stop.ask if stop else cancel)
                     done.wait()
                 finally:
-                    self._schedule(lambda: tasks[0].cancel())
+                    self._schedule(cancel)
             raise
-        if self._closed and (tasks[0].cancelled() or (stop and stop.count)):
+
+        was_interrupted = tasks[0].cancelled() or (stop and stop.count)
+        if self._closed and was_interrupted:
             raise _closed_error()
         return tasks[0].result()
 
     def _schedule(self, callback: Callable[[], object]) -> None:
+        """Make the loop call `callback` soon. Raises UsageError if the loop is closed."""
         with self._lock:
             if self._closed:
                 raise _closed_error()
@@ -127,7 +142,8 @@ class LoopThread:
         """Begin `work` without waiting for it. Closing lets it finish."""
 
         def start() -> None:
-            self._calls[task := asyncio.create_task(work())] = lambda: None
+            task = asyncio.create_task(work())
+            self._calls[task] = lambda: None  # closing does not interrupt it
             task.add_done_callback(self._calls.pop)
 
         self._schedule(start)
@@ -143,6 +159,7 @@ class LoopThread:
         self.join()
 
     def join(self) -> None:
+        """Wait until the thread has ended. If its cleanup has failed, raise that error, but only once."""
         if not self.is_current:
             self._thread.join()
         error = self._error
@@ -179,7 +196,7 @@ def _closed_error() -> UsageError:
 
 
 class Proxy:
-    """Forwards calls to an object on the loop."""
+    """The base of classes that forward their calls to an object on the loop. `target` returns that object."""
 
     def __init__(self, thread: LoopThread, target: Callable[[], Any]) -> None:
         self._thread = thread
@@ -187,21 +204,31 @@ class Proxy:
 
 
 def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Concatenate[Proxy, P], R]:
+    """Turn a coroutine method into a blocking method for a `Proxy`.
+
+    If the method has a parameter `stop`, it always gets a `Stop`, which Ctrl-C then requests. Cancelling the task
+    instead would leave commands running on the nodes.
+    """
     signature = inspect.signature(method)
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        given = signature.bind_partial(self, *args)
+        positional = signature.bind_partial(self, *args)
         stop = None
-        if "stop" in signature.parameters:  # cancelling the task would leave commands running on the nodes
-            arguments: dict[str, Any] = given.arguments if "stop" in given.arguments else kwargs
-            stop = arguments["stop"] = arguments.get("stop") or Stop()
-        return self._thread.run(lambda: method(self._target(), *given.args[1:], **kwargs), stop)
+        if "stop" in signature.parameters:
+            # The caller may have passed it by position, by keyword, or not at all.
+            arguments: dict[str, Any] = positional.arguments if "stop" in positional.arguments else kwargs
+            stop = arguments.get("stop") or Stop()
+            arguments["stop"] = stop
+        args_without_self = positional.args[1:]
+        return self._thread.run(lambda: method(self._target(), *args_without_self, **kwargs), stop)
 
     return call
 
 
 def plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+    """Turn an ordinary method into one for a `Proxy`, which calls it in the loop's thread."""
+
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._thread.call(lambda: method(self._target(), *args, **kwargs))
@@ -212,6 +239,8 @@ def plain(method: Callable[Concatenate[T, P], R]) -> Callable[Concatenate[Proxy,
 def blocking_iterator(
     method: Callable[Concatenate[T, P], AsyncIterator[R]],
 ) -> Callable[Concatenate[Proxy, P], Generator[R, None, None]]:
+    """Turn a method that returns an async iterator into a generator method for a `Proxy`."""
+
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Generator[R, None, None]:
         items: Any = plain(method)(self, *args, **kwargs)
@@ -229,6 +258,8 @@ def blocking_iterator(
 def blocking_context(
     method: Callable[Concatenate[T, P], AbstractAsyncContextManager[object]],
 ) -> Callable[Concatenate[Proxy, P], AbstractContextManager[None]]:
+    """Turn a method for `async with` into a method of a `Proxy` for a plain `with`."""
+
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[None]:
         stack = AsyncExitStack()

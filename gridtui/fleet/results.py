@@ -11,6 +11,11 @@ from ..errors import Cause, ResultsError
 from ..exec.lines import sanitise_output
 from ..inventory import fold
 
+_MAX_REPR_BYTES = 60
+"""How much of the output the repr of a result shows."""
+_MAX_REASONS = 5
+"""How many different failures the message of a ResultsError lists."""
+
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Result:
@@ -41,8 +46,13 @@ class Result:
         return f"{self.status}: {self.error}" if self.error else self.status
 
     def __repr__(self) -> str:
-        text = self.text if len(self.stdout) <= 60 else f"{sanitise_output(self.stdout[:60])}…"
-        return f"<Result {self.node} {self}{f' {text!r}' if text else ''}>"
+        if len(self.stdout) <= _MAX_REPR_BYTES:
+            text = self.text
+        else:
+            text = sanitise_output(self.stdout[:_MAX_REPR_BYTES]) + "…"
+        if text:
+            return f"<Result {self.node} {self} {text!r}>"
+        return f"<Result {self.node} {self}>"
 
 
 class Results(Mapping[str, Result]):
@@ -71,12 +81,16 @@ class Results(Mapping[str, Result]):
         return Results({name: result for name, result in self.items() if not result.ok})
 
     def grouped(self) -> dict[str, Result]:
-        """Return one result for all nodes with the same status, error and output, as `{"web[1-3]": result}`. The largest group is first."""
+        """Return one result for all nodes with the same status, error and output, as `{"web[1-3]": result}`.
+
+        The largest group is first.
+        """
         groups: dict[tuple[object, ...], list[str]] = {}
         for name, result in self.items():
             key = result.status, result.error, result.exit, result.stdout, result.stderr
             groups.setdefault(key, []).append(name)
-        return {fold(names): self[names[0]] for names in sorted(groups.values(), key=len, reverse=True)}
+        largest_first = sorted(groups.values(), key=len, reverse=True)
+        return {fold(names): self[names[0]] for names in largest_first}
 
     def raise_for_status(self) -> Self:
         """Raise ResultsError unless all succeeded."""
@@ -84,17 +98,23 @@ class Results(Mapping[str, Result]):
         if not failed:
             return self
         reasons = [f"{names}: {result}" for names, result in failed.grouped().items()]
-        more = f"; and {len(reasons) - 5} more" * (len(reasons) > 5)
-        raise ResultsError(f"{len(failed)} of {len(self)} failed: {'; '.join(reasons[:5])}{more}", list(failed))
+        text = "; ".join(reasons[:_MAX_REASONS])
+        if len(reasons) > _MAX_REASONS:
+            text += f"; and {len(reasons) - _MAX_REASONS} more"
+        raise ResultsError(f"{len(failed)} of {len(self)} failed: {text}", list(failed))
 
     def __repr__(self) -> str:
         counts = Counter(result.status for result in self.values())
-        return f"<Results {', '.join(f'{count} {status}' for status, count in counts.most_common()) or 'none'}>"
+        summary = ", ".join(f"{count} {status}" for status, count in counts.most_common())
+        return f"<Results {summary}>" if summary else "<Results none>"
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What `on_event` gets, and what `events` and `logs` yield. Printing it gives one line."""
+    """One event of a running operation, such as a line of output. Printing it gives one line.
+
+    `on_event` gets these, and `events` and `logs` yield them.
+    """
 
     node: str
     """Empty if it concerns all nodes."""

@@ -26,18 +26,24 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-def _change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+def _queue_change(method: Callable[Concatenate[Jobs, P], R]) -> Callable[Concatenate[Proxy, P], R]:
+    """Wrap a plain method that changes the job queue. The wrapper waits while another process has the queue locked."""
+
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
         def change() -> R:
             return method(self._target(), *args, **kwargs)
 
-        return change() if self._thread.is_current else self._thread.run(lambda: self._target().when_unlocked(change))
+        if self._thread.is_current:  # a callback on the event loop cannot wait
+            return change()
+        result: R = self._thread.run(lambda: self._target().when_unlocked(change))
+        return result
 
     return call
 
 
 def _follow(job: JobFuture[R]) -> GridFuture[R]:
+    """Return a future that any thread can wait for, and that gets the result of `job`."""
     future = GridFuture[R]()
     future.follow(job)
     return future
@@ -58,13 +64,13 @@ class SyncJobs(Proxy):
     engine_names = plain(Jobs.engine_names)
     has_active_jobs = plain(Jobs.has_active_jobs)
     leftovers = plain(Jobs.leftovers)
-    cancel = _change(Jobs.cancel)
-    retry = _change(Jobs.retry)
-    hold = _change(Jobs.hold)
-    release = _change(Jobs.release)
-    prioritise = _change(Jobs.prioritise)
-    drain = _change(Jobs.drain)
-    undrain = _change(Jobs.undrain)
+    cancel = _queue_change(Jobs.cancel)
+    retry = _queue_change(Jobs.retry)
+    hold = _queue_change(Jobs.hold)
+    release = _queue_change(Jobs.release)
+    prioritise = _queue_change(Jobs.prioritise)
+    drain = _queue_change(Jobs.drain)
+    undrain = _queue_change(Jobs.undrain)
     submit = blocking(Jobs.submit)
     submit_all = blocking(Jobs.submit_all)
     wait = blocking(Jobs.wait)
@@ -95,12 +101,12 @@ class SyncAlerts(Proxy):
 class SyncFleet(Proxy):
     """A `Fleet` whose methods block, with the same parameters, results and errors. Any thread may call them.
 
-    It connects only to the nodes that a call needs, and reuses connections until `close`. `status` and `events` need `start` or
-    `monitoring`. Callbacks run in the fleet's thread, where only plain methods such as `status` work.
+    It connects only to the nodes that a call needs, and reuses connections until `close`. `status` and `events` need
+    `start` or `monitoring`. Callbacks run in the fleet's thread, where only plain methods such as `status` work.
     """
 
     def __init__(self, thread: LoopThread, fleet: Fleet) -> None:
-        """Use `open`."""
+        """Wrap a fleet that runs in `thread`. Programs use `open` instead."""
         super().__init__(thread, lambda: fleet)
         self._fleet = fleet
         self.jobs = SyncJobs(thread, lambda: fleet.jobs)
@@ -119,7 +125,10 @@ class SyncFleet(Proxy):
         return cls(*open_in_thread(lambda: Fleet.open(sources, settings, ask, timeout=timeout)))
 
     def close(self) -> None:
-        """Cancel running calls, stop monitoring and close all connections. Jobs keep running. Later calls raise UsageError."""
+        """Cancel running calls, stop monitoring and close all connections.
+
+        Jobs keep running. Later calls raise UsageError.
+        """
         self._thread.close()
 
     def __enter__(self) -> Self:
@@ -139,7 +148,10 @@ class SyncFleet(Proxy):
         return self._fleet.warnings
 
     def run(self, work: Callable[[Fleet], Awaitable[R]]) -> R:
-        """Wait for anything else that `Fleet` offers: `fleet.run(lambda fleet: fleet.forwards.add("web1", "8080:80"))`."""
+        """Wait for anything else that `Fleet` offers.
+
+        For example: `fleet.run(lambda fleet: fleet.forwards.add("web1", "8080:80"))`.
+        """
         return self._thread.run(lambda: work(self._fleet))
 
     def submit_map(self, function: Callable[[T], R], items: Iterable[T], **options: Any) -> list[GridFuture[R]]:

@@ -33,7 +33,10 @@ _TRANSIENT_RULES = (
 
 @dataclass(frozen=True, slots=True)
 class FleetUpkeep:
-    """Operations call these methods through their handles. The parts load only when one is needed."""
+    """The services of the fleet that operations, such as a reboot, can use.
+
+    Operations call these methods through their handles. The `get_…` fields load each part only when it is needed.
+    """
 
     access: NodeAccess
     selector: NodeSelector
@@ -42,6 +45,10 @@ class FleetUpkeep:
     get_jobs: Callable[[], Jobs]
 
     async def list_problems(self, name: str, *, only_unmuted: bool) -> dict[str, str]:
+        """Check a node's health, and return the text of each problem by `RULE:OBJECT`.
+
+        Problems that an upgrade or a boot causes for a short time are left out.
+        """
         report = await self.get_queries().check(fold([name]), keep=False)
         problems = {}
         for node in report.nodes:
@@ -57,17 +64,21 @@ class FleetUpkeep:
         return await self.selector.examine(names=names)
 
     async def find_dependents(self, nodes: Sequence[Node]) -> dict[str, set[str]]:
-        """A node depends on its `gridtui_parent`, and on the hosts in its ProxyJump or ProxyCommand."""
+        """Return, for each of the nodes, which of the others are reached through it.
+
+        A node depends on its `gridtui_parent`, and on the hosts in its ProxyJump or ProxyCommand.
+        """
         from ..ssh.route import RouteCache
 
         routes = RouteCache(self.access.settings.ssh)
-        aliases: dict[str, set[str]] = {}
-        hops: dict[str, set[str]] = {}
+        aliases: dict[str, set[str]] = {}  # the names under which each node is known
+        hops: dict[str, set[str]] = {}  # the names of the hosts that are needed to reach each node
         for node in nodes:
             aliases[node.name] = {node.name, node.address}
             hops[node.name] = self._list_parents(node)
             with contextlib.suppress(SshError):
-                aliases[node.name].add((await routes.find(node)).endpoint.host)
+                route = await routes.find(node)
+                aliases[node.name].add(route.endpoint.host)
                 hops[node.name] |= await _list_hops(routes, node, aliases[node.name])
 
         def list_behind(gateway: str) -> set[str]:
@@ -76,6 +87,7 @@ class FleetUpkeep:
         return {name: list_behind(name) for name in hops}
 
     def _list_parents(self, node: Node) -> set[str]:
+        """Return the names of a node's parent, of the parent's parent, and so on."""
         parents = set()
         parent = node.parent
         while parent and parent in self.access.nodes:
@@ -87,6 +99,10 @@ class FleetUpkeep:
     async def drain(
         self, name: str, on_step: Callable[[str], None], stop: Stop, patience: float | None
     ) -> AsyncIterator[None]:
+        """Keep new jobs off a node during the `async with` block. The block begins when its jobs have ended.
+
+        `on_step` gets lines of progress. It waits until `stop`, or at most `patience` seconds.
+        """
         from ..jobs.jobs import get_system, queue_exists
 
         async with contextlib.AsyncExitStack() as stack:
@@ -108,10 +124,15 @@ def _is_accepted(verdict: Verdict, problem: str) -> bool:
 async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:
     """Return the words of a node's route that may name another host."""
     route = await routes.find(node)
-    words = set(re.findall(r"[\w.-]+", " ".join((*route.jump, route.proxy_command))))
+    route_text = " ".join((*route.jump, route.proxy_command))
+    words = set(re.findall(r"[\w.-]+", route_text))
     if not route.jump:
         return words - own_names
-    for hop in route.jump:  # it may be another name of the same machine
-        host = hop.rpartition("@")[2].partition(":")[0]
-        words.add((await routes.find(Node(host, host))).endpoint.host)
+
+    # ssh_config may resolve a jump host's name to another name of the same machine.
+    for hop in route.jump:  # [USER@]HOST[:PORT]
+        host_and_port = hop.rpartition("@")[2]
+        host = host_and_port.partition(":")[0]
+        hop_route = await routes.find(Node(host, host))
+        words.add(hop_route.endpoint.host)
     return words

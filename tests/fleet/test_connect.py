@@ -198,7 +198,10 @@ def test_logs_tell_what_cannot_be_read(fleet, tmp_path):
 
 
 def test_playbook(fleet, tmp_path):
-    play = "- hosts: all\n  gather_facts: false\n  tasks:\n    - name: write\n      copy: {content: hi, dest: '{{ file }}'}\n"
+    play = (
+        "- hosts: all\n  gather_facts: false\n  tasks:\n"
+        "    - name: write\n      copy: {content: hi, dest: '{{ file }}'}\n"
+    )
     (tmp_path / "play.yml").write_text(play)
     node = fleet.on("web1")
     variables = {"file": str(tmp_path / "written")}

@@ -1,4 +1,7 @@
-"""What checks and monitors pass on to each other, with simulated nodes. `tests/servers/test_observers.py` mixes them at random."""
+"""What checks and monitors pass on to each other, with simulated nodes.
+
+`tests/servers/test_observers.py` mixes them at random.
+"""
 
 import json
 import shutil
