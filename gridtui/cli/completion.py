@@ -1,6 +1,9 @@
-"""Shell completion. A script passes the line to `gridtui generate SHELL --complete`, so it stays valid after an upgrade.
+"""Shell completion.
 
-click's own completion imports every command to list them, runs the callbacks of options, and cannot complete after a comma in bash.
+The scripts in completions/ pass the line to `gridtui generate SHELL --complete`, so they stay valid after an upgrade.
+
+We do not use click's own completion. It imports every command to list them, runs the callbacks of options, and cannot
+complete after a comma in bash.
 """
 
 from __future__ import annotations
@@ -12,56 +15,23 @@ from pathlib import Path
 
 import click
 
+from .._base.scripts import read_script
 from ..errors import GridtuiError
 from .main import COMMANDS
 
 FILES = "/"
 """The answer that asks the shell to complete file names."""
-SCRIPTS = {
-    "bash": r"""# bash completion for gridtui
-_gridtui() {
-    mapfile -t COMPREPLY < <(command gridtui generate bash --complete "${COMP_LINE:0:COMP_POINT}" --word "$2" </dev/null 2>/dev/null)
-    if [[ ${COMPREPLY[0]-} == / ]]; then
-        COMPREPLY=()
-        compopt -o default
-    fi
-}
-complete -F _gridtui gridtui
-""",
-    "zsh": r"""#compdef gridtui
-_gridtui() {
-    local -a found
-    found=(${(f)"$(command gridtui generate zsh --complete "${(j: :)words[1,CURRENT]}" </dev/null 2>/dev/null)"})
-    if [[ ${found[1]-} == / ]]; then
-        compset -P '--[^=]#='
-        _files
-    else
-        _describe gridtui found
-    fi
-}
-if [[ ${zsh_eval_context[-1]} == loadautofunc ]]; then
-    _gridtui "$@"
-else
-    compdef _gridtui gridtui
-fi
-""",
-    "fish": r"""# fish completion for gridtui
-function __gridtui_complete
-    set -l line (commandline -cp | string collect)
-    set -l found (command gridtui generate fish --complete "$line" </dev/null 2>/dev/null)
-    if test "$found[1]" = /
-        set -l option (commandline -ct | string match -r -- '^--[^=]*=')
-        string join -- \n "$option"(__fish_complete_path (commandline -ct | string replace -r -- '^--[^=]*=' ''))
-    else
-        string join -- \n $found
-    end
-end
-complete -c gridtui -f -a '(__gridtui_complete)'
-""",
-}
+_SCRIPT_FOLDER = Path(__file__).with_name("completions")
+SCRIPTS = {shell: read_script(_SCRIPT_FOLDER / f"gridtui.{shell}") for shell in ("bash", "zsh", "fish")}
+"""The script that makes each shell complete gridtui's command lines."""
 _PLAIN = re.compile(r"[\w.@-]+")
 """Names that need no quoting in any shell. Others are not offered."""
 _DEFAULT_COMMANDS = {"audit": "list", "history": "show"}
+"""The groups that can be used without a subcommand, and the subcommand that then runs."""
+_PATH_METAVAR = "FILE|DIR|PATH|SRC|SCRIPT"
+"""Matches the placeholders in the help that stand for paths."""
+_SELECTION_OPERATOR = r"[\s,&!^(]"
+"""What may precede a name within a selection such as `@web & !web3`."""
 
 
 @dataclass(slots=True)
@@ -72,89 +42,140 @@ class _Position:
     option: click.Parameter | None = None
     """The option that waits for its value."""
     arguments: int = 0
+    """How many arguments the command already has."""
     options_ended: bool = False
+    """Whether `--` has occurred."""
     sources: list[Path] = field(default_factory=list)
+    """The inventories that `-i` has named."""
 
     def list_options(self) -> dict[str, click.Option]:
-        options = [option for option in self.command.params if isinstance(option, click.Option) and not option.hidden]
-        return {name: option for option in options for name in option.opts + option.secondary_opts}
+        """Return the command's visible options, by each of their names."""
+        options = {}
+        for parameter in self.command.params:
+            if isinstance(parameter, click.Option) and not parameter.hidden:
+                for name in parameter.opts + parameter.secondary_opts:
+                    options[name] = parameter
+        return options
 
     def enter_default(self, word: str) -> None:
-        """An option after a group belongs to its default command."""
-        if word.startswith("-") and (name := _DEFAULT_COMMANDS.get(self.command.name or "")):
-            self.advance(name)
+        """Move on to a group's default command if `word` is an option, because the option belongs to that command."""
+        default_command = _DEFAULT_COMMANDS.get(self.command.name or "")
+        if default_command and word.startswith("-"):
+            self.advance(default_command)
 
     def advance(self, word: str) -> None:
+        """Take in one finished word of the line."""
         self.enter_default(word)
-        if self.option:
+        if self.option:  # the word is its value
             if self.option.name == "inventory":
                 self.sources.append(Path(word))
             self.option = None
         elif word == "--":
             self.options_ended = True
         elif word.startswith("-") and not self.options_ended:
-            name, value = word.split("=", 1) if word.startswith("--") and "=" in word else (word, None)
-            option = self.list_options().get(name)
-            if option and not (option.is_flag or option.count):
-                self.option = option
-                if value is not None:
-                    self.advance(value)
+            self._take_option(word)
         elif isinstance(self.command, click.Group):
-            self.command = self.command.get_command(click.Context(self.command), word) or click.Command(word)
+            subcommand = self.command.get_command(click.Context(self.command), word)
+            self.command = subcommand or click.Command(word)  # an unknown command has nothing to complete
         else:
             self.arguments += 1
 
+    def _take_option(self, word: str) -> None:
+        """Take in an option such as `-w`, `--where` or `--where=web1`."""
+        name = word
+        value = None
+        if word.startswith("--") and "=" in word:
+            name, value = word.split("=", 1)
+
+        option = self.list_options().get(name)
+        if option is None or option.is_flag or option.count:
+            return  # it takes no value
+        self.option = option
+        if value is not None:
+            self.advance(value)
+
     def find_argument(self) -> click.Parameter | None:
+        """Return the argument that the next word belongs to, or None if the command takes no more."""
         arguments = [parameter for parameter in self.command.params if isinstance(parameter, click.Argument)]
-        return next(
-            (argument for at, argument in enumerate(arguments) if at == self.arguments or argument.nargs < 0), None
-        )
+        for index, argument in enumerate(arguments):
+            takes_all_words = argument.nargs < 0
+            if index == self.arguments or takes_all_words:
+                return argument
+        return None
 
 
 def complete(root: click.Command, shell: str, line: str, word: str | None = None) -> list[str]:
-    """Return the completions of the last word of `line`, in the shell's format. bash replaces only its end, `word`."""
-    *before, last = _split(line)
+    """Return the completions of the last word of `line`, in the shell's format, or `[FILES]`.
+
+    bash may replace only the end of the last word, such as the part after `=`. It passes that part as `word`.
+    """
+    *finished_words, last_word = _split(line)
     position = _Position(root)
-    for item in before[1:]:
-        position.advance(item)
-    position.enter_default(last)
-    typed = last
-    if not position.option and not position.options_ended and re.match(r"--[\w-]+=", last):
-        name, typed = last.split("=", 1)
-        position.advance(name)
-    if position.option:
-        parameter: click.Parameter | None = position.option
-    elif isinstance(position.command, click.Group) or (typed.startswith("-") and not position.options_ended):
-        parameter = None
-    elif not (parameter := position.find_argument()):
-        return []
+    for finished_word in finished_words[1:]:
+        position.advance(finished_word)
+    position.enter_default(last_word)
 
-    if not parameter:
+    # `typed` is the end of the last word that a name must begin with.
+    typed = last_word
+    if not position.option and not position.options_ended and re.match(r"--[\w-]+=", last_word):
+        option_name, typed = last_word.split("=", 1)
+        position.advance(option_name)
+
+    is_option = typed.startswith("-") and not position.options_ended
+    if not position.option and (is_option or isinstance(position.command, click.Group)):
         candidates = _list_options(position) if typed.startswith("-") else _list_commands(position.command, root)
-    elif choices := getattr(parameter.type, "choices", ()):
-        candidates = dict.fromkeys(map(str, choices), "")
-    elif parameter.name == "selection" or parameter.metavar in ("SEL", "NODE"):
-        typed = re.split(r"[\s,&!^(]", typed)[-1]
-        candidates = dict.fromkeys(_list_names(position.sources), "")
-    elif isinstance(parameter.type, click.Path) or re.search("FILE|DIR|PATH|SRC|SCRIPT", parameter.metavar or ""):
-        return [FILES]
     else:
-        return []
+        parameter = position.option or position.find_argument()
+        if parameter is None:
+            return []
+        choices = getattr(parameter.type, "choices", ())
+        if choices:
+            candidates = dict.fromkeys(map(str, choices), "")
+        elif _takes_nodes(parameter):
+            typed = re.split(_SELECTION_OPERATOR, typed)[-1]
+            candidates = dict.fromkeys(_list_names(position.sources), "")
+        else:
+            return [FILES] if _takes_path(parameter) else []
 
-    start = last.removesuffix(typed)
-    candidates = {
-        start + name: text for name, text in candidates.items() if name.startswith(typed) and _PLAIN.fullmatch(name)
+    prefix = last_word.removesuffix(typed)
+    completions = {
+        prefix + name: text for name, text in candidates.items() if name.startswith(typed) and _PLAIN.fullmatch(name)
     }
+    return _format_completions(completions, shell, last_word, word)
+
+
+def _takes_nodes(parameter: click.Parameter) -> bool:
+    return parameter.name == "selection" or parameter.metavar in ("SEL", "NODE")
+
+
+def _takes_path(parameter: click.Parameter) -> bool:
+    return isinstance(parameter.type, click.Path) or bool(re.search(_PATH_METAVAR, parameter.metavar or ""))
+
+
+def _format_completions(completions: dict[str, str], shell: str, last_word: str, bash_word: str | None) -> list[str]:
+    """Return the lines that a shell expects. `completions` maps each whole word to its description, which may be "".
+
+    bash shows no descriptions, and replaces only `bash_word`, the end of the last word.
+    """
     if shell == "bash":
-        word = last if word is None else word
-        return [name[len(last) - len(word) :] for name in candidates if last.endswith(word)]
-    if shell == "zsh":
-        return [re.sub(r"[:\\]", r"\\\g<0>", name) + (text and f":{text}") for name, text in candidates.items()]
-    return [name + (text and f"\t{text}") for name, text in candidates.items()]
+        replaced = last_word if bash_word is None else bash_word
+        if not last_word.endswith(replaced):
+            return []
+        kept_length = len(last_word) - len(replaced)
+        return [word[kept_length:] for word in completions]
+
+    separator = ":" if shell == "zsh" else "\t"
+    lines = []
+    for word, description in completions.items():
+        if shell == "zsh":
+            word = word.replace("\\", "\\\\").replace(":", "\\:")
+        lines.append(f"{word}{separator}{description}" if description else word)
+    return lines
 
 
 def _split(line: str) -> list[str]:
     """Split a line whose last word may be empty or have an open quote."""
+    # Try each way to close the line. The added `_` makes sure that there is a last word, and is removed again.
     for quote in ("", "'", '"'):
         try:
             *before, last = shlex.split(f"{line}_{quote}")
@@ -165,21 +186,30 @@ def _split(line: str) -> list[str]:
 
 
 def _list_options(position: _Position) -> dict[str, str]:
-    return {name: option.help or "" for name, option in position.list_options().items()} | {"--help": "Show help."}
+    """Return the names of the command's options, each with its description."""
+    descriptions = {name: option.help or "" for name, option in position.list_options().items()}
+    descriptions["--help"] = "Show help."
+    return descriptions
 
 
 def _list_commands(group: click.Command, root: click.Command) -> dict[str, str]:
+    """Return the names of a group's commands, each with its summary."""
     if group is root or not isinstance(group, click.Group):
         return COMMANDS
     context = click.Context(group)
-    commands = {name: group.get_command(context, name) for name in group.list_commands(context)}
-    return {
-        name: command.get_short_help_str(100) for name, command in commands.items() if command and not command.hidden
-    }
+    summaries = {}
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if command and not command.hidden:
+            summaries[name] = command.get_short_help_str(100)
+    return summaries
 
 
 def _list_names(sources: list[Path]) -> list[str]:
-    """Return the nodes and groups of a static inventory. Inventory scripts and vault programs could be slow or prompt."""
+    """Return the names of the nodes and `@groups` in the inventory's files; none if they cannot be read.
+
+    Inventory scripts and vault programs are not run, because they could be slow or ask a question.
+    """
     from ..inventory.documents import Locator
     from ..inventory.reload import reject_pipes
     from ..inventory.sources import find, read_sources
@@ -191,4 +221,7 @@ def _list_names(sources: list[Path]) -> list[str]:
         tree = read_sources(paths, locator.raise_error, locator)
     except (GridtuiError, OSError):
         return []
-    return [*tree.hosts, *(f"@{group}" for group in tree.groups)] if tree else []
+    if not tree:
+        return []
+    groups = [f"@{group}" for group in tree.groups]
+    return [*tree.hosts, *groups]
