@@ -24,6 +24,11 @@ FOLDERS = {
     "nagios": ("/etc/nagios4", "/etc/nagios", "/etc/nagios-plugins/config", "/usr/local/nagios/etc"),
 }
 _ICINGA_STRING = r'"(?:[^"\\]|\\.)*"'
+"""A string in double quotes, in which a backslash escapes the next character."""
+_ICINGA_COMMAND = rf"^\s*command\s*=\s*\[((?:[\s,]|{_ICINGA_STRING})*)\]"
+"""Matches `command = [ "/usr/bin/gridtui", "check" ]`, if the array has only strings. The group is its content."""
+_NAGIOS_COMMAND = r"^\s*command_line\s+([^$\s].*)"
+"""Matches `command_line /usr/bin/gridtui check`, unless the command begins with a macro such as `$USER1$`."""
 _ICINGA_ARGUMENTS = """\
   arguments = {
     "--where" = "$gridtui_where$"
@@ -39,42 +44,63 @@ def build(context: CliContext, kind: str, where: str, exclude: str) -> str:
     from ..inventory import select
 
     fleet = context.fleet()
-    for selection in filter(None, (where, exclude)):
-        select(selection, fleet.inventory)
-    # The monitoring system's user has another home, and keeps its state there.
-    if not context.config and (default := config_folder() / "config.toml").exists():
-        context = replace(context, config=default)
+    for selection in (where, exclude):
+        if selection:
+            select(selection, fleet.inventory)  # raises if it is invalid
+
+    # The monitoring system's user has another home, so name our settings file. That user keeps its own state.
+    if not context.config:
+        default_config = config_folder() / "config.toml"
+        if default_config.exists():
+            context = replace(context, config=default_config)
     argv = [*invocation.build_argv(context, fleet), "check", "--format", "nagios"]
     for word in (*argv, where, exclude):
         invocation.require_printable(word, "a command definition")
-    return (_build_icinga if kind == "icinga" else _build_nagios)(argv, where, exclude)
+
+    if kind == "icinga":
+        return _build_icinga(argv, where, exclude)
+    return _build_nagios(argv, where, exclude)
 
 
 def _build_icinga(argv: list[str], where: str, exclude: str) -> str:
+    """Return a CheckCommand that runs `argv`. `where` and `exclude` become defaults, which a service can override."""
+
     def quote(word: str) -> str:
         return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("$", "$$") + '"'
 
-    defaults = (("where", where), ("except", exclude))
-    return (
-        f'{MARK}\n# In a service: check_command = "gridtui", and optionally vars.gridtui_where = "@web".\n'
-        f'object CheckCommand "gridtui" {{\n  command = [ {", ".join(map(quote, argv))} ]\n{_ICINGA_ARGUMENTS}'
-        + "".join(f"  vars.gridtui_{name} = {quote(value)}\n" for name, value in defaults if value)
-        + "}"
+    command = ", ".join(map(quote, argv))
+    text = (
+        f"{MARK}\n"
+        '# In a service: check_command = "gridtui", and optionally vars.gridtui_where = "@web".\n'
+        'object CheckCommand "gridtui" {\n'
+        f"  command = [ {command} ]\n"
+        f"{_ICINGA_ARGUMENTS}"
     )
+    if where:
+        text += f"  vars.gridtui_where = {quote(where)}\n"
+    if exclude:
+        text += f"  vars.gridtui_except = {quote(exclude)}\n"
+    return text + "}"
 
 
 def _build_nagios(argv: list[str], where: str, exclude: str) -> str:
+    """Return two commands that run `argv`: one for the selection `where`, and one that takes it as an argument."""
+
     def quote(words: list[str]) -> str:
         return shlex.join(words).replace("$", "$$").replace(";", r"\;")
 
-    argv = [*argv, "--except", exclude] if exclude else argv
-    commands = {
-        "check_gridtui": quote([*argv, "--where", where] if where else argv),
-        "check_gridtui_nodes": f"{quote(argv)} --where '$ARG1$'",
-    }
-    return f"{MARK}\n# In a service: check_command check_gridtui, or check_gridtui_nodes!@web\n" + "\n".join(
-        f"define command {{\n    command_name {name}\n    command_line {line}\n}}\n" for name, line in commands.items()
-    )
+    def define(name: str, line: str) -> str:
+        return f"define command {{\n    command_name {name}\n    command_line {line}\n}}\n"
+
+    if exclude:
+        argv = [*argv, "--except", exclude]
+    argv_with_selection = [*argv, "--where", where] if where else argv
+    definitions = [
+        define("check_gridtui", quote(argv_with_selection)),
+        define("check_gridtui_nodes", f"{quote(argv)} --where '$ARG1$'"),
+    ]
+    heading = f"{MARK}\n# In a service: check_command check_gridtui, or check_gridtui_nodes!@web\n"
+    return heading + "\n".join(definitions)
 
 
 def diagnose_definitions(folders: Mapping[str, Sequence[str]] = FOLDERS) -> Iterator[tuple[str, bool, str, str]]:
@@ -83,64 +109,110 @@ def diagnose_definitions(folders: Mapping[str, Sequence[str]] = FOLDERS) -> Iter
     The calls are not run: the monitoring system's user can often edit these files.
     """
     for kind, roots in folders.items():
-        pattern = "*.conf" if kind == "icinga" else "*.cfg"
-        for path in sorted(path for root in roots for path in Path(root).rglob(pattern) if os.path.isfile(path)):
+        for path in _list_config_files(kind, roots):
             try:
-                text = os.fsdecode(path.read_bytes())
+                content = os.fsdecode(path.read_bytes())
             except OSError:
                 continue
-            calls = [argv for argv in _parse_commands(kind, text) if invocation.locate_program(argv) is not None]
-            if not calls:
-                continue
+            commands = _parse_icinga_commands(content) if kind == "icinga" else _parse_nagios_commands(content)
+            calls = [argv for argv in commands if invocation.locate_program(argv) is not None]
+            if calls:
+                ok, text, fix = _diagnose_file(kind, path, calls, is_generated=content.startswith(MARK))
+                yield kind, ok, text, fix
+
+
+def _list_config_files(kind: str, roots: Sequence[str]) -> list[Path]:
+    pattern = "*.conf" if kind == "icinga" else "*.cfg"
+    paths = []
+    for root in roots:
+        paths += [path for path in Path(root).rglob(pattern) if os.path.isfile(path)]
+    return sorted(paths)
+
+
+def _diagnose_file(kind: str, path: Path, calls: Sequence[list[str]], is_generated: bool) -> tuple[bool, str, str]:
+    """Return whether a file's calls of gridtui can work, a description, and the fix.
+
+    `is_generated` says that `gridtui generate` has written the whole file, so that the fix may replace it.
+    """
+    for argv in calls:
+        fault = _find_fault(argv)
+        if fault:
             file = shlex.quote(str(path))
-            fault = next(filter(None, map(_find_fault, calls)), "")
-            if fault:
-                rewrite = f"gridtui generate {kind} | sudo tee {file}"
-                edit = f"sudoedit {file}, with the definition printed by: gridtui generate {kind}"
-                yield kind, False, f"{path}: {fault}", rewrite if text.startswith(MARK) else edit
-            elif denied := next(filter(None, map(_find_denied, calls)), None):
-                user, name = denied
-                fix = f"move it, or grant access to it and its directories; see: namei -l {shlex.quote(name)}"
-                yield kind, False, f"{path}: the user {user} cannot read {name}", fix
-            else:
-                yield kind, True, f"{path} calls this gridtui", ""
+            rewrite = f"gridtui generate {kind} | sudo tee {file}"
+            edit = f"sudoedit {file}, with the definition printed by: gridtui generate {kind}"
+            return False, f"{path}: {fault}", rewrite if is_generated else edit
+
+    for argv in calls:
+        denied = _find_denied(argv)
+        if denied:
+            user, name = denied
+            fix = f"move it, or grant access to it and its directories; see: namei -l {shlex.quote(name)}"
+            return False, f"{path}: the user {user} cannot read {name}", fix
+    return True, f"{path} calls this gridtui", ""
 
 
-def _parse_commands(kind: str, text: str) -> Iterator[list[str]]:
-    """Yield the command lines of a configuration file, except those that depend on constants or macros for the program."""
-    if kind == "icinga":
-        for array in re.findall(rf"^\s*command\s*=\s*\[((?:[\s,]|{_ICINGA_STRING})*)\]", text, re.MULTILINE):
-            words = re.findall(_ICINGA_STRING, array)
-            yield [re.sub(r"\\(.)", r"\1", word[1:-1]).replace("$$", "$") for word in words]
-        return
-    for line in re.findall(r"^\s*command_line\s+([^$\s].*)", text, re.MULTILINE):
+def _parse_icinga_commands(text: str) -> Iterator[list[str]]:
+    """Yield the command lines in a configuration file of Icinga, except those that use constants."""
+
+    def unquote(string: str) -> str:
+        without_backslashes = re.sub(r"\\(.)", r"\1", string[1:-1])
+        return without_backslashes.replace("$$", "$")
+
+    for array in re.findall(_ICINGA_COMMAND, text, re.MULTILINE):
+        yield [unquote(string) for string in re.findall(_ICINGA_STRING, array)]
+
+
+def _parse_nagios_commands(text: str) -> Iterator[list[str]]:
+    """Yield the command lines in a configuration file of Nagios, except those that begin with a macro."""
+    for line in re.findall(_NAGIOS_COMMAND, text, re.MULTILINE):
+        command = re.split(r"(?<!\\);", line)[0]  # a `;` begins a comment, unless it has a backslash
         with contextlib.suppress(ValueError):
-            yield shlex.split(re.split(r"(?<!\\);", line)[0].replace(r"\;", ";").replace("$$", "$"))
+            yield shlex.split(command.replace(r"\;", ";").replace("$$", "$"))
 
 
 def _find_fault(argv: list[str]) -> str:
+    """Return why a command line would not run this gridtui with existing files, or "" if it would."""
     program = invocation.extract_program(argv)[0]
-    this = invocation.find_program()[0]
+    this_program = invocation.find_program()[0]
     path = shutil.which(program)
     if not path:
         return f"cannot find the program {program}"
-    beside_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)
-    if not beside_python and not os.path.samefile(path, this):
-        return f"it calls {program}, and this gridtui is {this}"
-    missing = (name for name in invocation.list_files(argv) if os.path.isabs(name) and not os.path.exists(name))
-    return next((f"{name} does not exist" for name in missing), "")
+    is_beside_our_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)
+    if not is_beside_our_python and not os.path.samefile(path, this_program):
+        return f"it calls {program}, and this gridtui is {this_program}"
+
+    for name in invocation.list_files(argv):
+        if os.path.isabs(name) and not os.path.exists(name):
+            return f"{name} does not exist"
+    return ""
 
 
 def _find_denied(argv: list[str]) -> tuple[str, str] | None:
-    """Return the monitoring system's user and a file that it cannot read. Only root can test that."""
-    if os.geteuid() or argv[0] != invocation.extract_program(argv)[0]:  # a wrapper such as sudo can change the user
+    """Return the monitoring system's user, and a file of the command line that this user cannot read.
+
+    Return None if there is no such file, or if we cannot tell. Only root can test it.
+    """
+    if os.geteuid() != 0:
         return None
+    if argv[0] != invocation.extract_program(argv)[0]:  # a wrapper such as sudo can change the user
+        return None
+
+    paths = [name for name in (argv[0], *invocation.list_files(argv)) if os.path.isabs(name)]
     for user in ("nagios", "icinga"):
-        with contextlib.suppress(KeyError, OSError):
-            account = pwd.getpwnam(user)
-            groups = os.getgrouplist(user, account.pw_gid)
-            for name in filter(os.path.isabs, [argv[0], *invocation.list_files(argv)]):
-                test = ["test", "-r", name]
-                if subprocess.run(test, user=user, group=account.pw_gid, extra_groups=groups, check=False).returncode:
-                    return user, name
+        with contextlib.suppress(KeyError, OSError):  # the user may not exist
+            unreadable = _find_unreadable(user, paths)
+            if unreadable:
+                return user, unreadable
+    return None
+
+
+def _find_unreadable(user: str, paths: Sequence[str]) -> str | None:
+    """Return the first of the paths that the user cannot read, or None."""
+    account = pwd.getpwnam(user)
+    groups = os.getgrouplist(user, account.pw_gid)
+    for path in paths:
+        argv = ["test", "-r", path]
+        done = subprocess.run(argv, user=user, group=account.pw_gid, extra_groups=groups, check=False)
+        if done.returncode != 0:
+            return path
     return None

@@ -1,4 +1,4 @@
-"""The command line with which cron, systemd and monitoring systems call gridtui: how to build it and how to verify it."""
+"""Build and verify the command line with which cron, systemd and monitoring systems call gridtui."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ if TYPE_CHECKING:
 PATH = "/usr/bin:/bin"
 """Cron's default, see crontab(5)."""
 TIMEOUT = 10.0
+"""Seconds for `gridtui --version`."""
+_SHELL_OPERATORS = ("&", "|", ";", "<", ">", "(", ")")
 
 
 notify_option = click.option("--notify", "url", metavar="URL", help="With --install: send alerts to this Apprise URL.")
 
 
 def parse_notify_option(url: str | None, install: bool) -> str | None:
+    """Return the validated URL of `--notify`, or None without that option. Raises UsageError."""
     if url is None:
         return None
     if not install:
@@ -41,14 +44,25 @@ def parse_notify_option(url: str | None, install: bool) -> str | None:
 
 
 def build_install_command(argv: Sequence[str], *words: str) -> str:
-    """Return the command that installs a service again from any directory. `argv` is the program with its global options."""
+    """Return the command that installs a service again, from any directory.
+
+    `argv` is the program with its global options, and `words` are the installing command, such as `cron --systemd`. An
+    inventory that has moved gets its new path. For a file that is missing, the user must fill in NEW_PATH.
+    """
     from ..inventory.identity import find_move
 
-    options = list(argv[(locate_program([*argv, *words]) or 0) + 1 :])
-    if options.count("-i") == 1 and len(moved := find_move([Path(options[at := options.index("-i") + 1])])) == 1:
-        options[at] = str(moved[0])
+    program_index = locate_program([*argv, *words]) or 0
+    options = list(argv[program_index + 1 :])
+
+    if options.count("-i") == 1:
+        inventory_index = options.index("-i") + 1
+        new_paths = find_move([Path(options[inventory_index])])
+        if len(new_paths) == 1:
+            options[inventory_index] = str(new_paths[0])
+
     missing = {name for name in list_files(argv) if os.path.isabs(name) and not os.path.exists(name)}
-    return shlex.join(["gridtui", *("NEW_PATH" if word in missing else word for word in options), *words, "--install"])
+    options = ["NEW_PATH" if word in missing else word for word in options]
+    return shlex.join(["gridtui", *options, *words, "--install"])
 
 
 def build_argv(context: CliContext, fleet: FleetCore) -> list[str]:
@@ -86,7 +100,10 @@ def require_printable(word: str, place: str) -> None:
 
 def note_locked_keys(fleet: FleetCore, caller: str) -> None:
     """Print a note if a node has no key that works without the agent of this login."""
-    if not fleet.prometheus and (locked := run(_find_locked_nodes(fleet))):
+    if fleet.prometheus:
+        return
+    locked = run(_find_locked_nodes(fleet))
+    if locked:
         output.note(
             f"note: {caller} has no SSH agent, and no key without a passphrase was found for {fleet.fold(locked)};"
             " fix: use such a key, or name an agent's socket with IdentityAgent in ~/.ssh/config"
@@ -94,6 +111,10 @@ def note_locked_keys(fleet: FleetCore, caller: str) -> None:
 
 
 async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
+    """Return the names of the nodes for which no key works without the SSH agent. This connects to none of them.
+
+    It removes SSH_AUTH_SOCK from the environment of this process.
+    """
     remote = [node for node in fleet.nodes.values() if not node.local]
     if not remote:
         return []
@@ -119,19 +140,25 @@ async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
 
 
 def locate_program(argv: Sequence[str]) -> int | None:
-    """Return the index of `gridtui` in a command line that calls it with arguments."""
-    for at, (word, after) in enumerate(pairwise(argv)):
-        if Path(word).name == "gridtui" and "=" not in word and after[:1] not in tuple("&|;<>()"):
-            return at
+    """Return the index of `gridtui` in a command line that calls it with arguments, or None if it does not."""
+    for index, (word, next_word) in enumerate(pairwise(argv)):
+        names_gridtui = Path(word).name == "gridtui" and "=" not in word  # not a variable such as `DIR=/opt/gridtui`
+        if names_gridtui and not next_word.startswith(_SHELL_OPERATORS):  # not `cd gridtui && …`
+            return index
     return None
 
 
 def extract_program(argv: Sequence[str]) -> Sequence[str]:
     """Return the words that start gridtui: its script, or Python with `-m gridtui`."""
-    start = at = locate_program(argv) or 0
-    if at and argv[at - 1] == "-m":
-        start = max((index for index, word in enumerate(argv[:at]) if not word.startswith("-")), default=0)
-    return argv[start : at + 1]
+    end = locate_program(argv) or 0
+    start = end
+    if end > 0 and argv[end - 1] == "-m":
+        # Go back over Python's options, to the interpreter.
+        while start > 0:
+            start -= 1
+            if not argv[start].startswith("-"):
+                break
+    return argv[start : end + 1]
 
 
 def list_files(argv: Sequence[str]) -> dict[str, str]:
@@ -146,7 +173,10 @@ def list_files(argv: Sequence[str]) -> dict[str, str]:
 
 
 def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
-    """Return why `argv` does not run this gridtui with existing files, or ''."""
+    """Return why `argv` does not run this version of gridtui with existing files, or "" if it does.
+
+    `caller`, such as `systemd`, is for the message. `path` is the caller's PATH.
+    """
     if locate_program(argv) is None:
         return f"{caller} does not call gridtui"
     program = extract_program(argv)
@@ -162,13 +192,16 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
             timeout=TIMEOUT,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"{caller} cannot start {program[0]}: {getattr(error, 'strerror', None) or 'timed out'}"
-    version = done.stdout.decode("utf-8", "replace").strip()
+        reason = getattr(error, "strerror", None) or "timed out"
+        return f"{caller} cannot start {program[0]}: {reason}"
+
+    version = done.stdout.decode("utf-8", "replace").strip() or "broken"
     if version != f"gridtui {__version__}":
-        return f"{program[0]} is {version or 'broken'}, and this is gridtui {__version__}"
+        return f"{program[0]} is {version}, and this is gridtui {__version__}"
     from ..inventory.identity import find_move
 
     for name, kind in list_files(argv).items():
-        if not os.path.exists(file := home / os.path.expanduser(name)) and not find_move([file]):
+        file = home / os.path.expanduser(name)
+        if not os.path.exists(file) and not find_move([file]):
             return f"{kind} {name} does not exist"
     return ""

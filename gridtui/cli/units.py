@@ -1,8 +1,14 @@
 """The systemd units of `gridtui watch`, `cron --systemd` and `job dispatch`: build, install, remove and verify them.
 
-The first two are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox only where the
-kernel permits unprivileged user namespaces, so the monitor becomes one only without root.
-The dispatcher's is a user unit without a sandbox, because jobs deliver files anywhere.
+The first two are system units that run as the user who installs them. A user unit stops at logout, and gets its sandbox
+only where the kernel permits unprivileged user namespaces. So the monitor (`watch`) becomes a user unit only if we
+cannot become root.
+
+The unit of the dispatcher, which starts queued jobs, is always a user unit. It has no sandbox, because jobs deliver
+files anywhere.
+
+Throughout, `user_unit` says whether a unit belongs to the user's systemd (`systemctl --user`), and `units` maps the
+names of unit files to their text. A trial runs a test in a copy of a service, before the service is installed.
 """
 
 from __future__ import annotations
@@ -18,7 +24,7 @@ import sys
 from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..errors import GridtuiError, SshError, UsageError
 from ..model import clean
@@ -35,7 +41,7 @@ FOLDER = Path("/etc/systemd/system")
 MARK = "# Written by gridtui, which replaces this file. Make changes with `systemctl edit`."
 """The first line of every unit. A file without it is never changed."""
 MAX_EXPOSURE = 3.0
-"""On the scale of `systemd-analyze security`, from 0 to 10."""
+"""The exposure of a service must stay below this. `systemd-analyze security` rates it from 0 to 10."""
 CALENDARS = {
     **{f"{minutes}m": f"*:0/{minutes}" for minutes in (1, 2, 5, 10, 15, 30)},
     "1h": "hourly",
@@ -44,6 +50,8 @@ CALENDARS = {
 """The intervals of `cron --every`, as in systemd.time(7)."""
 
 _USER_WATCH = "gridtui-watch.service"
+
+# The first lines of [Service] for the monitor, the check and the dispatcher. 143 is the exit status after SIGTERM.
 _WATCH = """\
 Type=notify
 ExecReload=/bin/sh -c "kill -HUP $$MAINPID"
@@ -68,7 +76,8 @@ TimeoutStopSec=30
 SuccessExitStatus=143
 """
 _OWN_MARKS = (MARK.encode(), b"# Template of the job dispatcher unit")
-"""The second is that of earlier releases."""
+"""How the units that gridtui has written begin. The second mark is that of earlier releases."""
+
 # No ProtectProc, ProcSubset, PrivateDevices or ProtectClock (which closes GPUs), because this machine can be a node.
 # No MemoryDenyWriteExecute, because a ProxyCommand can have a JIT compiler.
 _KERNEL_SANDBOX = """\
@@ -97,64 +106,123 @@ UMask=0077
 """
 
 
+class UnitFinding(NamedTuple):
+    """What `gridtui doctor` says about one installed service."""
+
+    ok: bool
+    text: str
+    fix: str
+    service: Service
+    """For a trial. That runs without the sandbox, which would need root."""
+
+
+# The commands
+
+
 def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (), url: str | None = None) -> int:
-    """`install`, `remove` or `print` the unit of the background monitor, which runs with `flags`."""
-    name = _name_unit("watch", "service")
-    user = (_USER_WATCH, True) in list_installed()
+    """`install`, `remove` or `print` the unit of the background monitor. Return the exit status.
+
+    The monitor runs with `flags`. `url` is where its alerts go.
+    """
+    system_name = _name_unit("watch", "service")
+    user_unit = (_USER_WATCH, True) in list_installed()
+    name = _USER_WATCH if user_unit else system_name
     if action == "remove":
-        return _remove([_USER_WATCH if user else name], user)
-    before = _read_service(_USER_WATCH if user else name, user) if action == "install" else InstalledCommand()
+        return _remove([name], user_unit)
+
+    before = _read_service(name, user_unit) if action == "install" else InstalledCommand()
     fleet = open_service_fleet(context, before)
-    if action == "install" and _is_booted() and os.geteuid() and not (user or os.path.lexists(FOLDER / name)):
-        output.note("trying sudo for a system unit; without it, you get a user unit")
-        try:
-            _require_root("")
-        except GridtuiError:
-            user = True
-    name = _USER_WATCH if user else name
-    installed = {"--jobs", "--export"}.intersection(before.argv)
-    if installed and not flags:  # the command is repeated for each new node
-        flags = sorted(installed, reverse=True)
-        output.note(f"the service keeps {' '.join(flags)}; to end that, use --remove first")
+    if action == "install" and not user_unit and _must_fall_back_to_user_unit(system_name):
+        user_unit = True
+        name = _USER_WATCH
+
+    old_flags = {"--jobs", "--export"}.intersection(before.argv)
+    if old_flags and not flags:  # people repeat the command for each new node
+        flags = sorted(old_flags, reverse=True)
+        kept_flags = " ".join(flags)
+        output.note(f"the service keeps {kept_flags}; to end that, use --remove first")
     if action == "install" and "--jobs" in flags:
-        fleet.gate.admit()  # the dispatcher that this starts changes nodes
+        fleet.gate.admit()  # raises in read-only mode, because the dispatcher that this starts changes nodes
+
     args = ["watch", *flags]
-    service = _build_service(context, fleet, "background monitor", args, _WATCH, user)
-    units = {name: f"{service}\n[Install]\nWantedBy={'default' if user else 'multi-user'}.target\n"}
+    service = _build_service(context, fleet, "background monitor", args, _WATCH, user_unit)
+    target = "default.target" if user_unit else "multi-user.target"
+    units = {name: f"{service}\n[Install]\nWantedBy={target}\n"}
     if action == "print":
-        return _print(units, user)
-    status = _install(context, fleet, units, args, url, user)
-    dropped = installed.difference(flags)
-    if dropped:
-        output.warning(f"the service no longer has {' '.join(sorted(dropped))}; fix: add that to this command")
-    if user:
-        output.note("a user unit has no sandbox: it can change all your files")
-    elif "--jobs" in flags:
-        output.note("with --jobs, the sandbox does not protect your files, because jobs deliver results anywhere")
+        return _print(units, user_unit)
+
+    status = _install(context, fleet, units, args, url, user_unit)
+    _explain_watch_unit(flags, old_flags, user_unit)
     return status
 
 
+def _must_fall_back_to_user_unit(system_name: str) -> bool:
+    """Whether the monitor's new unit cannot be a system unit, because sudo fails. This may ask for a password."""
+    if not _is_booted() or _is_root() or os.path.lexists(FOLDER / system_name):
+        return False
+    output.note("trying sudo for a system unit; without it, you get a user unit")
+    try:
+        _require_root(hint="")
+    except GridtuiError:
+        return True
+    return False
+
+
+def _explain_watch_unit(flags: Sequence[str], old_flags: set[str], user_unit: bool) -> None:
+    """After the installation, say which flags the monitor has lost, and whether it lacks the sandbox."""
+    dropped_flags = " ".join(sorted(old_flags.difference(flags)))
+    if dropped_flags:
+        output.warning(f"the service no longer has {dropped_flags}; fix: add that to this command")
+    if user_unit:
+        output.note("a user unit has no sandbox: it can change all your files")
+    elif "--jobs" in flags:
+        output.note("with --jobs, the sandbox does not protect your files, because jobs deliver results anywhere")
+
+
 def manage_check_units(context: CliContext, action: str, every: str | None, url: str | None = None) -> int:
-    """`install`, `remove` or `print` a service for `check --changed` and its timer. `every` is None if it was not given."""
+    """`install`, `remove` or `print` a service for `check --changed` and its timer.
+
+    `every` is None if it was not given.
+    """
     service = _name_unit("check", "service")
     timer = _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
     before = InstalledCommand()
     if action == "install":
-        before = _read_service(service, user=False)
-        every = choose_value("--every ", every, _find_interval(_query(*_systemctl(user=False), "cat", timer)))
+        before = _read_service(service, user_unit=False)
+        old_timer = _query(*_systemctl(user_unit=False), "cat", timer)
+        every = choose_value("--every ", every, _find_interval(old_timer))
     fleet = open_service_fleet(context, before)
-    units = {
-        service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK),
-        timer: f"{MARK}\n[Unit]\nDescription=gridtui health check\n\n"
-        f"[Timer]\nOnCalendar={CALENDARS[every or '1m']}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
-    }
-    return _install(context, fleet, units, _describe_timer(units[timer]), url) if action == "install" else _print(units)
+
+    units = {service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK)}
+    units[timer] = _build_timer(every or "1m")
+    if action == "install":
+        return _install(context, fleet, units, _describe_timer(units[timer]), url)
+    return _print(units)
+
+
+def _build_timer(every: str) -> str:
+    """Return the text of the check's timer. `every` is a key of `CALENDARS`."""
+    return (
+        f"{MARK}\n"
+        "[Unit]\n"
+        "Description=gridtui health check\n"
+        "\n"
+        "[Timer]\n"
+        f"OnCalendar={CALENDARS[every]}\n"
+        "AccuracySec=1s\n"
+        "\n"
+        "[Install]\n"
+        "WantedBy=timers.target\n"
+    )
 
 
 def _find_interval(timer: str) -> str | None:
-    """Return the `--every` with which gridtui has written the text of a timer. Overrides follow that text, and do not count."""
+    """Return the value of `--every` with which gridtui has written this text of a timer, or None.
+
+    Overrides from `systemctl edit` come later in the text, and do not count.
+    """
     intervals = {calendar: name for name, calendar in CALENDARS.items()}
     match = re.search(r"^OnCalendar=(.*)", timer, re.M)
     return intervals.get(match[1]) if match else None
@@ -172,110 +240,189 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     """`install`, `remove` or `print` the user unit of the dispatcher."""
     name = "gridtui-jobs.service"
     if action == "remove":
-        return _remove([name], user=True)
-    before = _read_service(name, user=True) if action == "install" else InstalledCommand()
+        return _remove([name], user_unit=True)
+    before = _read_service(name, user_unit=True) if action == "install" else InstalledCommand()
     fleet = open_service_fleet(context, before, need_nodes=False)
-    names = ["GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", *SCHEDULER_VARIABLES]
-    if any(map(shutil.which, ("sbatch", "condor_submit"))) or os.environ.get("KUBECONFIG"):
-        names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's
-    variables = {name: os.environ[name] for name in names if os.environ.get(name)}
-    lines = "".join(
-        f"{line}\n" for line in _describe_process(context, fleet, ["job", "dispatch", "--standby"], variables)
-    )
-    units = {
-        name: f"{MARK}\n[Unit]\nDescription=gridtui job dispatcher\nStartLimitIntervalSec=0\n\n"
-        f"[Service]\n{_JOBS}{lines}\n[Install]\nWantedBy=default.target\n"
-    }
+    units = {name: _build_jobs_unit(context, fleet)}
     if action == "print":
-        return _print(units, user=True)
-    fleet.gate.admit()  # the dispatcher that this starts changes nodes
-    _require_own(name, user=True)
-    _write_and_start(units, user=True)
+        return _print(units, user_unit=True)
+
+    fleet.gate.admit()  # raises in read-only mode, because the dispatcher that this starts changes nodes
+    _require_own(name, user_unit=True)
+    _write_and_start(units, user_unit=True)
     invocation.note_locked_keys(fleet, "the unit")
     return exits.OK
 
 
-def _get_folder(user: bool) -> Path:
-    """As in systemd.unit(5)."""
-    base = os.environ.get("XDG_CONFIG_HOME", "")
-    return (Path(base) if base.startswith("/") else Path.home() / ".config") / "systemd/user" if user else FOLDER
+def _build_jobs_unit(context: CliContext, fleet: FleetCore) -> str:
+    """Return the text of the dispatcher's unit."""
+    names = ["GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", *SCHEDULER_VARIABLES]
+    has_scheduler = shutil.which("sbatch") or shutil.which("condor_submit") or os.environ.get("KUBECONFIG")
+    if has_scheduler:
+        names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's PATH
+    process_lines = _describe_process(context, fleet, ["job", "dispatch", "--standby"], _copy_variables(names))
+    return (
+        f"{MARK}\n"
+        "[Unit]\n"
+        "Description=gridtui job dispatcher\n"
+        "StartLimitIntervalSec=0\n"
+        "\n"
+        "[Service]\n"
+        f"{_JOBS}{_join_lines(process_lines)}"
+        "\n"
+        "[Install]\n"
+        "WantedBy=default.target\n"
+    )
 
 
-def _systemctl(user: bool) -> list[str]:
-    return ["systemctl", "--user"] if user else ["systemctl"]
+# Names and texts of units
+
+
+def _is_root() -> bool:
+    return os.geteuid() == 0
+
+
+def _copy_variables(names: Sequence[str]) -> dict[str, str]:
+    """Return those of these environment variables that have a value."""
+    return {name: os.environ[name] for name in names if os.environ.get(name)}
+
+
+def _join_lines(lines: Sequence[str]) -> str:
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _get_folder(user_unit: bool) -> Path:
+    """Return the directory for unit files, as systemd.unit(5) defines it."""
+    if not user_unit:
+        return FOLDER
+    config_home = os.environ.get("XDG_CONFIG_HOME", "")
+    if config_home.startswith("/"):
+        return Path(config_home) / "systemd/user"
+    return Path.home() / ".config/systemd/user"
+
+
+def _systemctl(user_unit: bool) -> list[str]:
+    return ["systemctl", "--user"] if user_unit else ["systemctl"]
+
+
+def _format_tool(program: str, user_unit: bool) -> str:
+    """Return how a person calls systemctl or journalctl for a unit, such as `sudo systemctl`."""
+    if user_unit:
+        return f"{program} --user"
+    return program if _is_root() else f"sudo {program}"
 
 
 def _describe_process(context: CliContext, fleet: FleetCore, args: list[str], variables: dict[str, str]) -> list[str]:
-    """Return the lines that run a command with the inventory, settings and state of this invocation."""
+    """Return the line `ExecStart=`, and then the lines `Environment=`, for running gridtui with `args`.
+
+    The process gets the same inventory, settings and state directory as this one.
+    """
     program, *options = invocation.build_argv(context, fleet)
     # systemd expands variables in arguments, but not in the program's path.
     command = [program, *(word.replace("$", "$$") for word in options + args)]
-    pairs = (variables | invocation.inherited_variables()).items()
-    return [
-        f"ExecStart={' '.join(map(_quote, command))}",
-        *(f"Environment={_quote(f'{name}={value}')}" for name, value in pairs),
-    ]
+    lines = ["ExecStart=" + " ".join(map(_quote, command))]
+    for name, value in (variables | invocation.inherited_variables()).items():
+        lines.append("Environment=" + _quote(f"{name}={value}"))
+    return lines
 
 
 def _name_user() -> str:
     """Return the user's name, or the uid if the name is not valid in a unit's name."""
     with contextlib.suppress(KeyError):
-        if re.fullmatch(r"[a-z_][a-z0-9_-]*", name := pwd.getpwuid(os.geteuid()).pw_name):
+        name = pwd.getpwuid(os.geteuid()).pw_name
+        if re.fullmatch(r"[a-z_][a-z0-9_-]*", name):
             return name
     return str(os.geteuid())
 
 
 def _name_unit(purpose: str, kind: str) -> str:
-    return f"gridtui-{purpose}-{_name_user()}.{kind}" if os.geteuid() else f"gridtui-{purpose}.{kind}"
+    """Return the name of a system unit, such as `gridtui-watch-ann.service`. Root's units have no user in theirs."""
+    if _is_root():
+        return f"gridtui-{purpose}.{kind}"
+    return f"gridtui-{purpose}-{_name_user()}.{kind}"
 
 
 def _build_service(
-    context: CliContext, fleet: FleetCore, title: str, args: list[str], behaviour: str, user: bool = False
+    context: CliContext, fleet: FleetCore, title: str, args: list[str], behaviour: str, user_unit: bool = False
 ) -> str:
-    from ..settings import state_folder
+    """Return the sections [Unit] and [Service] of a service that runs gridtui with `args`.
 
-    variables = {
-        "HOME": str(Path.home()),
-        "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
-        SERVICE_VARIABLE: args[0],
-    }
-    config = os.environ.get("ANSIBLE_CONFIG")
-    if config:
-        variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
-    jobs = "--jobs" in args
-    if jobs:
-        variables |= {name: os.environ[name] for name in SCHEDULER_VARIABLES if os.environ.get(name)}
+    `behaviour` has the first lines of [Service], such as `Type=`.
+    """
+    variables = _collect_service_variables(args[0])
+    runs_jobs = "--jobs" in args
+    if runs_jobs:
+        variables |= _copy_variables(SCHEDULER_VARIABLES)
         behaviour += "# Do not kill jobs that run on this machine.\nKillMode=process\n"
-    if user:
-        lines, sandbox = ["Environment=SSH_AUTH_SOCK="], ""  # a desktop's agent would pass the trial, and end at logout
+
+    if user_unit:
+        lines = ["Environment=SSH_AUTH_SOCK="]  # a desktop's agent would pass the trial, and end at logout
+        sandbox = ""
     else:
         lines = [f"User={_name_user()}"]
         variables["GRIDTUI_MOUNTINFO"] = "/proc/1/mountinfo"  # the sandbox shows disks as read-only
-        if jobs:  # those on this machine inherit the sandbox, and must be able to build their own
-            sandbox = "ProtectSystem=full\n" + _KERNEL_SANDBOX * (not any(node.local for node in fleet.nodes.values()))
+        if runs_jobs:
+            sandbox = _build_job_sandbox(fleet)
         else:
             sandbox = _KERNEL_SANDBOX + _FILE_SANDBOX
-            variables["ANSIBLE_LOCAL_TEMP"] = "/tmp"  # noqa: S108 - private to the unit; the default is in the read-only home
-            # With `-`, the service also starts if the path is missing.
-            writable = [f"-{path}" for path in (state_folder(), *_find_known_hosts(fleet))]
-            lines += [
-                f"ReadWritePaths={' '.join(map(_quote, writable))}",
-                # Root pings through a raw socket, and may use files in another user's home.
-                f"CapabilityBoundingSet={'' if os.geteuid() else 'CAP_NET_RAW CAP_DAC_READ_SEARCH'}",
-            ]
+            # Ansible's default is in the home, which is read-only. The unit has a private /tmp.
+            variables["ANSIBLE_LOCAL_TEMP"] = "/tmp"  # noqa: S108
+            lines += _list_sandbox_exceptions(fleet)
+
     lines = _describe_process(context, fleet, args, variables) + lines
     if os.path.exists("ansible.cfg"):
         invocation.require_printable(os.getcwd(), "a systemd unit")
-        lines.append(f"WorkingDirectory={os.getcwd().replace('%', '%%')}/")  # this setting takes no quotes
+        directory = os.getcwd().replace("%", "%%")
+        lines.append(f"WorkingDirectory={directory}/")  # this setting takes no quotes
     return (
-        f"{MARK}\n[Unit]\nDescription=gridtui {title}\nWants=network-online.target\n"
-        "After=network-online.target remote-fs.target nss-user-lookup.target\nStartLimitIntervalSec=0\n\n"
-        f"[Service]\n{behaviour}" + "".join(f"{line}\n" for line in lines) + sandbox
+        f"{MARK}\n"
+        "[Unit]\n"
+        f"Description=gridtui {title}\n"
+        "Wants=network-online.target\n"
+        "After=network-online.target remote-fs.target nss-user-lookup.target\n"
+        "StartLimitIntervalSec=0\n"
+        "\n"
+        "[Service]\n"
+        f"{behaviour}{_join_lines(lines)}{sandbox}"
     )
 
 
+def _collect_service_variables(command: str) -> dict[str, str]:
+    """Return the environment of a service that runs this gridtui command, such as `watch`."""
+    absolute_folders = [folder for folder in os.get_exec_path() if os.path.isabs(folder)]
+    variables = {
+        "HOME": str(Path.home()),
+        "PATH": ":".join(dict.fromkeys(absolute_folders)),  # without duplicates; for ProxyCommand and Ansible
+        SERVICE_VARIABLE: command,
+    }
+    ansible_config = os.environ.get("ANSIBLE_CONFIG")
+    if ansible_config:
+        variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(ansible_config))
+    return variables
+
+
+def _build_job_sandbox(fleet: FleetCore) -> str:
+    """Return the weaker sandbox of a monitor that also starts jobs."""
+    sandbox = "ProtectSystem=full\n"
+    # Jobs on this machine inherit the sandbox, and must be able to build their own.
+    if not any(node.local for node in fleet.nodes.values()):
+        sandbox += _KERNEL_SANDBOX
+    return sandbox
+
+
+def _list_sandbox_exceptions(fleet: FleetCore) -> list[str]:
+    """Return the lines that say which paths and capabilities a service keeps in the full sandbox."""
+    from ..settings import state_folder
+
+    # With `-`, the service also starts if the path is missing.
+    writable = [_quote(f"-{path}") for path in (state_folder(), *_find_known_hosts(fleet))]
+    # Root pings through a raw socket, and may use files in another user's home.
+    capabilities = "CAP_NET_RAW CAP_DAC_READ_SEARCH" if _is_root() else ""
+    return ["ReadWritePaths=" + " ".join(writable), f"CapabilityBoundingSet={capabilities}"]
+
+
 def _quote(word: str) -> str:
-    """Quote a word per systemd.syntax(7), and escape specifiers."""
+    """Quote a word as systemd.syntax(7) requires. A `%` is doubled, because systemd would expand it."""
     invocation.require_printable(word, "a systemd unit")
     return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
 
@@ -289,36 +436,51 @@ def _find_known_hosts(fleet: FleetCore) -> list[Path]:
     routes = RouteCache(fleet.settings.ssh)
     files = set()
     for node in fleet.nodes.values():
+        if node.local:
+            continue
         with contextlib.suppress(SshError):  # the check reports it
-            if not node.local and (route := routes.route(node)).accept_new and route.pins:
+            route = routes.route(node)
+            if route.accept_new and route.pins:
                 files.add(route.pins.absolute())
     return sorted(files - {Path(os.devnull)})
 
 
-def _print(units: dict[str, str], user: bool = False) -> int:
-    output.data("\n".join(f"{text}# End of {_get_folder(user) / name}\n" for name, text in units.items()))
+# Installing and removing
+
+
+def _print(units: dict[str, str], user_unit: bool = False) -> int:
+    """Print the units, each followed by its path. Return the exit status."""
+    output.data("\n".join(f"{text}# End of {_get_folder(user_unit) / name}\n" for name, text in units.items()))
     return exits.OK
 
 
 def _install(
-    context: CliContext, fleet: FleetCore, units: dict[str, str], words: list[str], url: str | None, user: bool = False
+    context: CliContext,
+    fleet: FleetCore,
+    units: dict[str, str],
+    words: list[str],
+    url: str | None,
+    user_unit: bool = False,
 ) -> int:
-    """Try the first unit, which is the service, and install all. `words` are the installing command and its options."""
+    """Run a trial of the first unit, which is the service, and then install all units. Return the exit status.
+
+    `words` are the command that installs them and its options, such as `watch --jobs`. `url` is where alerts go.
+    """
     from .._base.store import ensure_state_dir
     from .service.setup import prepare_service
 
     if not _is_booted():
         raise GridtuiError("cannot install a unit: systemd is not running", hint="use cron: gridtui cron --install")
     for name in units:
-        _require_own(name, user)
+        _require_own(name, user_unit)
     argv = invocation.build_argv(context, fleet)
     name, text = next(iter(units.items()))
-    for word in [*argv, str(ensure_state_dir())] if _FILE_SANDBOX in text else ():
-        if os.path.isabs(word) and os.path.realpath(word).startswith(("/tmp/", "/var/tmp/")):  # noqa: S108
-            raise UsageError(f"cannot use {word}: the unit has its own temporary directories", hint="move it")
-    if user:
+    if _FILE_SANDBOX in text:
+        _reject_temporary_paths([*argv, str(ensure_state_dir())])
+
+    if user_unit:
         hint = "log in directly, not with su; or use cron: gridtui cron --install"
-        _run(["systemctl", "--user", "daemon-reload"], hint=hint, user=True)
+        _run(["systemctl", "--user", "daemon-reload"], hint=hint, user_unit=True)
     else:
         _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
     for path in _find_known_hosts(fleet):
@@ -326,129 +488,178 @@ def _install(
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
 
-    def start(args: list[str]) -> str:
-        return _run_copy(name, text, _describe_process(context, fleet, args, {})[0], user)
+    def start_trial(args: list[str]) -> str:
+        exec_start_line = _describe_process(context, fleet, args, {})[0]
+        return _run_copy(name, text, exec_start_line, user_unit)
 
-    service = Service(name, invocation.build_install_command(argv, *words), start, "--jobs" in words)
+    service = Service(name, invocation.build_install_command(argv, *words), start_trial, jobs="--jobs" in words)
     status = prepare_service(fleet, service, url)
-    _write_and_start(units, user)
+    _write_and_start(units, user_unit)
     return status
 
 
-def _run_copy(name: str, text: str, command: str, user: bool) -> str:
-    """Run another `ExecStart=` line in a copy of a service, with its sandbox and overrides. Return why that failed, or ''."""
-    folder = _get_folder(user)
-    systemctl = _systemctl(user)
+def _reject_temporary_paths(words: Sequence[str]) -> None:
+    """Raise UsageError if one of the words is a path that a service with `PrivateTmp=` would not see."""
+    for word in words:
+        if os.path.isabs(word) and os.path.realpath(word).startswith(("/tmp/", "/var/tmp/")):  # noqa: S108
+            raise UsageError(f"cannot use {word}: the unit has its own temporary directories", hint="move it")
+
+
+def _run_copy(name: str, text: str, command: str, user_unit: bool) -> str:
+    """Run a temporary copy of a service once, with its sandbox and overrides. Return why that failed, or "".
+
+    `text` is the service's unit file. `command` is the line `ExecStart=` that replaces its own.
+    """
+    folder = _get_folder(user_unit)
+    systemctl = _systemctl(user_unit)
     path = folder / f"gridtui-trial-{os.getpid()}.service"
-    files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
-    overrides = [_run(["cat", file], user=user) for file in files]
-    once = (
-        "[Unit]\nCollectMode=inactive-or-failed\n[Service]\nType=oneshot\nRestart=no\nWatchdogSec=0\n"
-        f"SuccessExitStatus=\nTimeoutStartSec={MAX_RUNTIME}\nExecStart=\n{command}\n"
+    override_files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
+    overrides = [_run(["cat", file], user_unit=user_unit) for file in override_files]
+    # These settings come last, so they win. An empty value resets a list.
+    run_once = (
+        "[Unit]\n"
+        "CollectMode=inactive-or-failed\n"
+        "[Service]\n"
+        "Type=oneshot\n"
+        "Restart=no\n"
+        "WatchdogSec=0\n"
+        "SuccessExitStatus=\n"
+        f"TimeoutStartSec={MAX_RUNTIME}\n"
+        "ExecStart=\n"
+        f"{command}\n"
     )
+    journalctl = "journalctl --user" if user_unit else "journalctl"
     try:
-        _write(path, "\n".join([text, *overrides, once]), user, 0o600)  # an override may hold a secret
-        _run([*systemctl, "daemon-reload"], user=user)
-        _run([*systemctl, "start", path.name], hint=f"see `journalctl {'--user ' * user}-u {path.name}`", user=user)
+        _write(path, "\n".join([text, *overrides, run_once]), user_unit, 0o600)  # an override may hold a secret
+        _run([*systemctl, "daemon-reload"], user_unit=user_unit)
+        _run([*systemctl, "start", path.name], hint=f"see `{journalctl} -u {path.name}`", user_unit=user_unit)
     except GridtuiError as error:
         return str(error)
     finally:
-        _run(["rm", "-f", "--", str(path)], user=user)
+        _run(["rm", "-f", "--", str(path)], user_unit=user_unit)
     return ""
 
 
-def _write(path: Path, text: str, user: bool, mode: int = 0o644) -> None:
+def _write(path: Path, text: str, user_unit: bool, mode: int = 0o644) -> None:
+    """Write a unit file. For a system unit, that needs root."""
     from .._base.store import files
 
-    if user:
+    if user_unit:
         path.parent.mkdir(parents=True, exist_ok=True)
         files.write(path, text, mode)
     else:
         _run(["install", "-m", f"{mode:o}", "/dev/stdin", str(path)], text)
 
 
-def _write_and_start(units: dict[str, str], user: bool = False) -> None:
+def _write_and_start(units: dict[str, str], user_unit: bool = False) -> None:
     """Write the units, then enable and start the last one."""
     for name, text in units.items():
-        path = _get_folder(user) / name
-        _write(path, text, user)
+        path = _get_folder(user_unit) / name
+        _write(path, text, user_unit)
         output.note(f"wrote {path}")
-    *_, last = units
-    log = f"{'sudo ' if os.geteuid() and not user else ''}journalctl {'--user ' * user}-u {next(iter(units))}"
-    hint = f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}" if user else f"see `{log}`"
+
+    names = list(units)
+    service = names[0]
+    last = names[-1]  # the timer, if there is one
+    journalctl = _format_tool("journalctl", user_unit)
+    log = f"{journalctl} -u {service}"
+    hint = (
+        f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}" if user_unit else f"see `{log}`"
+    )
     for args in (["daemon-reload"], ["enable", last], ["restart", last]):
-        _run([*_systemctl(user), *args], hint=hint, user=user)
+        _run([*_systemctl(user_unit), *args], hint=hint, user_unit=user_unit)
     output.note(f"started {last} for the user {_name_user()}; log: {log}")
-    if user and not _lingers():
+    if user_unit and not _lingers():
         output.note("the unit stops when you log out; `loginctl enable-linger` keeps it running")
 
 
 def _lingers() -> bool:
+    """Whether the user's units keep running after logout, because of `loginctl enable-linger`."""
     return Path("/var/lib/systemd/linger", _name_user()).exists()
 
 
-def _remove(names: Sequence[str], user: bool = False) -> int:
-    folder = _get_folder(user)
-    systemctl = _systemctl(user)
+def _remove(names: Sequence[str], user_unit: bool = False) -> int:
+    """Stop, disable and delete those of the units that are installed. Return the exit status."""
+    folder = _get_folder(user_unit)
+    systemctl = _systemctl(user_unit)
     installed = [name for name in names if os.path.lexists(folder / name)]
     if not installed:
         output.note(f"{names[0]} is not installed")
         return exits.OK
     for name in installed:
-        _require_own(name, user)
-    if not user:
+        _require_own(name, user_unit)
+    if not user_unit:
         _require_root(f"ask an administrator to disable and delete {folder / installed[0]}")
+
     try:
-        _run([*systemctl, "disable", "--now", *installed], hint="it may still be running", user=user)
+        _run([*systemctl, "disable", "--now", *installed], hint="it may still be running", user_unit=user_unit)
     finally:
-        for name in installed if user else ():  # also if the user's systemd cannot be reached
-            (folder / name).unlink()
-    if not user:
+        if user_unit:  # also if the user's systemd cannot be reached
+            for name in installed:
+                (folder / name).unlink()
+    if not user_unit:
         _run(["rm", "--", *(str(folder / name) for name in installed)])
-    _run([*systemctl, "daemon-reload"], user=user)
+
+    _run([*systemctl, "daemon-reload"], user_unit=user_unit)
     for name in installed:
         if _query(*systemctl, "is-failed", name) == "failed":
-            _run([*systemctl, "reset-failed", name], user=user)
+            _run([*systemctl, "reset-failed", name], user_unit=user_unit)
         output.note(f"removed {folder / name}")
     return exits.OK
 
 
 def _is_booted() -> bool:
-    """As in sd_booted(3)."""
+    """Whether systemd is running. This is the test of sd_booted(3)."""
     return os.path.isdir("/run/systemd/system")
 
 
-def _require_own(name: str, user: bool = False) -> None:
+def _require_own(name: str, user_unit: bool = False) -> None:
     """Raise if a unit of this name exists, in any of systemd's directories, and gridtui did not write it."""
-    path = own = _get_folder(user) / name
-    if not os.path.lexists(path):
-        other = _query(*_systemctl(user), "show", "--property=FragmentPath", "--value", name)
-        if not os.path.exists(other):
+    path = _get_folder(user_unit) / name
+    if os.path.lexists(path):
+        if _has_own_mark(path):
             return
-        path = Path(other)
-    with contextlib.suppress(OSError):
-        if path == own and not path.is_symlink() and path.read_bytes().startswith(_OWN_MARKS):
+    else:
+        # Ask systemd whether it has found the unit in another directory.
+        other_path = _query(*_systemctl(user_unit), "show", "--property=FragmentPath", "--value", name)
+        if not os.path.exists(other_path):
             return
+        path = Path(other_path)
     raise GridtuiError(f"cannot change {path}: gridtui did not write it", hint="move it away first")
 
 
+def _has_own_mark(path: Path) -> bool:
+    """Whether the path is a file that gridtui has written. A link is not."""
+    try:
+        return not path.is_symlink() and path.read_bytes().startswith(_OWN_MARKS)
+    except OSError:
+        return False
+
+
 def _require_root(hint: str) -> None:
+    """Raise GridtuiError with `hint` unless we are root, or sudo works."""
     try:
         _run(["true"])
     except GridtuiError as error:
         raise GridtuiError(f"a system unit needs root: {error.message}", hint=hint) from None
 
 
-def _run(argv: list[str], text: str = "", hint: str = "", user: bool = False) -> str:
-    """Run a command as root, through sudo if needed, or as the `user`. No time limit: sudo may prompt, and systemctl has its own."""
-    if os.geteuid() and not user:
-        argv = ["sudo", *([] if sys.stdin.isatty() else ["-n"]), *argv]
+def _run(argv: list[str], text: str = "", hint: str = "", user_unit: bool = False) -> str:
+    """Run a command with `text` as its input, and return its output. A failure raises GridtuiError with `hint`.
+
+    For a system unit, the command runs as root, through sudo if needed. There is no time limit, because sudo may ask
+    for a password, and systemctl has its own limit.
+    """
+    if not user_unit and not _is_root():
+        sudo = ["sudo"] if sys.stdin.isatty() else ["sudo", "-n"]  # with -n, it fails instead of asking
+        argv = [*sudo, *argv]
     try:
         done = subprocess.run(argv, input=os.fsencode(text), capture_output=True, check=False)
     except OSError as error:
         raise GridtuiError(f"cannot run {argv[0]}: {error.strerror}", hint=hint) from None
     if done.returncode:
-        reason = done.stderr.decode("utf-8", "replace").strip().partition("\n")[0].rstrip(".")
+        first_line, _, _ = done.stderr.decode("utf-8", "replace").strip().partition("\n")
+        reason = first_line.rstrip(".")
         raise GridtuiError(f"`{shlex.join(argv)}` failed: {clean(reason, 300)}", hint=hint)
     return os.fsdecode(done.stdout)
 
@@ -462,24 +673,32 @@ def _query(*argv: str) -> str:
     return os.fsdecode(done.stdout).strip()
 
 
+# Inspecting what is installed
+
+
 def list_installed() -> list[tuple[str, bool]]:
     """Return the services of the monitor and the timer that exist, each with whether it is a user unit."""
-    units = (_name_unit("watch", "service"), False), (_USER_WATCH, True), (_name_unit("check", "service"), False)
-    return [(name, user) for name, user in units if os.path.lexists(_get_folder(user) / name)]
+    units = [
+        (_name_unit("watch", "service"), False),
+        (_USER_WATCH, True),
+        (_name_unit("check", "service"), False),
+    ]
+    return [(name, user_unit) for name, user_unit in units if os.path.lexists(_get_folder(user_unit) / name)]
 
 
-def _read_service(name: str, user: bool) -> InstalledCommand:
+def _read_service(name: str, user_unit: bool) -> InstalledCommand:
     """Return the command, variables and directory of an installed service. Overrides from `systemctl edit` count."""
-    argv = []
-    variables = dict[str, str]()
-    directory = "/"
-    text = _query(*_systemctl(user), "cat", name)
+    text = _query(*_systemctl(user_unit), "cat", name)
     if not text:  # after su, the user's systemd cannot be asked
         with contextlib.suppress(OSError):
-            text = os.fsdecode((_get_folder(user) / name).read_bytes())
+            text = os.fsdecode((_get_folder(user_unit) / name).read_bytes())
+
+    argv = []
+    variables: dict[str, str] = {}
+    directory = "/"
     for line in text.replace("%%", "%").splitlines():
         key, _, value = line.partition("=")
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(ValueError):  # skip a line that cannot be parsed
             if key == "ExecStart":
                 program, *args = shlex.split(value)
                 argv = [program, *(word.replace("$$", "$") for word in args)]
@@ -490,46 +709,62 @@ def _read_service(name: str, user: bool) -> InstalledCommand:
     return InstalledCommand(argv, variables, directory)
 
 
-def diagnose_units() -> list[tuple[bool, str, str, Service]]:
-    """Return (ok, text, fix, service) for each of the user's services. A trial of these has no sandbox, which would need root."""
-    return [_diagnose_service(name, user) for name, user in list_installed() if _is_booted()]
+def diagnose_units() -> list[UnitFinding]:
+    """Return a finding for each of the user's installed services, if systemd is running."""
+    return [_diagnose_service(name, user_unit) for name, user_unit in list_installed() if _is_booted()]
 
 
-def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
-    argv, variables, directory = _read_service(name, user)
+def _diagnose_service(name: str, user_unit: bool) -> UnitFinding:
+    """Read an installed service, work out the command that would install it again, and diagnose it."""
+    argv, variables, directory = _read_service(name, user_unit)
+    # `program` is gridtui with its global options. `words` are the command that installs this service.
     program = list(takewhile(lambda word: word not in ("check", "watch"), argv))
-    unit = name
-    words = list(argv[len(program) :]) or ["watch"]
     if name == _name_unit("check", "service"):
         unit = _name_unit("check", "timer")
         words = _describe_timer(_query("systemctl", "cat", unit))
-    install = invocation.build_install_command(program, *words)
-    service = Service(
-        name, install, lambda args: start_process(program + args, variables, directory), "--jobs" in words
-    )
-    return *_diagnose_unit(unit, name, argv, install, user), service
+    else:
+        unit = name
+        words = list(argv[len(program) :]) or ["watch"]
+    reinstall = invocation.build_install_command(program, *words)
+
+    def start_trial(args: list[str]) -> str:
+        return start_process(program + args, variables, directory)
+
+    service = Service(name, reinstall, start_trial, jobs="--jobs" in words)
+    ok, text, fix = _diagnose_unit(unit, name, argv, reinstall, user_unit)
+    return UnitFinding(ok, text, fix, service)
 
 
-def _diagnose_unit(unit: str, service: str, argv: Sequence[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
-    sudo = "sudo " if os.geteuid() and not user else ""
-    systemctl = f"{sudo}systemctl{' --user' * user}"
-    log = f"{sudo}journalctl{' --user' * user} -e -u {service}"
+def _diagnose_unit(
+    unit: str, service: str, argv: Sequence[str], reinstall: str, user_unit: bool
+) -> tuple[bool, str, str]:
+    """Return whether a service works, a description, and the command that fixes it.
+
+    `unit` is what must be enabled: the service itself, or its timer. `argv` is the service's command line.
+    """
+    systemctl = _format_tool("systemctl", user_unit)
+    journalctl = _format_tool("journalctl", user_unit)
+    log = f"{journalctl} -e -u {service}"
     fault = invocation.diagnose(argv, "systemd")
     if fault:
         return False, f"{service}: {fault}", reinstall
-    enabled, active = (_query(*_systemctl(user), question, unit) for question in ("is-enabled", "is-active"))
+
+    enabled = _query(*_systemctl(user_unit), "is-enabled", unit) or "missing"
+    active = _query(*_systemctl(user_unit), "is-active", unit)
     if enabled != "enabled" or active == "inactive":
-        return False, f"{unit} is {enabled or 'missing'} and {active}", f"{systemctl} enable --now {unit}"
+        return False, f"{unit} is {enabled} and {active}", f"{systemctl} enable --now {unit}"
     if active not in ("active", "reloading"):
         return False, f"{unit} is not running: {active}", log
-    if _query(*_systemctl(user), "is-failed", service) == "failed":
+    if _query(*_systemctl(user_unit), "is-failed", service) == "failed":
         return False, f"the last run of {service} failed", log
-    if user and not _lingers():
+    if user_unit and not _lingers():
         return False, f"{unit} stops when you log out", "loginctl enable-linger"
-    if user or "--jobs" in argv:
+    if user_unit or "--jobs" in argv:
         return True, f"{unit} is active and calls this gridtui; no sandbox protects your files", ""
+
     match = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
     if match and float(match[1]) >= MAX_EXPOSURE:
         text = f"{service} has exposure {match[1]}, which should be below {MAX_EXPOSURE:g}"
         return False, text, f"{systemctl} revert {service} && {reinstall}"
-    return True, f"{unit} is active and calls this gridtui; exposure {match[1] if match else 'not measured'}", ""
+    exposure = match[1] if match else "not measured"
+    return True, f"{unit} is active and calls this gridtui; exposure {exposure}", ""

@@ -254,7 +254,7 @@ def test_doctor_finds_ansible_beside_the_running_python(program: Program) -> Non
 
 @pytest.mark.parametrize("existed", [False, True])
 def test_a_failed_offer_deletes_only_the_key_that_it_made(existed, tmp_path, monkeypatch):
-    async def fail(*_):
+    async def fail(*_arguments, **_options):
         return ["unreachable"]
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

@@ -33,9 +33,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     systemctl.chmod(0o755)
     monkeypatch.setattr(os, "environ", {**os.environ, "PATH": f"{folder}:{os.environ['PATH']}"})
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(units, "_get_folder", lambda user: folder)
+    monkeypatch.setattr(units, "_get_folder", lambda user_unit: folder)
     monkeypatch.setattr(units, "list_installed", list)
-    monkeypatch.setattr(units, "_systemctl", lambda user: [str(systemctl)])
+    monkeypatch.setattr(units, "_systemctl", lambda user_unit: [str(systemctl)])
     monkeypatch.setattr(units, "_install", lambda context, fleet, texts, *rest: units._write_and_start(texts, True))
     return folder
 

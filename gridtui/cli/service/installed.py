@@ -1,4 +1,7 @@
-"""Repeat `--install` without losing what the service was installed with. What is not given again is kept, and both are said."""
+"""Repeat `--install` without losing what the service was installed with.
+
+An option that is not given again is kept. The user is told what is kept, and what is replaced.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +32,19 @@ class InstalledCommand(NamedTuple):
     directory: str = "/"
 
     def get_option(self, *names: str) -> str | None:
+        """Return the value of gridtui's option that has one of these names, or None if it is not given."""
         words = self.argv[invocation.locate_program(self.argv) :]
-        return next((value for option, value in pairwise(words) if option in names), None)
+        for option, value in pairwise(words):
+            if option in names:
+                return value
+        return None
 
 
 def choose_value(label: str, given: str | None, installed: str | None) -> str | None:
-    """Return the given value, or else the installed one, and say what happens to the latter. `label` precedes it: `-c `."""
+    """Return the given value, or else the installed one. Tell the user if the installed one is kept or replaced.
+
+    In that message, `label` stands in front of the value, as in `-c `.
+    """
     if not installed or given == installed:
         return given
     if not given:
@@ -48,26 +58,32 @@ def open_service_fleet(context: CliContext, installed: InstalledCommand, need_no
     """Open the fleet of a service, after completing `context` and this process's environment from the installed one."""
     from ...inventory import find
 
-    old = [Path(name) for name, kind in invocation.list_files(installed.argv).items() if kind == "inventory"]
-    if old and not (context.monitor_source or find(context.sources)):
-        context.sources = tuple(old)
+    files = invocation.list_files(installed.argv)
+    old_sources = [Path(name) for name, kind in files.items() if kind == "inventory"]
+    if old_sources and not context.monitor_source and not find(context.sources):
+        context.sources = tuple(old_sources)
         context.follows_move = True
-        output.note(clean(f"the service keeps the inventory {', '.join(map(str, old))}"))
+        paths = ", ".join(map(str, old_sources))
+        output.note(clean(f"the service keeps the inventory {paths}"))
+
     _keep_options(context, installed)
     for name in _KEPT_VARIABLES:
         value = choose_value(f"{name}=", os.environ.get(name), installed.variables.get(name))
         if value:
             os.environ[name] = value
     _keep_directory(context, installed.directory)
+
     fleet = context.fleet(need_nodes=need_nodes)
-    new = set(map(os.path.realpath, fleet.inventory.sources))
-    dropped = [str(path) for path in old if os.path.exists(path) and os.path.realpath(path) not in new]
+    new_sources = set(map(os.path.realpath, fleet.inventory.sources))
+    dropped = [path for path in old_sources if os.path.exists(path) and os.path.realpath(path) not in new_sources]
     if dropped:
-        output.warning(clean(f"this replaces the service's inventory {', '.join(dropped)}"))
+        paths = ", ".join(map(str, dropped))
+        output.warning(clean(f"this replaces the service's inventory {paths}"))
     return fleet
 
 
 def _keep_options(context: CliContext, installed: InstalledCommand) -> None:
+    """Fill in the global options that this command line lacks from those of the installed service."""
     old_config = installed.get_option("-c", "--config")
     if old_config and not context.config and not os.path.exists(old_config):
         raise UsageError(
@@ -83,13 +99,17 @@ def _keep_options(context: CliContext, installed: InstalledCommand) -> None:
 
 
 def _keep_directory(context: CliContext, directory: str) -> None:
-    """A unit runs in the directory in which it was installed, if that has an ansible.cfg."""
+    """Change to the installed service's directory if that has an ansible.cfg, and the current one has none.
+
+    A unit runs in the directory in which it was installed, if that has an ansible.cfg.
+    """
     from ...inventory import find
 
     old_file = Path(directory, "ansible.cfg")
     if not old_file.exists():
         return
     given_file = os.path.abspath("ansible.cfg") if os.path.exists("ansible.cfg") else None
-    if choose_value("", given_file, str(old_file)) != given_file:
+    chosen_file = choose_value("", given_file, str(old_file))
+    if chosen_file != given_file:
         context.sources = tuple(source.absolute() for source in find(context.sources))
         os.chdir(directory)

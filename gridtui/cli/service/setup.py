@@ -1,4 +1,8 @@
-"""The steps of `--install` that make a service's alerts reach a person."""
+"""The steps of `--install` that make a service's alerts reach a person.
+
+A service is gridtui's cron job or systemd unit. A trial tests logins and messages from the service's own environment. A
+receiver is a URL to which alerts are sent. The dedicated key is an SSH key only for the services.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from ...monitor.notify import services
 from ...settings import NotifySettings
 from .. import exits, output, prompts
 from ..base import run
-from .trial import JUMP_HOST, Service, TrialLogin, list_logins, run_trial
+from .trial import JUMP_HOST, Service, TrialLogin, TrialResult, list_logins, run_trial
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -24,79 +28,112 @@ URLs for mail and chat: https://github.com/caronc/apprise"""
 
 
 def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
-    """Store the URL, run a trial, offer the key and report. This precedes the service's first run, whose logins would be rejected.
+    """Store the URL for alerts, run a trial, offer the dedicated key, and report. Return the exit status.
 
-    Return the exit status. A script that passes no URL gets only warnings, and sends no message each time it runs.
+    This comes before the service's first run, whose logins might otherwise be rejected. A script that passes no URL
+    gets only warnings, and no test message is sent each time that it runs.
     """
     settings = fleet.settings.notify
     interactive = sys.stdin.isatty() and prompts.has_terminal()
     attended = interactive or url is not None
-    with ExitStack() as undo:
-        if url is None and interactive and not _has_receiver(settings):
-            url = _ask_url(service)
-        added = services.add_service(settings, url, undo) if url else None
-        result = run_trial(service, send=attended)
-        if added and result.receivers.get(added.label) == "":
-            undo.pop_all()
-            output.note(f"stored the URL in {settings.path}")
-            others = [label for label in result.receivers if label != added.label]
-            if others:
-                output.warning(f"alerts also go to {', '.join(others)}; if that is wrong, delete it in {settings.path}")
-        elif added:  # a mistyped one would fail forever, also beside its correction
-            output.warning("the URL is not stored, because its test failed")
-            if added.label in result.receivers:
-                result.receivers["the new URL"] = result.receivers.pop(added.label)
-        elif result.receivers:
-            output.note(f"to change where alerts go, edit {settings.path}")
-    keyless = set(result.select("keyless"))
-    if keyless:
-        from .key import offer_key
+    if url is None and interactive and not _has_receiver(settings):
+        url = _ask_url(service)
 
-        if any(login.is_forwarding_refused for login in result.logins.values()):
-            keyless |= {name for name in result.logins if name.startswith(JUMP_HOST)}
-        logins = {name: node for name, node in list_logins(fleet, service.jobs).items() if name in keyless}
-        untrusted: list[Node] = []
-        errors = offer_key(fleet, logins, interactive, untrusted.append)
-        for name, node in logins.items():
-            if node in untrusted:
-                result.logins[name] = TrialLogin("untrusted", errors[name])
-        changed = [name for name, error in errors.items() if not error]
-        if changed:
-            second = run_trial(service, only=changed)  # the others would be rejected again
-            result.logins = result.logins | second.logins
-            result.error = second.error
-    names = result.select("ok")
-    if names:
-        output.note(f"login: {service.name} can log in to {fold(names)}")
-    if fleet.settings.ssh.host_keys == "accept-new":
-        output.note(f"{service.name} also accepts the host keys of new nodes")
-    names = result.select("down")
-    if names:
-        reason = result.logins[names[0]].reason
-        output.warning(
-            f"login not tested, because unreachable: {fold(names)} ({reason}); fix: repeat this command later"
-        )
-    for label, error in result.receivers.items():
-        if not error:
-            output.note(f"alerts: sent a test message to {label}" if attended else f"alerts: {label}, not tested")
-    if service.mails and not result.receivers:
-        output.note("alerts: only cron's mail, which is not tested; for your phone, add --notify URL")
+    result = _run_trial_with_url(service, settings, url, send=attended)
+    if result.select("keyless"):
+        _offer_key_and_retry(fleet, service, result, interactive)
+
+    _report_logins(fleet, service, result)
+    _report_receivers(service, result, was_sent=attended)
     problems = list(result.list_problems(service))
     for text, fix in problems:
         output.warning(f"{text}; fix: {fix}")
     return exits.FAILED if problems and attended else exits.OK
 
 
+def _run_trial_with_url(service: Service, settings: NotifySettings, url: str | None, send: bool) -> TrialResult:
+    """Store `url`, if there is one, and run the trial. The URL stays stored only if its test succeeds."""
+    with ExitStack() as undo:
+        added = services.add_service(settings, url, undo) if url else None
+        result = run_trial(service, send=send)
+        if added and result.receivers.get(added.label) == "":  # its test had no error
+            undo.pop_all()
+            output.note(f"stored the URL in {settings.path}")
+            other_labels = [label for label in result.receivers if label != added.label]
+            if other_labels:
+                others = ", ".join(other_labels)
+                output.warning(f"alerts also go to {others}; if that is wrong, delete it in {settings.path}")
+        elif added:  # a mistyped URL would fail forever, even after the correct one is added
+            output.warning("the URL is not stored, because its test failed")
+            if added.label in result.receivers:
+                result.receivers["the new URL"] = result.receivers.pop(added.label)
+        elif result.receivers:
+            output.note(f"to change where alerts go, edit {settings.path}")
+    return result
+
+
+def _offer_key_and_retry(fleet: FleetCore, service: Service, result: TrialResult, interactive: bool) -> None:
+    """Offer the dedicated key for the logins that have no working key, try those again, and update `result`."""
+    from .key import offer_key
+
+    keyless = set(result.select("keyless"))
+    if any(login.is_forwarding_refused for login in result.logins.values()):
+        # A jump host has the key, but without the right to forward. It needs the key again, with other options.
+        keyless |= {name for name in result.logins if name.startswith(JUMP_HOST)}
+    logins = {name: node for name, node in list_logins(fleet, service.jobs).items() if name in keyless}
+
+    untrusted: list[Node] = []
+    errors = offer_key(fleet, logins, interactive, on_untrusted=untrusted.append)
+    for name, node in logins.items():
+        if node in untrusted:
+            result.logins[name] = TrialLogin("untrusted", errors[name])
+
+    with_key = [name for name, error in errors.items() if not error]
+    if with_key:
+        second_result = run_trial(service, only=with_key)  # the others would be rejected again
+        result.logins = result.logins | second_result.logins
+        result.error = second_result.error
+
+
+def _report_logins(fleet: FleetCore, service: Service, result: TrialResult) -> None:
+    """Say where the service can log in, and which nodes could not be tested."""
+    working = result.select("ok")
+    if working:
+        output.note(f"login: {service.name} can log in to {fold(working)}")
+    if fleet.settings.ssh.host_keys == "accept-new":
+        output.note(f"{service.name} also accepts the host keys of new nodes")
+    down = result.select("down")
+    if down:
+        reason = result.logins[down[0]].reason
+        output.warning(
+            f"login not tested, because unreachable: {fold(down)} ({reason}); fix: repeat this command later"
+        )
+
+
+def _report_receivers(service: Service, result: TrialResult, was_sent: bool) -> None:
+    """Say where alerts go. `was_sent` says whether the trial has sent a test message."""
+    for label, error in result.receivers.items():
+        if not error:
+            output.note(f"alerts: sent a test message to {label}" if was_sent else f"alerts: {label}, not tested")
+    if service.mails and not result.receivers:
+        output.note("alerts: only cron's mail, which is not tested; for your phone, add --notify URL")
+
+
 def _has_receiver(settings: NotifySettings) -> bool:
+    """Whether a URL is stored that gets all alerts. One with a tag is for escalations or heartbeats."""
     return settings.path.exists() and any(not receiver.tag for receiver in services.read_services(settings))
 
 
 def _ask_url(service: Service) -> str:
+    """Ask where alerts should go, until the answer is a valid URL. Return "" if the user skips it."""
     output.note(_CHOICES)
     question = "URL (Enter for cron's mail):" if service.mails else "URL (Enter to skip):"
-    while url := (run(prompts.read_secret(question, echo=True)) or "").strip():
+    while True:
+        answer = run(prompts.read_secret(question, echo=True)) or ""
+        url = answer.strip()
+        if not url:
+            return ""
         try:
             return services.parse_url(url)
         except UsageError as error:
             output.warning(str(error))
-    return ""

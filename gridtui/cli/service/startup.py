@@ -19,51 +19,76 @@ from ..base import CliContext
 
 
 class StartupAlert:
-    """The alert of one installed service, also if that is installed again with other files; or else of one command line."""
+    """The alert that an unattended gridtui cannot start.
+
+    An installed service has one such alert, even if it is installed again with other files. Otherwise each command line
+    has its own.
+    """
 
     def __init__(
         self, context: CliContext, on_warning: Callable[[str], None], environ: Mapping[str, str] = os.environ
     ) -> None:
         self._context = context
         self._on_warning = on_warning
+        # An installed service names itself in a variable. Any other caller is known by its command line.
         caller = environ.get(SERVICE_VARIABLE) or (context.arguments, environ.get("GRIDTUI_INVENTORY"))
-        self._scope = f"startup-{hashlib.sha256(ascii(caller).encode()).hexdigest()[:16]}"
+        digest = hashlib.sha256(ascii(caller).encode()).hexdigest()
+        self._scope = f"startup-{digest[:16]}"
+        """The name under which the outbox keeps this alert."""
         self._path = state_folder() / f"{self._scope}.json"
-        """The last valid notification settings that differ from the defaults, for the day when the file is invalid."""
+        """A copy of the last valid notification settings, in case the settings file becomes invalid.
+
+        It is written only when they differ from the defaults, or from the previous copy.
+        """
 
     def announce(self, command: str, error: Exception) -> None:
         """Send the alert, unless a person sees the error or another run is doing the work."""
-        if isinstance(error, LockedError) or any(map(os.isatty, (0, 1, 2))):
+        has_terminal = any(os.isatty(descriptor) for descriptor in (0, 1, 2))
+        if isinstance(error, LockedError) or has_terminal:
             return
-        reason = str(error).removesuffix(f"; {error.hint}") if isinstance(error, GridtuiError) else type(error).__name__
+
+        reason = type(error).__name__
+        if isinstance(error, GridtuiError):
+            reason = str(error).removesuffix(f"; {error.hint}")
         subject = f"gridtui {command} on {os.uname().nodename}"
         problem = Problem(subject, "", State.CRITICAL, f"cannot start: {reason}", time.time())
         try:
-            try:
-                settings = self._context.settings().notify
-            except SettingsError:
-                settings = self._recall_settings()
-            outbox = Outbox(settings)
-            if outbox.services:
-                outbox.add_findings(self._scope, Findings({problem.key: problem}, lambda key: False), None)
-                for text in outbox.deliver():
-                    self._on_warning(text)
+            self._send(problem)
         except GridtuiError as failure:
             if str(failure) != str(error):
                 self._on_warning(f"cannot notify: {failure}")
 
+    def _send(self, problem: Problem) -> None:
+        """Send the problem, if any receiver is set up. The outbox sends the same problem only once."""
+        try:
+            settings = self._context.settings().notify
+        except SettingsError:
+            settings = self._recall_settings()
+        outbox = Outbox(settings)
+        if outbox.services:
+            findings = Findings({problem.key: problem}, is_fine=lambda key: False)
+            outbox.add_findings(self._scope, findings, nodes=None)
+            for text in outbox.deliver():
+                self._on_warning(text)
+
     def _recall_settings(self) -> NotifySettings:
+        """Return the notification settings of the last successful start, or the defaults."""
         try:
             return NotifySettings(**store.read_json(self._path) or {})
         except (StateError, TypeError):
             return NotifySettings()
 
     def resolve(self, settings: NotifySettings) -> None:
-        """Queue the recovery, if there was an alert. The caller delivers it with its own messages, and reports what prevents that."""
+        """Note a successful start: queue a recovery message if there was an alert, and save a copy of the settings.
+
+        Errors are ignored here. The caller delivers the message with its own, and reports whatever prevents that.
+        """
         with suppress(GridtuiError):
             outbox = Outbox(settings)
             if outbox.services and self._scope in outbox.read().problems:
-                outbox.add_findings(self._scope, Findings({}, lambda key: True), None)
-            if asdict(settings) != (store.read_json(self._path) or asdict(NotifySettings())):
+                outbox.add_findings(self._scope, Findings({}, is_fine=lambda key: True), nodes=None)
+
+            saved_settings = store.read_json(self._path) or asdict(NotifySettings())
+            if asdict(settings) != saved_settings:
                 store.ensure_state_dir()
                 store.write_json(self._path, asdict(settings))

@@ -1,6 +1,7 @@
 """Try logins and messages in a service's environment. A trial takes no samples, and changes no stored health or alert.
 
-`run_trial` writes a request to a file. `gridtui doctor --trial FILE`, started like the service, replaces it with the result.
+`run_trial` writes a request to a file. `gridtui doctor --trial FILE`, started like the service, replaces it with the
+result.
 """
 
 from __future__ import annotations
@@ -28,18 +29,22 @@ if TYPE_CHECKING:
 TIMEOUT = 60.0
 """Seconds for a command on a node."""
 MAX_RUNTIME = 300
+"""Seconds for a whole trial."""
 JUMP_HOST = "jump host "
 """How the name of a jump host begins. The names of nodes have no spaces."""
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
+    """An unattended gridtui that can be given a trial: a line in the crontab, or a systemd unit."""
+
     name: str
     install: str
     """The command that installs it."""
     start: Callable[[list[str]], str]
     """Runs gridtui in its environment with these arguments, and returns the error output."""
     jobs: bool = False
+    """Whether it also starts jobs, and so needs the job logins."""
     mails: bool = False
     """Whether its output goes to a mail server."""
     argv: Sequence[str] = ()
@@ -57,18 +62,24 @@ class TrialLogin(NamedTuple):
 
 @dataclass(slots=True)
 class TrialResult:
+    """What a trial has found out about a service's logins and messages."""
+
     error: str = ""
     """Why the service cannot start."""
     logins: dict[str, TrialLogin] = field(default_factory=dict)
-    """For each of `list_logins`."""
+    """How each login went, by the names of `list_logins`."""
     receivers: dict[str, str] = field(default_factory=dict)
-    """The label of each notification service, and why it did not get the message."""
+    """By the label of each receiver of alerts, why it did not get the test message. It is empty without an error."""
 
     def select(self, outcome: str) -> list[str]:
+        """Return the names of the logins that had this outcome."""
         return [name for name, login in self.logins.items() if login.outcome == outcome]
 
     def list_problems(self, service: Service) -> Iterator[tuple[str, str]]:
-        """Yield what keeps the service from doing its work, each with a fix. That some nodes are down does not."""
+        """Yield each problem that keeps the service from doing its work, with its fix.
+
+        Nodes that are down are a problem only if no node at all can be reached.
+        """
         if self.error:
             yield f"{service.name} cannot start: {self.error}", service.install
             return
@@ -76,11 +87,15 @@ class TrialResult:
             "keyless": f"run this at a terminal, and accept the dedicated key: {service.install}",
             "untrusted": f"accept the host keys as `gridtui check` explains, then repeat: {service.install}",
         }
+        bad_outcomes = ["keyless", "untrusted", "failed"]
         reaches_no_node = all(name.startswith(JUMP_HOST) for name in self.select("ok"))
-        for outcome in ("keyless", "untrusted", "failed", *["down"] * reaches_no_node):
+        if reaches_no_node:
+            bad_outcomes.append("down")
+        for outcome in bad_outcomes:
             names = self.select(outcome)
             if names:
-                text = f"{service.name} cannot log in to {fold(names)}: {self.logins[names[0]].reason}"
+                reason = self.logins[names[0]].reason
+                text = f"{service.name} cannot log in to {fold(names)}: {reason}"
                 yield text, fixes.get(outcome, "gridtui check")
         for label, error in self.receivers.items():
             if error:
@@ -98,8 +113,10 @@ def run_trial(service: Service, send: bool = False, only: Sequence[str] = ()) ->
         reply = store.read_json(path)
     finally:
         path.unlink(missing_ok=True)
-    if "logins" not in reply:
-        return TrialResult(clean(errors.strip()[-500:]) or "no result")
+
+    if "logins" not in reply:  # the file still has our request
+        last_errors = clean(errors.strip()[-500:])
+        return TrialResult(last_errors or "no result")
     logins = {name: TrialLogin(*login) for name, login in reply["logins"].items()}
     return TrialResult(reply["error"], logins, reply["receivers"])
 
@@ -126,6 +143,7 @@ def start_process(argv: Sequence[str], variables: Mapping[str, str], directory: 
 
 
 def answer_trial(context: CliContext, path: Path) -> None:
+    """The service's side of a trial: read the request in `path`, carry it out, and write the result there."""
     from ...monitor.notify import Outbox, services
 
     request = store.read_json(path)
@@ -136,21 +154,26 @@ def answer_trial(context: CliContext, path: Path) -> None:
         outbox = Outbox(fleet.settings.notify)
         if request["jobs"] or not fleet.prometheus:
             logins = list_logins(fleet, request["jobs"])
-            result.logins = run(_try_logins(fleet, {name: logins[name] for name in request["only"] or logins}))
+            names = request["only"] or list(logins)
+            result.logins = run(_try_logins(fleet, {name: logins[name] for name in names}))
+
         for receiver in outbox.services:
-            if not receiver.tag:  # a test must not wake the person on call
-                result.receivers[receiver.label] = (
-                    services.send_test(receiver, outbox.settings.timeout) if request["send"] else ""
-                )
+            if receiver.tag:  # a test must not wake the person on call
+                continue
+            send_error = services.send_test(receiver, outbox.settings.timeout) if request["send"] else ""
+            result.receivers[receiver.label] = send_error
     except GridtuiError as error:
         result.error = str(error)
     store.write_json(path, asdict(result))
 
 
 def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
-    """Return the logins that a service needs, by a name for messages: jump hosts, nodes and, with `jobs`, job logins."""
+    """Return the logins that a service needs, each by a name for messages.
+
+    These are the jump hosts, the nodes and, with `jobs`, the logins that run jobs.
+    """
     from ...monitor.attestation import is_enrolled
-    from ...ssh.route import RouteCache, build_jump_node
+    from ...ssh.route import RouteCache
 
     routes = RouteCache(fleet.settings.ssh)
     logins = {}
@@ -158,17 +181,28 @@ def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
         if node.local or node.ping_only:
             continue
         with suppress(SshError):  # the node's login reports it
-            hops = routes.route(node).jump
-            for at, spec in enumerate(hops):
-                hop = build_jump_node(spec, hops[:at], node)
-                logins[f"{hop.name} {at + 1} of {name}" if hop.encrypted else hop.name] = hop
+            for number, hop in enumerate(_list_jump_hosts(node, routes.route(node).jump), start=1):
+                label = f"{hop.name} {number} of {name}" if hop.encrypted else hop.name
+                logins[label] = hop
         logins[name] = node
-        if node.for_jobs() is not node and (jobs or is_enrolled(name)):  # attestation uses the job login
-            logins[f"{node.public('job_user')}@{name}"] = node.for_jobs()
+
+        has_job_login = node.for_jobs() is not node
+        if has_job_login and (jobs or is_enrolled(name)):  # attestation uses the job login too
+            job_user = node.public("job_user")
+            logins[f"{job_user}@{name}"] = node.for_jobs()
     return logins
 
 
+def _list_jump_hosts(node: Node, hops: tuple[str, ...]) -> Iterator[Node]:
+    """Yield a login for each entry of a node's ProxyJump. Each is reached through those before it."""
+    from ...ssh.route import build_jump_node
+
+    for index, hop in enumerate(hops):
+        yield build_jump_node(hop, hops[:index], node)
+
+
 def _classify_error(error: SshError) -> TrialLogin:
+    """Return the outcome of a login that has failed with this error."""
     if isinstance(error, HostKeyMissing):
         return TrialLogin("untrusted", error.message)
     if isinstance(error, LoginDenied):
@@ -183,25 +217,28 @@ def _classify_error(error: SshError) -> TrialLogin:
 
 
 async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str, TrialLogin]:
+    """Try all logins at once, and return how each went. A login for which we have no key is not attempted."""
     from ...ssh import Pool
     from ...ssh.interactive import _has_ticket
-    from ...ssh.route import RouteCache, build_jump_node
+    from ...ssh.route import RouteCache
 
     routes = RouteCache(fleet.settings.ssh)
-    other_methods = {"pkcs11", *["gssapi-with-mic"] * await _has_ticket()}
+    methods_without_key = {"pkcs11"}  # a smart card
+    if await _has_ticket():  # of Kerberos
+        methods_without_key.add("gssapi-with-mic")
 
     async def has_credentials(node: Node) -> bool:
         route = await routes.find(node)
         offer = await pool.keys.offer(
             route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
         )
-        return bool(offer.pairs or other_methods & route.other_methods)
+        return bool(offer.pairs or methods_without_key & route.other_methods)
 
     async def try_login(node: Node) -> TrialLogin:
         try:
-            hops = (await routes.find(node)).jump
-            for step in (*(build_jump_node(spec, hops[:at], node) for at, spec in enumerate(hops)), node):
-                if not await has_credentials(step):  # fail2ban would count the attempt
+            route = await routes.find(node)
+            for host in (*_list_jump_hosts(node, route.jump), node):
+                if not await has_credentials(host):  # fail2ban would count the attempt
                     return TrialLogin("keyless", "no key works without your SSH agent")
             connection = await pool.connect(node)
             if node.name in fleet.nodes:  # a jump host need not run commands
@@ -210,5 +247,6 @@ async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str,
             return _classify_error(error)
         return TrialLogin("ok")
 
-    async with Pool(fleet.settings.ssh, fresh=True) as pool:  # a master of this session would prove nothing
-        return dict(zip(logins, await asyncio.gather(*map(try_login, logins.values())), strict=True))
+    async with Pool(fleet.settings.ssh, fresh=True) as pool:  # reusing a connection of this session proves nothing
+        results = await asyncio.gather(*map(try_login, logins.values()))
+        return dict(zip(logins, results, strict=True))
