@@ -17,24 +17,36 @@ SCHEMA = 1
 
 
 def render(report: CheckReport) -> str:
-    """Render strict JSON (RFC 8259: no NaN or infinity), with one line per node: `indent` would triple the time."""
+    """Render the report as strict JSON (RFC 8259: no NaN or infinity), with one line for each node.
+
+    The lines are joined here, because json's own `indent` would take three times as long.
+    """
     document = encode_report(report)
     encode = json.JSONEncoder(allow_nan=False).encode
-    nodes = ",".join(f"\n    {encode(node)}" for node in document["nodes"])
-    fields = {name: f"[{nodes}\n  ]" if name == "nodes" else encode(value) for name, value in document.items()}
-    return "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in fields.items()) + "\n}\n"
+    lines = []
+    for name, value in document.items():
+        if name == "nodes":
+            node_lines = ",".join(f"\n    {encode(node)}" for node in value)
+            lines.append(f'  "{name}": [{node_lines}\n  ]')
+        else:
+            lines.append(f'  "{name}": {encode(value)}')
+    return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
 def encode_report(report: CheckReport) -> dict[str, Any]:
+    """Return the document of `check --json`."""
+    controller = _encode_controller(report.controller)
     return {
         "schema": SCHEMA,
         "state": report.state.name,
         "time": report.time,
         "seconds": round(report.seconds, 3),
         "counts": dict(report.counts),
-        **dict.fromkeys(("controller", "here"), _encode_controller(report.controller)),
+        "controller": controller,
+        "here": controller,  # the older name
         "nodes": [_encode_node(node) for node in report.nodes],
-        **dict.fromkeys(("unreadable_files", "left_out"), report.left_out),
+        "unreadable_files": report.left_out,
+        "left_out": report.left_out,  # the older name
         "policies": encode_policies(report),
         "reboots": [{"node": reboot.node, "booted": reboot.booted, "clean": reboot.clean} for reboot in report.reboots],
     }
@@ -42,8 +54,13 @@ def encode_report(report: CheckReport) -> dict[str, Any]:
 
 def encode_policies(report: CheckReport) -> list[dict[str, Any]]:
     return [
-        {"name": policy.policy.name, "state": policy.state.name, "text": policy.text}
-        | {"matching": len(policy.matching), "total": policy.total}
+        {
+            "name": policy.policy.name,
+            "state": policy.state.name,
+            "text": policy.text,
+            "matching": len(policy.matching),
+            "total": policy.total,
+        }
         for policy in report.policies
     ]
 
@@ -57,6 +74,7 @@ def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:
 
 
 def _encode_node(node: NodeReport) -> dict[str, Any]:
+    """Return a node's entry in the document."""
     verdict = node.verdict
     return {
         "name": node.name,
@@ -70,7 +88,8 @@ def _encode_node(node: NodeReport) -> dict[str, Any]:
         "maintenance": verdict.maintenance,
         "mute": encode_mute(verdict.mute),
         "acknowledged": sorted(verdict.acknowledged),
-        **dict.fromkeys(("caused_by", "blamed"), verdict.blamed),
+        "caused_by": verdict.blamed,
+        "blamed": verdict.blamed,  # the older name
         "flapping": verdict.flapping,
         "changed": node.changed,
         "ended": node.ended,
@@ -87,8 +106,10 @@ def encode_mute(entry: Mute | None) -> dict[str, Any] | None:
         "kind": entry.kind.value,
         "since": entry.since,
         "until": entry.until,
-        **dict.fromkeys(("user", "who"), entry.who),
-        **dict.fromkeys(("comment", "why"), entry.why),
+        "user": entry.who,
+        "who": entry.who,  # the older name
+        "comment": entry.why,
+        "why": entry.why,  # the older name
     }
 
 

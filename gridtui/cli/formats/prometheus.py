@@ -14,19 +14,26 @@ __all__ = ["metric_name", "render"]
 
 
 def render(report: CheckReport) -> str:
-    lines, format_labels = [], cache(_format_labels)  # some 60 families repeat each node's labels
+    """Return the report's metrics, each family with its HELP and TYPE lines."""
+    format_labels = cache(_format_labels)  # some 60 families repeat each node's labels
+    lines = []
     for family in build_families(report):
-        if family.samples:
-            name = family.name
-            lines.append(f"# HELP {name} {_escape_help(family.text)}\n# TYPE {name} gauge\n")
-            lines += [
-                f"{name}{format_labels(labels)} {_format_number(value)}\n" for labels, value in family.samples.items()
-            ]
+        if not family.samples:
+            continue
+        name = family.name
+        lines.append(f"# HELP {name} {_escape_help(family.text)}\n# TYPE {name} gauge\n")
+        lines += [
+            f"{name}{format_labels(labels)} {_format_number(value)}\n" for labels, value in family.samples.items()
+        ]
     return "".join(lines)
 
 
 def _format_labels(labels: Labels) -> str:
-    return "{" + ",".join(f'{key}="{_escape_label(text)}"' for key, text in labels) + "}" if labels else ""
+    """Return `{node="web1",mount="/"}`, or "" if there are no labels."""
+    if not labels:
+        return ""
+    pairs = [f'{key}="{_escape_label(text)}"' for key, text in labels]
+    return "{" + ",".join(pairs) + "}"
 
 
 def _escape_help(text: str) -> str:
@@ -38,4 +45,5 @@ def _escape_label(text: str) -> str:
 
 
 def _format_number(value: float) -> str:
+    """Format a value. A whole number gets no `.0`, unless it is huge."""
     return str(int(value)) if value.is_integer() and abs(value) < 1e15 else repr(value)

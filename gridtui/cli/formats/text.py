@@ -1,9 +1,16 @@
-"""Text output of `check`: a summary, then one line per distinct problem. The Nagios format shares its phrases."""
+"""Text output of `check`: a summary, then one line per distinct problem. The Nagios format shares its phrases.
+
+- A verdict is a node's health state with its reasons. A "soft" reason is not yet confirmed by further runs.
+- A node is "blamed" if it is down only because its parent is, or because of the controller, which is this machine.
+- A mute, such as a silence or an acknowledgement, holds back a node's alerts.
+- A blind spot is something that gridtui cannot measure on a node.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from typing import NamedTuple
 
 from ...model import MuteKind, Reason, State, Verdict, clean, duration, worst
 from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
@@ -17,68 +24,99 @@ from ..output import display_width
 Fold = Callable[[Iterable[str]], str]
 """Folds node names into a node set such as `node[01-20]`."""
 
+_RANKS = {State.CRITICAL: 1, State.WARNING: 2, State.UNKNOWN: 3, State.OK: 4}
+"""The order of the states in the output."""
+
 
 def summarise(report: CheckReport) -> str:
     """Return a summary such as `1 of 3 nodes down, 2 warning` or `3 nodes up`."""
-    counts = report.counts
-    total = counts["total"]
-    if report.controller and report.controller.verdict.state is State.UNKNOWN:
+    if _is_source_down(report):
         return "no data from Prometheus"
-    if not total:
+    if not report.counts["total"]:
         return "no node was selected"
-    parts = []
-    if counts["down"]:
-        parts.append(f"{counts['down']} of {_format_count(total)} down")
-    parts += [f"{counts[kind]} {kind}" for kind in ("critical", "warning", "unknown") if counts[kind]]
-    if parts and not counts["down"]:
-        parts[0] = parts[0].replace(" ", f" of {_format_count(total)} ", 1)
-    if not parts:
-        up = counts["up"]
-        parts.append(f"{_format_count(up)} up" if up == total else f"{up} of {_format_count(total)} up")
-    if counts["blamed"]:
-        by_controller = sum(node.verdict.blamed == CONTROLLER for node in report.nodes)
-        if by_controller:
-            parts.append(f"{by_controller} cut off from this machine")
-        if counts["blamed"] > by_controller:
-            parts.append(f"{counts['blamed'] - by_controller} behind an unreachable parent")
-    if counts["maintenance"]:
-        parts.append(f"{counts['maintenance']} in maintenance")
-    parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged", "asleep", "rebooting") if counts[kind]]
+
+    parts = _count_problems(report) + _count_excused(report)
     parts += [
         f"policy {policy.policy.name} {policy.state.name}" for policy in report.policies if policy.state is not State.OK
     ]
     if report.state is State.OK and any(policy.matching for policy in report.policies):
         parts.append("tolerated by policy")
+
     spots = sum(len(node.blind_spots) for node in report.nodes)
     if spots:
-        parts.append(f"{spots} blind spot{'s' * (spots > 1)}")
+        parts.append("1 blind spot" if spots == 1 else f"{spots} blind spots")
     if report.left_out:
-        more = f" and {len(report.left_out) - 1} more" if len(report.left_out) > 1 else ""
-        parts.append(f"inventory incomplete: cannot read {clean(report.left_out[0], 150)}{more}")
+        first_file, *other_files = report.left_out
+        more = f" and {len(other_files)} more" if other_files else ""
+        parts.append(f"inventory incomplete: cannot read {clean(first_file, 150)}{more}")
     return ", ".join(parts)
+
+
+def _is_source_down(report: CheckReport) -> bool:
+    """Whether Prometheus is the source of the samples, and cannot be asked."""
+    return report.controller is not None and report.controller.verdict.state is State.UNKNOWN
+
+
+def _count_problems(report: CheckReport) -> list[str]:
+    """Return phrases such as `1 of 3 nodes down` and `2 warning`. Without problems, say how many nodes are up."""
+    counts = report.counts
+    all_nodes = _format_count(counts["total"])
+    kinds = [kind for kind in ("down", "critical", "warning", "unknown") if counts[kind]]
+    if kinds:
+        first, *others = kinds
+        return [f"{counts[first]} of {all_nodes} {first}", *(f"{counts[kind]} {kind}" for kind in others)]
+    if counts["up"] == counts["total"]:
+        return [f"{all_nodes} up"]
+    return [f"{counts['up']} of {all_nodes} up"]
+
+
+def _count_excused(report: CheckReport) -> list[str]:
+    """Return phrases for the nodes that raise no alert because they are blamed or muted, such as `2 silenced`."""
+    counts = report.counts
+    parts = []
+    if counts["blamed"]:
+        behind_controller = sum(node.verdict.blamed == CONTROLLER for node in report.nodes)
+        behind_parent = counts["blamed"] - behind_controller
+        if behind_controller:
+            parts.append(f"{behind_controller} cut off from this machine")
+        if behind_parent > 0:
+            parts.append(f"{behind_parent} behind an unreachable parent")
+    if counts["maintenance"]:
+        parts.append(f"{counts['maintenance']} in maintenance")
+    parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged", "asleep", "rebooting") if counts[kind]]
+    return parts
 
 
 def distinct_reasons(verdict: Verdict) -> list[Reason]:
     """Return one reason per problem; a confirmed reason hides a soft one."""
-    counted = {reason.key for reason in verdict.reasons if not reason.soft}
-    return [reason for reason in verdict.reasons if not reason.soft or reason.key not in counted]
+    confirmed_keys = {reason.key for reason in verdict.reasons if not reason.soft}
+    return [reason for reason in verdict.reasons if not reason.soft or reason.key not in confirmed_keys]
 
 
 def describe_problem(node: NodeReport, now: float = 0.0) -> str:
-    """Describe a node's problems in one line, without setup hints; '' if it has none. With `now`, each has its age."""
-    if (node.ended or node.verdict.state is State.OK) and not node.verdict.reasons:
+    """Describe a node's problems, and those that have just ended, in one line. Return "" if there are none.
+
+    With `now`, each problem has its age. Hints for the setup are left out, because `list_fixes` has them.
+    """
+    verdict = node.verdict
+    if not verdict.reasons and (node.ended or verdict.state is State.OK):
         return "; ".join(node.ended)
-    reasons = distinct_reasons(node.verdict)
+
+    reasons = distinct_reasons(verdict)
     hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
-    texts = [
-        clean(reason.text).removesuffix(hint)
-        + (" (unconfirmed)" if reason.soft else _format_age(now - reason.since))
-        + " (acknowledged)" * (reason.key in node.verdict.acknowledged)
-        for reason in reasons
-    ]
-    if node.verdict.state is not State.OK and all(reason.soft for reason in reasons):
-        error = clean(node.reach.error if node.reach else "") or "not checked in time"
-        texts.insert(0, error + _format_age(now - node.verdict.since))
+    texts = []
+    for reason in reasons:
+        text = clean(reason.text).removesuffix(hint)
+        text += " (unconfirmed)" if reason.soft else _format_age(now - reason.since)
+        if reason.key in verdict.acknowledged:
+            text += " (acknowledged)"
+        texts.append(text)
+
+    is_state_unexplained = verdict.state is not State.OK and all(reason.soft for reason in reasons)
+    if is_state_unexplained:
+        error = clean(node.reach.error) if node.reach else ""
+        explanation = error or "not checked in time"
+        texts.insert(0, explanation + _format_age(now - verdict.since))
     return "; ".join([*texts, *node.ended])
 
 
@@ -87,36 +125,44 @@ def _format_age(seconds: float) -> str:
 
 
 def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tuple[list[NodeReport], str]]:
-    """Group nodes by problem, worst first, keeping their order within each group. With `now`, the text has the longest ages."""
+    """Group the nodes by problem, worst first. Return each group with the text of its problem.
+
+    The nodes keep their order within a group. With `now`, the text has the longest ages.
+    """
     groups: dict[tuple[object, ...], list[NodeReport]] = {}
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
         text = describe_problem(node)
-        is_back = node.ended_keys == (REACH,) and not verdict.reasons
-        if node.down or is_back:
+        is_up_again = node.ended_keys == (REACH,) and not verdict.reasons
+        if node.down or is_up_again:  # these texts differ by details such as the address
             text = generalise_error(text, node.name)
         key = (severity_key(node), verdict.state, verdict.blamed, verdict.maintenance, _describe_mute(verdict), text)
         groups.setdefault(key, []).append(node)
-    return [
-        (
-            group,
-            describe_problem(min(group, key=lambda node: node.verdict.problem_since) if now else group[0], now)
-            + (" (and similar)" if len({describe_problem(node) for node in group}) > 1 else ""),
-        )
-        for group in groups.values()
-    ]
+    return [(group, _describe_group(group, now)) for group in groups.values()]
+
+
+def _describe_group(nodes: list[NodeReport], now: float) -> str:
+    """Describe the problem that these nodes share. With `now`, use the text of the node that has had it longest."""
+    example = min(nodes, key=lambda node: node.verdict.problem_since) if now else nodes[0]
+    text = describe_problem(example, now)
+    distinct_texts = {describe_problem(node) for node in nodes}
+    return f"{text} (and similar)" if len(distinct_texts) > 1 else text
 
 
 def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
-    """Return the nodes and the text of each line."""
-    return [
-        (clean(fold([reboot.node for reboot in group])), describe_reboot(group[0].booted, group[0].clean))
-        for group in group_reboots(report.reboots)
-    ]
+    """Return the folded names and a description for each group of nodes that have rebooted together."""
+    lines = []
+    for group in group_reboots(report.reboots):
+        names = clean(fold([reboot.node for reboot in group]))
+        lines.append((names, describe_reboot(group[0].booted, group[0].clean)))
+    return lines
 
 
 def _keep_confirmed(node: NodeReport) -> NodeReport:
-    """Leave out the problems that are muted, or only beginning or ending. They get a mail of their own."""
+    """Return a node's report without the problems that are muted, or are only beginning or ending.
+
+    Those are reported by another run, when they change.
+    """
     verdict = node.verdict
     reasons = tuple(reason for reason in verdict.reasons if not (reason.soft or is_recovering(reason)))
     state = worst(*(reason.state for reason in reasons)) if reasons else verdict.state
@@ -126,7 +172,8 @@ def _keep_confirmed(node: NodeReport) -> NodeReport:
 
 def list_fixes(nodes: Iterable[NodeReport], fold: Fold, accept: str = "") -> list[str]:
     """Return one line per distinct setup fix. `accept` is the command that accepts all unknown host keys."""
-    groups: dict[tuple[str, ...], list[tuple[str, list[str]]]] = {}
+    # Group the hints that differ only in their commands, which are between backticks.
+    groups: dict[tuple[str, ...], list[tuple[str, str]]] = {}
     for node in nodes:
         error = node.setup_error
         if error is None or not error.hint:
@@ -134,15 +181,25 @@ def list_fixes(nodes: Iterable[NodeReport], fold: Fold, accept: str = "") -> lis
         hint = clean(error.hint)
         if accept and isinstance(error, HostKeyMissing) and error.can_accept:
             hint = f"if you trust this network, accept these host keys with `{accept}`"
-        parts = hint.split("`")
-        groups.setdefault(tuple(parts[::2]), []).append((node.name, parts))
+        prose = tuple(hint.split("`")[::2])  # every other piece is a command
+        groups.setdefault(prose, []).append((node.name, hint))
+
     lines = []
     for group in groups.values():
-        # Merge hints that differ only in their commands, which are between backticks.
-        columns = zip(*(parts for _, parts in group), strict=True)
-        hint = "`".join("; ".join(dict.fromkeys(column)) for column in columns)
-        lines.append(f"fix for {clean(fold([name for name, _ in group]))}: {hint}")
+        names = clean(fold([name for name, _ in group]))
+        merged_hint = _merge_hints([hint for _, hint in group])
+        lines.append(f"fix for {names}: {merged_hint}")
     return lines
+
+
+def _merge_hints(hints: list[str]) -> str:
+    """Merge hints that differ only in their commands: "run `a`" and "run `b`" become "run `a; b`"."""
+    split_hints = [hint.split("`") for hint in hints]
+    merged_pieces = []
+    for variants in zip(*split_hints, strict=True):
+        distinct_variants = dict.fromkeys(variants)
+        merged_pieces.append("; ".join(distinct_variants))
+    return "`".join(merged_pieces)
 
 
 def _describe_mute(verdict: Verdict) -> str:
@@ -150,14 +207,17 @@ def _describe_mute(verdict: Verdict) -> str:
 
 
 def severity_key(node: NodeReport) -> int:
-    """Sort alerts by severity, then problems that raise no alert."""
+    """Return a node's place in the output; lower comes first.
+
+    Nodes that are down come first, then the other alerts by severity, and then the problems that raise no alert.
+    """
     verdict = node.verdict
-    rank = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(verdict.state)
+    rank = _RANKS[verdict.state]
     if verdict.maintenance or verdict.blamed is not None or verdict.mute is not None:
-        return 10 + rank
-    if verdict.state is State.CRITICAL and not node.down:
-        return 1
-    return rank + (rank > 0)
+        return rank + len(_RANKS)
+    if verdict.state is State.CRITICAL and node.down:
+        return 0
+    return rank
 
 
 def _format_count(count: int) -> str:
@@ -170,6 +230,16 @@ Paint = Callable[[str, str], str]
 _COLOURS = {State.OK: "green", State.WARNING: "yellow", State.CRITICAL: "red", State.UNKNOWN: "cyan"}
 _MAX_NAME_WIDTH = 40
 """Longer names break the alignment."""
+
+
+class _Row(NamedTuple):
+    """One line below the summary, such as `WARNING  web[1-2]  disk 91 %`."""
+
+    label: str
+    colour: str
+    """That of the label."""
+    names: str
+    text: str
 
 
 def join_names(names: Iterable[str]) -> str:
@@ -189,57 +259,81 @@ def render(
     changed: bool = False,
     accept: str = "",
 ) -> str:
-    """Return '' if `quiet` and the state is OK. With `changed`, list only changes since the previous run, including recoveries."""
+    """Return the text of the report. It is "" if `quiet` is set and the state is OK.
+
+    With `changed`, list only the changes since the previous run, including recoveries. Without any, return "".
+    """
     if quiet and report.state is State.OK:
         return ""
     if changed:
         shown = [_keep_confirmed(node) for node in report.all if node.changed]
     else:
         shown = [node for node in report.all if describe_problem(node)]
-    if report.controller and report.controller.verdict.state is State.UNKNOWN:
-        shown = shown[:1]  # the source is unavailable, which says nothing about any node
+    if _is_source_down(report):
+        shown = shown[:1]  # only the controller, because this says nothing about any node
     if changed and not (shown or report.reboots):
         return ""
-    state = report.state
-    head = f"{paint(state.name, _COLOURS[state])}: {summarise(report)} ({report.seconds:.1f} s)"
+
+    state = paint(report.state.name, _COLOURS[report.state])
+    headline = f"{state}: {summarise(report)} ({report.seconds:.1f} s)"
     rows = [
-        (policy.state.name, _COLOURS[policy.state], f"policy {policy.policy.name}", policy.text)
+        _Row(policy.state.name, _COLOURS[policy.state], f"policy {policy.policy.name}", policy.text)
         for policy in report.policies
         if policy.matching
     ]
     rows += [_build_row(nodes, text, fold) for nodes, text in group_by_problem(shown, report.time)]
-    rows += [("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
-    label_width = max((len(label) for label, *_ in rows), default=0)
-    name_width = min(_MAX_NAME_WIDTH, max((display_width(names) for _, _, names, _ in rows), default=0))
-    lines = [head]
-    for label, colour, names, text in rows:
-        pad = " " * max(0, name_width - display_width(names))
-        lines.append(f"{paint(label, colour)}{' ' * (label_width - len(label))}  {names}{pad}  {text}".rstrip())
+    rows += [_Row("rebooted", "yellow", names, text) for names, text in describe_reboots(report, fold)]
+
+    lines = [headline, *_align_rows(rows, paint)]
     if not changed and any(node.blind_spots for node in report.nodes):
         lines.append("`gridtui doctor` lists the blind spots and their fixes")
-    return "\n".join([*lines, *list_fixes(shown, fold, accept)]) + "\n"
+    lines += list_fixes(shown, fold, accept)
+    return "\n".join(lines) + "\n"
 
 
-def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> tuple[str, str, str, str]:
-    verdict = nodes[0].verdict
-    label = verdict.state.name
-    colour = _COLOURS[verdict.state]
-    is_acknowledged = False
-    if verdict.state is not State.OK and verdict.maintenance:
-        label = "maintenance"
-        colour = "dim"
-    elif verdict.blamed is not None:
-        label = "blamed"
-        colour = "dim"
-    elif verdict.state is not State.OK and verdict.mute is not None:
-        label = verdict.mute.kind.value
-        colour = "dim"
-        is_acknowledged = verdict.mute.kind is MuteKind.ACKNOWLEDGED
+def _align_rows(rows: list[_Row], paint: Paint) -> list[str]:
+    """Format the rows as lines whose columns are aligned."""
+    label_width = max((len(row.label) for row in rows), default=0)
+    widest_names = max((display_width(row.names) for row in rows), default=0)
+    names_width = min(_MAX_NAME_WIDTH, widest_names)
+
+    lines = []
+    for row in rows:
+        label = paint(row.label, row.colour) + " " * (label_width - len(row.label))
+        names = row.names + " " * max(0, names_width - display_width(row.names))
+        lines.append(f"{label}  {names}  {row.text}".rstrip())
+    return lines
+
+
+def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> _Row:
+    """Return the row for nodes that share the problem `text`. It also says why they raise no alert, if they do not."""
+    example = nodes[0]
+    verdict = example.verdict
+    label, colour = _choose_label(verdict)
+
     text = text or "resolved"
+    if verdict.blamed == CONTROLLER:
+        text = f"because of this machine; {text}"
+    elif verdict.blamed is not None:
+        text = f"behind {clean(verdict.blamed)}, which is down; {text}"
+
+    mute_text = _describe_mute(verdict) if verdict.state is not State.OK else ""
+    if mute_text:
+        shows_only_endings = example.ended and not verdict.reasons
+        if label == MuteKind.ACKNOWLEDGED.value and shows_only_endings:
+            text += f"; other problems {mute_text}"
+        else:
+            text += f"; {mute_text}"
+    return _Row(label, colour, clean(fold([node.name for node in nodes])), text)
+
+
+def _choose_label(verdict: Verdict) -> tuple[str, str]:
+    """Return the first word of a row and its colour: the state, or the reason why it raises no alert."""
+    has_problem = verdict.state is not State.OK
+    if has_problem and verdict.maintenance:
+        return "maintenance", "dim"
     if verdict.blamed is not None:
-        behind = f"behind {clean(verdict.blamed)}, which is down"
-        text = f"{behind if verdict.blamed != CONTROLLER else 'because of this machine'}; {text}"
-    if verdict.state is not State.OK and (note := _describe_mute(verdict)):
-        is_of_others = is_acknowledged and nodes[0].ended and not verdict.reasons
-        text += f"; other problems {note}" if is_of_others else f"; {note}"
-    return label, colour, clean(fold([node.name for node in nodes])), text
+        return "blamed", "dim"
+    if has_problem and verdict.mute is not None:
+        return verdict.mute.kind.value, "dim"
+    return verdict.state.name, _COLOURS[verdict.state]

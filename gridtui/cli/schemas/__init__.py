@@ -15,12 +15,18 @@ _PRIMITIVES = ("string", "integer", "number", "boolean", "null")
 
 @cache
 def _load(section: str) -> dict[str, Any]:
+    """Return the section `commands` or `types` of documents.yaml."""
     source = yaml.safe_load(files(__name__).joinpath("documents.yaml").read_text("utf-8"))
     return _split_keys(source[section])
 
 
 def _split_keys(entries: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for names, value in entries.items() for name in names.split(", ")}
+    """Give each name in a key its own entry: `{"a, b": T}` becomes `{"a": T, "b": T}`."""
+    split = {}
+    for names, value in entries.items():
+        for name in names.split(", "):
+            split[name] = value
+    return split
 
 
 def list_commands() -> list[str]:
@@ -40,31 +46,41 @@ def build_schema(command: str) -> Schema:
 
 
 def _expand(shape: Any, definitions: dict[str, Schema]) -> Schema:
-    """Return the schema of a shape, and add the named types that it uses to `definitions`."""
+    """Return the schema of an entry of documents.yaml, and add the named types that it uses to `definitions`.
+
+    A list with one item stands for an array. A mapping stands for an object, in which `name?` is an optional field. A
+    string is `TYPE`, or `TYPE; description`.
+    """
     if isinstance(shape, list):
         return {"type": "array", "items": _expand(shape[0], definitions)}
     if isinstance(shape, dict):
         fields = _split_keys(shape)
-        return {
-            "type": "object",
-            "properties": {name.rstrip("?"): _expand(value, definitions) for name, value in fields.items()},
-            "required": [name for name in fields if not name.endswith("?")],
-        }
-    text, _, description = shape.partition("; ")
-    return _expand_type(text, definitions) | ({"description": description} if description else {})
+        properties = {name.rstrip("?"): _expand(value, definitions) for name, value in fields.items()}
+        required = [name for name in fields if not name.endswith("?")]
+        return {"type": "object", "properties": properties, "required": required}
+
+    type_text, _, description = shape.partition("; ")
+    schema = _expand_type(type_text, definitions)
+    if description:
+        schema["description"] = description
+    return schema
 
 
 def _expand_type(text: str, definitions: dict[str, Schema]) -> Schema:
-    if " | " in text or text.endswith("?"):
-        options = [_expand_type(part, definitions) for part in text.replace("?", " | null").split(" | ")]
-        is_plain = all(option.keys() == {"type"} for option in options)
-        return {"type": [option["type"] for option in options]} if is_plain else {"anyOf": options}
-    if text.startswith("("):
-        return {"enum": [int(word) if word.isdigit() else word for word in text.strip("()").split()]}
+    """Return the schema of a type in the short notation, and add the named types that it uses to `definitions`."""
+    if " | " in text or text.endswith("?"):  # either of several types; `T?` is short for `T | null`
+        alternatives = text.replace("?", " | null").split(" | ")
+        schemas = [_expand_type(alternative, definitions) for alternative in alternatives]
+        if all(schema.keys() == {"type"} for schema in schemas):
+            return {"type": [schema["type"] for schema in schemas]}
+        return {"anyOf": schemas}
+    if text.startswith("("):  # one of these values, as in `(ok failed)`
+        values = text.strip("()").split()
+        return {"enum": [int(value) if value.isdigit() else value for value in values]}
     if text.endswith("[]"):
-        return {"type": "array", "items": _expand_type(text[:-2], definitions)}
-    if text.endswith("{}"):
-        return {"type": "object", "additionalProperties": _expand_type(text[:-2], definitions)}
+        return {"type": "array", "items": _expand_type(text.removesuffix("[]"), definitions)}
+    if text.endswith("{}"):  # an object with any keys
+        return {"type": "object", "additionalProperties": _expand_type(text.removesuffix("{}"), definitions)}
     if text in _PRIMITIVES:
         return {"type": text}
     if text == "any":

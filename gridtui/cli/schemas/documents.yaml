@@ -4,7 +4,8 @@
 #   a?: T      a field that may be absent     T[]    an array of T         T | U   either type
 #   T; text    a description                  T{}    any keys, values T    any     any value
 #
-# A mapping is an object, and a list of one mapping is an array of such objects. T is a JSON type or a name under `types`.
+# A mapping is an object, and a list of one mapping is an array of such objects.
+# T is a JSON type or a name under `types`.
 
 types:
   version: (1); The version of this document's format.
@@ -312,7 +313,8 @@ types:
     text: string; The current step, or the error.
     changes: package_change[]
     kept_files: string[]; The new versions of edited configuration files, beside them.
-    failed_units: string[]; Those that failed with the upgrade, or are enabled and were stopped by it, and are still down.
+    failed_units: string[]; Those that failed with the upgrade, or are enabled and were stopped by it,
+      and are still down.
     stopped_units: string[]; Services that ran before it, but not afterwards.
   space_owner:
     user: string
@@ -449,7 +451,8 @@ commands:
     <<: *timed
     state: state
     counts:
-      total, up, ok, warning, critical, down, unknown, blamed, maintenance, silenced, acknowledged, asleep, rebooting: integer
+      total, up, ok, warning, critical, down, unknown: integer
+      blamed, maintenance, silenced, acknowledged, asleep, rebooting: integer
     controller: controller?; This machine, if it has or just had a problem.
     here: controller?; Older name of controller.
     nodes:
@@ -498,7 +501,8 @@ commands:
         layer: layer?
         error: string?; A node that was not reached has only name, layer and error.
         time?: time
-        hostname?, os?, os_version?, os_name?, kernel?, arch?, virt?, vendor?, product?, cpu_model?, boot_id?, shell?: string
+        hostname?, os?, os_version?, os_name?, kernel?, arch?, virt?: string
+        vendor?, product?, cpu_model?, boot_id?, shell?: string
         cpus?, cores?, sockets?: integer
         memory?: bytes
         gpus?, capabilities?: string[]
