@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -35,22 +35,27 @@ add_options = combine_options(
 
 
 def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments for `PlaybookPlan`."""
-
-    def split(name: str) -> tuple[str, ...]:
-        return tuple(tag.strip() for text in values[name] for tag in text.split(",") if tag.strip())
-
+    """Convert the values of these options to arguments for `PlaybookPlan`."""
     return {
-        "tags": split("tags"),
-        "skip_tags": split("skip_tags"),
+        "tags": _split_tags(values["tags"]),
+        "skip_tags": _split_tags(values["skip_tags"]),
         "start_at_task": values["start_at_task"] or "",
         "become": values["become"],
         "user": values["user"] or "",
     }
 
 
+def _split_tags(texts: Sequence[str]) -> tuple[str, ...]:
+    """Return the tags of a repeated option: `-t a,b -t c` gives a, b and c."""
+    tags = [tag.strip() for tag in ",".join(texts).split(",")]
+    return tuple(tag for tag in tags if tag)
+
+
 def _check_password_size(path: Path) -> None:
-    """Ansible reads without a limit. Pipes and terminals are left to it, because they can be read only once."""
+    """Raise UsageError if a password file is too large, as /dev/zero is. Ansible would read it without a limit.
+
+    Pipes and terminals are not checked, because they can be read only once.
+    """
     try:
         inputs.check_size(path.stat().st_size)
         if path.is_char_device():
@@ -62,30 +67,63 @@ def _check_password_size(path: Path) -> None:
 
 
 def apply_vault_options(values: Mapping[str, Any]) -> None:
-    """Put the passwords' places into the environment, where both the inventory's loader and Ansible find them. Raises UsageError."""
+    """Add the files with vault passwords to ANSIBLE_VAULT_IDENTITY_LIST. Raises UsageError.
+
+    Both the inventory's loader and Ansible read that variable.
+    """
     from ..inventory import ansible_cfg
 
-    given = [text.partition("@")[::2] if "@" in text else ("default", text) for text in values["vault_id"]]
-    given += [("default", path) for path in values["vault_password_file"]]
-    given += [("default", "prompt")] * values["ask_vault_pass"]
     identities = []
-    for label, path in given:
-        if path == "prompt":
-            name = f"vault password{f' ({label})' * (label != 'default')}"
-            if sys.platform != "linux":
-                raise UsageError(
-                    "asking for a vault password needs Linux, because it would have to be written to a disk",
-                    hint="use --vault-password-file with a script that prints it, for example from the keychain",
-                )
-            file = click.get_current_context().with_resource(platform.open_unnamed_file())
-            os.fchmod(file.fileno(), 0o600)  # Ansible would run an executable file
-            os.write(file.fileno(), passwords.ask_password(name, name, "use --vault-password-file FILE").encode())
-            place = f"/proc/{os.getpid()}/fd/{file.fileno()}"
-        elif not os.path.exists(place := os.path.abspath(os.path.expanduser(path))):
-            raise UsageError(f"cannot read the vault password file {path}: no such file")
+    for label, source in _list_vault_sources(values):
+        path = _ask_vault_password(label) if source == "prompt" else _find_password_file(source)
+        identities.append(f"{label}@{path}")
+    if not identities:
+        return
+
+    configured, _, _ = ansible_cfg.read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")
+    if configured:
+        identities.insert(0, configured)
+    os.environ["ANSIBLE_VAULT_IDENTITY_LIST"] = ",".join(identities)
+
+
+def _list_vault_sources(values: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the label and the source of each vault password in the options. A source is a file, or `prompt`."""
+    sources = []
+    for vault_id in values["vault_id"]:
+        if "@" in vault_id:
+            label, source = vault_id.split("@", 1)
+            sources.append((label, source))
         else:
-            _check_password_size(Path(place))
-        identities.append(f"{label}@{place}")
-    if identities:
-        known = ansible_cfg.read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")[0]
-        os.environ["ANSIBLE_VAULT_IDENTITY_LIST"] = ",".join(filter(None, [known, *identities]))
+            sources.append(("default", vault_id))
+    sources += [("default", path) for path in values["vault_password_file"]]
+    if values["ask_vault_pass"]:
+        sources.append(("default", "prompt"))
+    return sources
+
+
+def _ask_vault_password(label: str) -> str:
+    """Ask for a vault password, and return a path from which it can be read until the command ends.
+
+    The password stays in memory, in a file that has no name.
+    """
+    if sys.platform != "linux":
+        raise UsageError(
+            "asking for a vault password needs Linux, because it would have to be written to a disk",
+            hint="use --vault-password-file with a script that prints it, for example from the keychain",
+        )
+    file = click.get_current_context().with_resource(platform.open_unnamed_file())
+    os.fchmod(file.fileno(), 0o600)  # Ansible would run an executable file
+
+    name = "vault password" if label == "default" else f"vault password ({label})"
+    password = passwords.ask_password(name, question=name, hint="use --vault-password-file FILE")
+    os.write(file.fileno(), password.encode())
+    return f"/proc/{os.getpid()}/fd/{file.fileno()}"
+
+
+def _find_password_file(path: str) -> str:
+    """Return the absolute path of a password file. Raises UsageError if it is missing or too large."""
+    absolute_path = os.path.abspath(os.path.expanduser(path))
+    if not os.path.exists(absolute_path):
+        raise UsageError(f"cannot read the vault password file {path}: no such file")
+    _check_password_size(Path(absolute_path))
+    return absolute_path

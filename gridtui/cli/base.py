@@ -30,6 +30,7 @@ class CliContext:
     """The global options, passed to every command."""
 
     sources: tuple[Path, ...] = ()
+    """The inventories that `-i` names."""
     config: Path | None = None
     host_keys: str | None = None
     read_only: bool = False
@@ -37,6 +38,7 @@ class CliContext:
     warnings: list[str] = field(default_factory=list)
     """Warnings about ignored settings."""
     monitor_source: str | None = None
+    """The value of `--source`: `ssh` or `prometheus=URL`."""
     arguments: list[str] = field(default_factory=list)
     """The whole command line."""
     follows_move: bool = False
@@ -52,12 +54,15 @@ class CliContext:
             settings = replace(settings, ssh=replace(settings.ssh, host_keys=self.host_keys))
         if self.read_only:
             settings = replace(settings, guard=replace(settings.guard, read_only=True))
-        return settings if self.monitor_source is None else _apply_source(settings, self.monitor_source)
+        if self.monitor_source is not None:
+            settings = _apply_source(settings, self.monitor_source)
+        return settings
 
     def fleet(self, *, warn: bool = True, need_nodes: bool = True, explain: bool = True, **options: Any) -> FleetCore:
-        """Open the fleet and, with `warn`, print its warnings. With `need_nodes`, raise if Prometheus cannot list them.
+        """Open the fleet: read the inventory and the settings. `options` go to `FleetCore.open`.
 
-        With `explain`, say how to add machines if there is no inventory.
+        With `warn`, print their warnings. With `need_nodes`, raise if Prometheus cannot list the nodes. With `explain`,
+        say how to add machines if there is no inventory.
         """
         from ..fleet.core import FleetCore
         from ..inventory import identity
@@ -65,18 +70,19 @@ class CliContext:
         settings = self.settings()
         fleet = FleetCore.open(self._follow_move() or self.sources, settings, **options)
         identity.find_origin(fleet.inventory, lambda error: self.warnings.append(str(error)))
-        if self.follows_move and (copy := identity.find_differing_copy(fleet.inventory)):
-            old = fleet.inventory.sources
-            text = f"using {old[0]}, but its copy {copy[0]} has other nodes; fix: keep only the copy"
-            if identity.claim_notice(old, "copied") or output.live():
-                output.warning(clean(text))
-        fleet.access.note = lambda node, text: output.note(clean(f"{node}: {text}" if node else text))
+        if self.follows_move:
+            _warn_of_differing_copy(fleet)
+
+        fleet.access.note = _print_note
         fleet.access.warnings = (*self.warnings, *fleet.access.warnings)
-        for text in fleet.access.warnings if warn else ():
-            output.warning(text)
+        if warn:
+            for text in fleet.access.warnings:
+                output.warning(text)
+
         if fleet.prometheus and need_nodes:
             fleet.prometheus.require_nodes()
-        if not fleet.inventory.sources and not fleet.prometheus and output.live() and explain:
+        has_no_inventory = not fleet.inventory.sources and not fleet.prometheus
+        if has_no_inventory and output.live() and explain:
             from ..inventory import notice
 
             output.note(notice(self.sources))
@@ -89,19 +95,26 @@ class CliContext:
         return self.fleet(warn=warn, ask=passphrase_prompt())
 
     def _follow_move(self) -> tuple[Path, ...]:
-        """Return the new place of the named inventory if it has moved. Without `follows_move`, raise InventoryError instead."""
+        """Return the new paths of the inventory if its files have moved, and otherwise ().
+
+        Without `follows_move`, a move raises InventoryError instead.
+        """
         from ..inventory import find, identity
 
-        moved = identity.find_move(named := find(self.sources))
+        named = find(self.sources)
+        moved = identity.find_move(named)
         if not moved:
             return ()
         import shlex
 
-        text = clean(f"the inventory {', '.join(map(str, named))} has moved to {', '.join(map(str, moved))}")
+        old_paths = ", ".join(map(str, named))
+        new_paths = ", ".join(map(str, moved))
+        text = clean(f"the inventory {old_paths} has moved to {new_paths}")
         if not self.follows_move:
             options = " ".join(f"-i {shlex.quote(str(path))}" for path in moved)
             raise InventoryError(text, hint=clean(f"fix: use {options}"))
-        if identity.claim_notice(named, "moved") or output.live():  # cron would mail it every minute
+        # Without a terminal, say it only once. Otherwise cron would mail it every minute.
+        if identity.claim_notice(named, "moved") or output.live():
             output.warning(f"{text}; using it from there")
         return moved
 
@@ -115,8 +128,28 @@ class CliContext:
             output.warning(f"{warning}; fix: {filesystem.NETWORK_FIX}")
 
 
+def _warn_of_differing_copy(fleet: FleetCore) -> None:
+    """Warn if the inventory has a copy with other nodes. Without a terminal, the warning is printed only once."""
+    from ..inventory import identity
+
+    copies = identity.find_differing_copy(fleet.inventory)
+    if not copies:
+        return
+    sources = fleet.inventory.sources
+    text = f"using {sources[0]}, but its copy {copies[0]} has other nodes; fix: keep only the copy"
+    if identity.claim_notice(sources, "copied") or output.live():
+        output.warning(clean(text))
+
+
+def _print_note(node: str, text: str) -> None:
+    output.note(clean(f"{node}: {text}" if node else text))
+
+
 def _apply_source(settings: Settings, source: str) -> Settings:
-    """Override the source. Credentials belong to the server that the settings name, if they name one."""
+    """Return the settings with `source` as the source of samples: `ssh` or `prometheus=URL`.
+
+    If the settings name another Prometheus server, their credentials are dropped, because they belong to that server.
+    """
     configured = settings.monitor.source
     options = settings.prometheus
     if options.credentials_file and "ssh" not in (source, configured):
@@ -138,12 +171,12 @@ def combine_options(*options: Callable[[Any], Any]) -> Callable[[Body], Body]:
     return decorate
 
 
-def _sources(ctx: click.Context, _: click.Parameter, value: tuple[Path, ...]) -> None:
+def _add_sources(ctx: click.Context, _: click.Parameter, value: tuple[Path, ...]) -> None:
     if value:
         ctx.ensure_object(CliContext).sources += value
 
 
-def _verbosity(ctx: click.Context, _: click.Parameter, value: int) -> None:
+def _add_verbosity(ctx: click.Context, _: click.Parameter, value: int) -> None:
     if value:
         library_warnings.show()
     ctx.ensure_object(CliContext).verbosity += value
@@ -155,7 +188,7 @@ common_options = combine_options(
         "--verbose",
         count=True,
         expose_value=False,
-        callback=_verbosity,
+        callback=_add_verbosity,
         help="Show error details; twice for the traceback.",
     ),
     click.option(
@@ -164,7 +197,7 @@ common_options = combine_options(
         type=click.Path(path_type=Path),
         multiple=True,
         expose_value=False,
-        callback=_sources,
+        callback=_add_sources,
         allow_from_autoenv=False,  # `inventory.find` reads its variable, once for both places
         help="Use this Ansible inventory, or hosts: `web1,ann@web2:2222,`. Repeatable.",
     ),
@@ -176,36 +209,50 @@ SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": 
 
 
 class Subcommand(click.Command):
-    """A command with the conventions that all share: a selection as its arguments if it has no others, spellings and grouped help."""
+    """A command with the conventions that all commands share.
+
+    If it has `-w` and no arguments of its own, it also takes a selection of nodes as its arguments. It accepts the
+    `SPELLINGS`, and its help is grouped. `subcommand` explains `brief` and `changes`.
+    """
 
     def __init__(self, *args: Any, brief: str = "", changes: bool = False, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.changes = changes
         self.brief = brief.split()
         if brief:  # click then leaves only `--help` to its own option
-            self.params.append(
-                click.Option(
-                    ["-h"],
-                    is_flag=True,
-                    is_eager=True,
-                    expose_value=False,
-                    allow_from_autoenv=False,
-                    callback=self._print_brief_help,
-                    help="Show only the common options.",
-                )
-            )
+            self.params.append(self._build_brief_help_option())
+
         self.added_flags: set[str] = set()
+        """The second spellings that were added to options. They get no environment variable."""
+        self._add_spellings()
+
+        has_selection = any(isinstance(parameter.type, _SelectionText) for parameter in self.params)
+        has_arguments = any(isinstance(parameter, click.Argument) for parameter in self.params)
+        if has_selection and not has_arguments:
+            self.params.append(click.Argument(["selected"], nargs=-1, metavar="[SEL]..."))
+
+    def _build_brief_help_option(self) -> click.Option:
+        return click.Option(
+            ["-h"],
+            is_flag=True,
+            is_eager=True,
+            expose_value=False,
+            allow_from_autoenv=False,
+            callback=self._print_brief_help,
+            help="Show only the common options.",
+        )
+
+    def _add_spellings(self) -> None:
+        """Give each option that has one name of a pair in `SPELLINGS` the other name too."""
         for option in self.params:
             for pair in SPELLINGS.items():
                 missing = set(pair).difference(option.opts)
                 if len(missing) == 1:
                     option.opts += missing
                     self.added_flags |= missing
-        selects = any(isinstance(parameter.type, _SelectionText) for parameter in self.params)
-        if selects and not any(isinstance(parameter, click.Argument) for parameter in self.params):
-            self.params.append(click.Argument(["selected"], nargs=-1, metavar="[SEL]..."))
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the command line, and turn a selection that is given as arguments into the value of `-w`."""
         rest = super().parse_args(ctx, args)
         selected = ctx.params.pop("selected", ())
         if selected and not ctx.resilient_parsing:
@@ -269,24 +316,32 @@ def name_variables(command: click.Command, prefix: str) -> None:
     for option in command.params:
         if isinstance(option, click.Option) and option.allow_from_autoenv and not option.is_eager:
             declared = [flag for flag in option.opts if flag not in getattr(command, "added_flags", ())]
-            option.envvar = f"{prefix}_{max(declared, key=len).lstrip('-').replace('-', '_').upper()}"
+            long_name = max(declared, key=len).lstrip("-")
+            suffix = long_name.replace("-", "_").upper()
+            option.envvar = f"{prefix}_{suffix}"
     if isinstance(command, click.Group):
-        for name, part in command.commands.items():
-            name_variables(part, f"{prefix}_{name.upper()}")
+        for name, child in command.commands.items():
+            name_variables(child, f"{prefix}_{name.upper()}")
 
 
 class _SelectionText(click.types.StringParamType):
+    """The type of `-w` and `-x`, by which `Subcommand` recognises them."""
+
     envvar_list_splitter = "\0"  # a variable holds one selection, which may contain spaces
 
 
 def _join_selections(_: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> str:
-    """Reject an empty selection, so that `-w "$UNSET"` does not select all nodes. Every `-x` counts."""
+    """Return one selection for all values of `-w` or `-x`. Every `-x` counts, but only the last `-w`.
+
+    An empty selection is rejected, so that `-w "$UNSET"` does not select all nodes.
+    """
     if not all(value.strip() for value in values):
         raise click.BadParameter(f"the selection of {parameter.opts[0]} is empty; `@*` selects all nodes")
     if len(values) > 1 and parameter.name == "exclude":
         return ",".join(f"({value})" for value in values)
     if len(set(values)) > 1:
-        output.warning(clean(f"only the last -w counts; to select more, use -w '{','.join(values)}'"))
+        combined = ",".join(values)
+        output.warning(clean(f"only the last -w counts; to select more, use -w '{combined}'"))
     return values[-1] if values else ""
 
 
@@ -315,24 +370,28 @@ def format_options(*formats: str) -> Callable[[Body], Body]:
 
 
 def run(work: Coroutine[Any, Any, Result]) -> Result:
-    """Run `work` on a new event loop. asyncio is imported lazily to keep `--help` fast."""
+    """Run `work` on a new event loop, and return its result. SIGTERM cancels it, and raises SystemExit.
+
+    asyncio is imported only here, to keep `--help` fast.
+    """
     import asyncio
 
     terminated = False
-    # Not the task's result: asyncio builds its repr at exit, which takes a second with thousands of nodes.
+    # The task does not return the result, because asyncio would build its repr at exit.
+    # That takes a second with thousands of nodes.
     results: list[Result] = []
 
     async def main() -> None:
         task = asyncio.current_task()
 
-        def end() -> None:
+        def on_sigterm() -> None:
             nonlocal terminated
             terminated = True
             if task is not None:
                 task.cancel()
 
         # Cancel, as asyncio does on SIGINT: raising at an arbitrary point would leave tasks that never finish.
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_sigterm)
         results.append(await work)
 
     try:
@@ -346,12 +405,16 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
         _, unexpected = group.split(GridtuiError)
         if unexpected:
             raise
-        error: Exception = group
-        while isinstance(error, ExceptionGroup):
-            error = error.exceptions[0]
-        raise error from None
+        raise _find_first_error(group) from None
     finally:
         signal.signal(signal.SIGTERM, exit_on_signal)
+
+
+def _find_first_error(error: Exception) -> Exception:
+    """Return the first error in a group of exceptions, which may be nested."""
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    return error
 
 
 def run_and_close(fleet: FleetCore, work: Coroutine[Any, Any, Result]) -> Result:
@@ -367,6 +430,7 @@ def run_and_close(fleet: FleetCore, work: Coroutine[Any, Any, Result]) -> Result
 
 
 def exit_on_signal(number: int, frame: Any) -> None:
+    """A signal handler that exits with the status that shells use for this signal."""
     raise SystemExit(128 + number)
 
 
@@ -374,7 +438,11 @@ def exit_on_signal(number: int, frame: Any) -> None:
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]
-    """A duration from `least` to `most`, or above 0 without `least`. With an infinite `most`, `inf` means no limit."""
+    """The type of an option that takes a duration, such as `90s`. The value is in seconds.
+
+    It must be between `least` and `most`. Without `least`, it must be above 0. If `most` is infinite, `inf` is
+    accepted, and means no limit.
+    """
 
     name = "duration"
 
@@ -394,7 +462,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
 
 
 class Rate(click.ParamType):  # type: ignore[type-arg]
-    """Bytes per second. A bare number is in KiB, as in rsync's `--bwlimit`."""
+    """The type of an option that takes bytes per second. A bare number is in KiB, as in rsync's `--bwlimit`."""
 
     name = "rate"
 
@@ -406,5 +474,5 @@ class Rate(click.ParamType):  # type: ignore[type-arg]
 
 
 def format_timestamp(when: float) -> str:
-    """`2026-11-22 14:30:05`, in local time."""
+    """Format seconds since the epoch as `2026-11-22 14:30:05`, in local time."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(when))

@@ -1,4 +1,11 @@
-"""The demo's fleet. Simulated nodes are on loopback and have just started, so it invents their distance and their last week."""
+"""The fleet of `gridtui demo`.
+
+Its simulated nodes are on loopback and have just started. So this module invents their distance, which is the time of a
+ping, and their last week.
+
+A recording divides time into slots, in two tiers: coarse slots of a quarter of an hour, and fine ones. A piece holds
+the values of many consecutive slots, one byte each.
+"""
 
 from __future__ import annotations
 
@@ -39,12 +46,20 @@ from ..sim.probe_loop import use_gpu
 
 WEEK = 7 * DAY
 UNWATCHED = (4.6 * DAY, 4.2 * DAY)
-"""Ages between which nobody watched."""
+"""The history has a gap between these two ages, in seconds, as if nobody had monitored the nodes."""
 VARIANTS = 4
 """Nodes of one role beyond this number repeat the values of an earlier one, so that a large demo starts quickly."""
+_MAX_DISTINCT_NODES = 32
+"""Up to this index, nodes share their history only if they also have the same distance."""
+
+_Period = tuple[float, float]
+"""A start and an end, in seconds since the epoch."""
+_Piece = tuple[int, int, int, bytes, str | None]
+"""A node's values for one stretch of time, as the recording stores them: tier, start, slots, body and names."""
 
 
 def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
+    """Open the fleet of the demo's inventory. `seed` must be the one from which its nodes were generated."""
     fleet = FleetCore.open([inventory], settings)
     access = fleet.access
     access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))
@@ -57,8 +72,13 @@ def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
 
 
 class _DemoChanges(Changes):
+    """Changes for the demo, in which a playbook can only reboot simulated nodes."""
+
     async def playbook(self, plan: PlaybookPlan, *selection: str, **options: Any) -> PlaybookResult:
-        """Simulated nodes cannot run Ansible. They only reboot."""
+        """Run a playbook for real only if no simulated node is selected.
+
+        Simulated nodes cannot run Ansible. For a playbook that reboots, they just reboot. Any other raises UsageError.
+        """
         names = options.get("names") or await self._selector.choose(*selection)
         simulated = _list_simulated(self._access, names)
         if not simulated:
@@ -71,6 +91,8 @@ class _DemoChanges(Changes):
 
 
 class _DemoExecutor(OperationExecutor):
+    """Runs operations in the demo. It refuses to uninstall, and keeps updates away from this machine."""
+
     async def run(self, operation: Operation[Value], names: Iterable[str], **options: Any) -> dict[str, Outcome[Value]]:
         if isinstance(operation, Uninstall):
             raise UsageError("simulated nodes have nothing to uninstall")
@@ -80,11 +102,13 @@ class _DemoExecutor(OperationExecutor):
 
 
 def _list_simulated(access: NodeAccess, names: Sequence[str]) -> list[str]:
-    """The demo never upgrades or reboots this machine."""
+    """Return the names without that of this machine, which the demo never upgrades or reboots."""
     return [name for name in names if not access.nodes[name].local]
 
 
 class _DemoState(LiveState):
+    """The live state of the demo's nodes, with invented round trips and an invented history."""
+
     def __init__(self, access: NodeAccess, seed: int) -> None:
         super().__init__(access)
         self.seed = seed
@@ -105,134 +129,216 @@ class _DemoState(LiveState):
     def status(self, name: str) -> Status:
         status = super().status(name)
         profile = self._profiles.get(name)
-        if profile is None or (trips := status.trips).avg is None:
+        trips = status.trips
+        if profile is None or trips.avg is None:
             return status
-        base = _find_distance(profile)
-        last = trips.last and _add_distance(profile, trips.last)
-        return replace(status, trips=replace(trips, last=last, min=base, avg=1.2 * base, max=2 * base, jitter=base / 4))
+
+        distance = _find_distance(profile)
+        last = _add_distance(profile, trips.last) if trips.last else trips.last
+        invented = replace(trips, last=last, min=distance, avg=1.2 * distance, max=2 * distance, jitter=distance / 4)
+        return replace(status, trips=invented)
 
     def _invent_week(self, now: float) -> None:
+        """Write the recording of a week that ends `now`: when the nodes were watched, their outages and metrics."""
         nodes = [self._access.nodes[name] for name in self._profiles]
+        gap_start, gap_end = _find_gap(now)
         with closing(RecordingWriter(self._access.locate_recording(), self._access.settings.history)) as writer:
             writer.store_nodes(self._access.nodes.values(), ())
-            for since, until in ((now - WEEK, now - UNWATCHED[0]), (now - UNWATCHED[1], now)):
+            for since, until in ((now - WEEK, gap_start), (gap_end, now)):
                 writer.add_segment(self._profiles, since)
                 states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]
                 writer.add(WriteBatch(until=until, states=states))
-            batch = WriteBatch()
-            rows = []
-            invented: dict[object, list[tuple[int, int, int, bytes, str | None]]] = {}
-            for profile in self._profiles.values():
-                outage = _plan_outage(profile, now)
-                batch.events += _list_events(profile, *outage) if outage else ()
-                key = (
-                    profile.role,
-                    profile.faults,
-                    _find_distance(profile) if profile.index < 32 else profile.index % VARIANTS,
-                    outage,
-                )
-                if key not in invented:
-                    invented[key] = list(_invent_pieces(profile, self.seed, now, outage))
-                node = writer.get_node_id(profile.name)
-                rows += [(tier, node, start, 0, *cells) for tier, start, *cells in invented[key]]
-            writer.add(batch)
-            with writer.database.write() as cursor:
-                cursor.executemany(ADD_PIECE, rows)
+            self._write_events_and_metrics(writer, now)
+
+    def _write_events_and_metrics(self, writer: RecordingWriter, now: float) -> None:
+        """Write each node's outage, if it has one, and its metrics. Similar nodes get the same metrics."""
+        batch = WriteBatch()
+        rows = []
+        pieces_by_kind: dict[object, list[_Piece]] = {}
+        for profile in self._profiles.values():
+            outage = _plan_outage(profile, now)
+            if outage:
+                batch.events += _list_events(profile, *outage)
+
+            variant = _find_distance(profile) if profile.index < _MAX_DISTINCT_NODES else profile.index % VARIANTS
+            kind = (profile.role, profile.faults, variant, outage)
+            if kind not in pieces_by_kind:
+                pieces_by_kind[kind] = list(_invent_pieces(profile, self.seed, now, outage))
+
+            node_id = writer.get_node_id(profile.name)
+            span = 0
+            rows += [(tier, node_id, start, span, *cells) for tier, start, *cells in pieces_by_kind[kind]]
+
+        writer.add(batch)
+        with writer.database.write() as cursor:
+            cursor.executemany(ADD_PIECE, rows)
 
 
 class _DistantPings(PingBuffer):
+    """A node's recent pings, each replaced by one with its invented distance."""
+
     def __init__(self, profile: NodeProfile) -> None:
         super().__init__()
         self._profile = profile
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
-        super().add(rtt and _add_distance(self._profile, rtt), time)
+        if rtt:
+            rtt = _add_distance(self._profile, rtt)
+        super().add(rtt, time)
 
 
 def _find_distance(profile: NodeProfile) -> float:
-    """Return the shortest round trip: to a remote site, in the server room, on the campus, or over a bad link."""
-    if profile.site != "centre":
-        site = 0.002 * len(profile.site)
-    else:
-        site = 0.0003 if profile.role in ("db", "storage") else 0.0015
-    return (0.09 if SimFault.SLOW in profile.faults else site) * (1 + profile.index % 5 / 5)
+    """Return a node's invented distance, which is its shortest round trip in seconds."""
+    if SimFault.SLOW in profile.faults:  # a bad link
+        seconds = 0.09
+    elif profile.site != "centre":  # a remote site; its name's length makes the sites differ
+        seconds = 0.002 * len(profile.site)
+    elif profile.role in ("db", "storage"):  # the server room
+        seconds = 0.0003
+    else:  # the campus
+        seconds = 0.0015
+    spread = 1 + profile.index % 5 / 5  # from 1 to 1.8, so that neighbours differ
+    return seconds * spread
 
 
 def _add_distance(profile: NodeProfile, measured: float) -> float:
-    """The jitter derives from the measured value, so that the table and the plots agree."""
+    """Replace a round trip that was measured on loopback by one of between one and two times the node's distance.
+
+    The jitter derives from the measured value, so that the table and the plots agree.
+    """
     if not math.isfinite(measured):
         return measured
-    return _find_distance(profile) * (1 + (abs(math.sin(measured * 1e9 + profile.index)) * 1e4 % 1) ** 4)
+    pseudo_random = abs(math.sin(measured * 1e9 + profile.index)) * 1e4 % 1  # from 0 to 1
+    jitter = pseudo_random**4  # mostly small
+    return _find_distance(profile) * (1 + jitter)
 
 
-def _plan_outage(profile: NodeProfile, now: float) -> tuple[float, float] | None:
-    """Every third of the first nodes was down once, for a quarter of an hour to four hours."""
+def _find_gap(now: float) -> _Period:
+    """Return the period in which nobody watched the nodes."""
+    start_age, end_age = UNWATCHED
+    return now - start_age, now - end_age
+
+
+def _plan_outage(profile: NodeProfile, now: float) -> _Period | None:
+    """Return the period in which a node was down, or None. Every third of the first nodes was down once."""
     if profile.index % 3 != 1 or profile.index > 24:
         return None
-    since = now - DAY * (0.3 + profile.index * 0.73 % 3.6)
-    return since, since + 900 * (1 + profile.index * 7 % 16)
+    # The factors only scatter the values.
+    days_ago = 0.3 + profile.index * 0.73 % 3.6
+    quarter_hours = 1 + profile.index * 7 % 16
+    since = now - DAY * days_ago
+    return since, since + 900 * quarter_hours
 
 
 def _list_events(profile: NodeProfile, since: float, until: float) -> list[tuple[VerdictChanged | NodeRebooted, Reach]]:
+    """Return the events of an outage: the node goes down, reboots and recovers. Each has the node's reachability."""
     name = profile.name
     error = "no reply to ping or SSH"
     up = Verdict(name, State.OK, until)
-    down = Verdict(name, State.CRITICAL, since, Layer.ICMP, (Reason("reach", State.CRITICAL, f"down: {error}", since),))
+    reason = Reason("reach", State.CRITICAL, f"down: {error}", since)
+    down = Verdict(name, State.CRITICAL, since, Layer.ICMP, (reason,))
     return [
         (VerdictChanged(since, name, up, down), Reach(since, Layer.ICMP, error)),
-        (NodeRebooted(until, name, profile.index % 2 == 0, until - 20), Reach(until)),
+        (NodeRebooted(until, name, clean=profile.index % 2 == 0, booted=until - 20), Reach(until)),
         (VerdictChanged(until, name, down, up), Reach(until)),
     ]
 
 
-def _invent_pieces(
-    profile: NodeProfile, seed: int, now: float, outage: tuple[float, float] | None
-) -> Iterator[tuple[int, int, int, bytes, str | None]]:
-    """Run the node's model for the time before the start: quarters of an hour for a week, and every slot of the last hour."""
-    gaps = [(now - UNWATCHED[0], now - UNWATCHED[1]), *([outage] if outage else ())]
+def _invent_pieces(profile: NodeProfile, seed: int, now: float, outage: _Period | None) -> Iterator[_Piece]:
+    """Yield a node's metrics for the time before the start: coarse ones for a week, and fine ones for the last hour."""
+    gaps = [_find_gap(now)]
+    if outage:
+        gaps.append(outage)
     for tier, seconds in ((COARSE, WEEK), (FINE, FINE.window + 300)):
-        machine, rng = Machine(profile, seed, now), random.Random(profile.index)  # noqa: S311 - repeatable on purpose
-        machine.booted += seconds
-        slots = tier.window // tier.step
+        slots_per_piece = tier.window // tier.step
         pieces: dict[int, dict[str, bytearray]] = {}
-        for slot in range(int(now - seconds) // tier.step + 1, int(now) // tier.step + 1):
-            machine.advance((moment := slot * tier.step) + seconds)
-            if not any(since <= moment < until for since, until in gaps):
-                piece = pieces.setdefault(slot // slots, {})
-                for name, value in _read_model(machine, tier, now - moment, rng).items():
-                    if name not in piece:
-                        piece[name] = bytearray(slots)
-                    piece[name][slot % slots] = codec.find_scale(name).encode(value)
-        for number, piece in pieces.items():
-            yield tier.number, number * slots, *codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
+        for slot, values in _simulate_slots(profile, seed, now, tier, seconds, gaps):
+            piece_number, position = divmod(slot, slots_per_piece)
+            piece = pieces.setdefault(piece_number, {})
+            for name, value in values.items():
+                if name not in piece:
+                    piece[name] = bytearray(slots_per_piece)
+                piece[name][position] = codec.find_scale(name).encode(value)
+
+        for piece_number, piece in pieces.items():
+            cells = codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
+            yield tier.number, piece_number * slots_per_piece, *cells
+
+
+def _simulate_slots(
+    profile: NodeProfile, seed: int, now: float, tier: StorageTier, seconds: float, gaps: Sequence[_Period]
+) -> Iterator[tuple[int, dict[str, float]]]:
+    """Run a node's model for the last `seconds`. Yield the number and the metrics of each slot outside the `gaps`."""
+    machine = Machine(profile, seed, now)
+    rng = random.Random(profile.index)  # noqa: S311 - repeatable on purpose
+    # The model begins at `now`, so it runs `seconds` ahead of the slot's time.
+    machine.booted += seconds
+
+    first_slot = int(now - seconds) // tier.step + 1
+    last_slot = int(now) // tier.step
+    for slot in range(first_slot, last_slot + 1):
+        moment = slot * tier.step
+        machine.advance(moment + seconds)
+        if not any(since <= moment < until for since, until in gaps):
+            yield slot, _read_model(machine, tier, now - moment, rng)
 
 
 def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Random) -> dict[str, float]:
-    """The rates follow those of `sim.proc`. Over the week, work follows the days and disks fill up."""
+    """Return a simulated machine's metrics for a slot that is `age` seconds old.
+
+    The factors are those with which `sim.proc` produces the live values, so that the history joins them smoothly.
+    """
     profile = machine.profile
     is_coarse = tier is COARSE
+    # Over the week, the work follows the days: between 30 % and 100 % of the model's.
     work = 0.65 + 0.35 * math.cos(math.tau * age / DAY) if is_coarse else 1.0
     cpu = work * machine.cpu
     io = work * machine.io
     received = machine.network[0] * (0.3 + (0.7 * cpu + 0.3 * io) * 7 / 3)
-    disks = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
-    values = {"cpu": 100 * cpu, "mem": 100 * machine.memory, "load": work * machine.load1, "loss": 0.0}
-    values |= {"net.rx": received, "net.tx": 1.7 * received, "disk.read": 0.4 * disks, "disk.write": 0.6 * disks}
-    values["rtt"] = _find_distance(profile) * (1.1 + rng.random() / 5)
-    for volume in profile.hardware.volumes:
-        used = 100 * proc.usage(machine, volume)
-        values[f"disk:{volume.mount}"] = used = used * (1 - age / WEEK * (used / 130) ** 3)
-        values["disk"] = max(used, values.get("disk", 0.0))
-    for index, gpu in enumerate(profile.hardware.gpus):
-        _, used, works = use_gpu(machine, index)
-        share = 100 * work * machine.gpu * (0.82 if index else 1) * works
-        values |= {f"gpu:{index}": share, "gpu": max(share, values.get("gpu", 0.0))}
-        values[f"gpu.mem.used:{index}"] = 100 * used / gpu.memory
-        values[f"gpu.temp:{index}"] = machine.gpu_temperature(index) if works else 34 + index
+    disk_traffic = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
+    values = {
+        "cpu": 100 * cpu,
+        "mem": 100 * machine.memory,
+        "load": work * machine.load1,
+        "loss": 0.0,
+        "net.rx": received,
+        "net.tx": 1.7 * received,
+        "disk.read": 0.4 * disk_traffic,
+        "disk.write": 0.6 * disk_traffic,
+        "rtt": _find_distance(profile) * (1.1 + rng.random() / 5),
+        **_read_volumes(machine, age),
+        **_read_gpus(machine, work),
+    }
     if profile.hardware.sensors:
         values["temp"] = machine.temperature
-    if is_coarse and rng.random() < 0.01:
-        values[f"{codec.PEAK}cpu"] = rng.uniform(max(80, 100 * cpu), 100)
-    elif is_coarse:
-        values[f"{codec.PEAK}cpu"] = 100 * cpu
+
+    if is_coarse:  # these slots also have the highest value, and one in a hundred has a spike
+        has_spike = rng.random() < 0.01
+        values[f"{codec.PEAK}cpu"] = rng.uniform(max(80, 100 * cpu), 100) if has_spike else 100 * cpu
+    return values
+
+
+def _read_volumes(machine: Machine, age: float) -> dict[str, float]:
+    """Return how full each file system was `age` seconds ago, in percent, and as `disk` the fullest."""
+    values: dict[str, float] = {}
+    for volume in machine.profile.hardware.volumes:
+        used_now = 100 * proc.usage(machine, volume)
+        weekly_growth = (used_now / 130) ** 3  # the fuller it is now, the faster it has filled up
+        used = used_now * (1 - age / WEEK * weekly_growth)
+        values[f"disk:{volume.mount}"] = used
+        values["disk"] = max(used, values.get("disk", 0.0))
+    return values
+
+
+def _read_gpus(machine: Machine, work: float) -> dict[str, float]:
+    """Return each GPU's load, memory and temperature, and as `gpu` the highest load. `work` scales the load."""
+    values: dict[str, float] = {}
+    for index, gpu in enumerate(machine.profile.hardware.gpus):
+        _uuid, memory_used, is_working = use_gpu(machine, index)
+        factor = 1 if index == 0 else 0.82  # the first card works hardest
+        load = 100 * work * machine.gpu * factor if is_working else 0.0
+        values[f"gpu:{index}"] = load
+        values["gpu"] = max(load, values.get("gpu", 0.0))
+        values[f"gpu.mem.used:{index}"] = 100 * memory_used / gpu.memory
+        values[f"gpu.temp:{index}"] = machine.gpu_temperature(index) if is_working else 34 + index
     return values

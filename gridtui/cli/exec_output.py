@@ -32,12 +32,12 @@ class LinePrinter:
         self._raw = raw
         self.exact = raw and len(names) == 1
         """Raw output of a single node gets no prefix and no added newline."""
-        colours = {"stdout": output.coloured(sys.stdout), "stderr": output.coloured(sys.stderr)}
         self._prefix = {
-            stream: {name: _format_prefix(name, width, coloured) for name in names}
-            for stream, coloured in colours.items()
+            "stdout": _build_prefixes(names, width, output.coloured(sys.stdout)),
+            "stderr": _build_prefixes(names, width, output.coloured(sys.stderr)),
         }
         self._held: list[tuple[str, Stream, Sequence[bytes]]] | None = None
+        """The output that waits while a prompt is shown. None if there is no prompt."""
         self._flushing = False
         self._on_broken_pipe = on_broken_pipe
         self.broken: BrokenPipeError | None = None
@@ -65,12 +65,14 @@ class LinePrinter:
             self(node, stream, lines)
 
     def _show(self, node: str, stream: Stream, lines: Sequence[bytes]) -> None:
+        """Print lines of a node, each after the node's name. Standard output is flushed a moment later."""
         prefix = self._prefix[stream][node]
         if self._raw:
-            start = prefix.encode()
-            content = b"".join(lines if self.exact else (start + line + b"\n" for line in lines))
-            output.raw(content, sys.stdout if stream == "stdout" else sys.stderr)
+            raw_prefix = prefix.encode()
+            chunks = lines if self.exact else [raw_prefix + line + b"\n" for line in lines]
+            output.raw(b"".join(chunks), sys.stdout if stream == "stdout" else sys.stderr)
             return
+
         text = prefix + sanitise_lines(lines).replace("\n", "\n" + prefix)
         if stream == "stdout":
             output.data(text + "\n")
@@ -86,6 +88,7 @@ class LinePrinter:
             self._try_write(output.flush)
 
     def _try_write(self, write: Callable[..., None], *arguments: object) -> None:
+        """Call `write`. If the reader has closed the pipe, remember that in `broken` instead of raising."""
         try:
             write(*arguments)
         except BrokenPipeError as error:  # as with `| head`; an event loop callback must not raise
@@ -127,23 +130,25 @@ def print_diffs(groups: Sequence[OutputGroup], fold: Fold) -> bool:
     return shown
 
 
+def _encode_result(result: ExecResult) -> dict[str, object]:
+    """Return a node's entry in the JSON document."""
+    return {
+        "node": result.node,
+        "status": result.status,
+        "exit": result.exit,
+        "stdout": result.stdout.decode("utf-8", "replace"),
+        "stderr": result.stderr.decode("utf-8", "replace"),
+        "seconds": round(result.seconds, 6),
+        "layer": result.layer,
+        "error": result.error or None,
+        "truncated": result.truncated,
+        "left_running": result.left,
+    }
+
+
 def print_json(task: Task, outcomes: Mapping[str, ExecResult], started: float, seconds: float) -> None:
     """Print the result of `exec --json`, escaped to ASCII so that it is exact and safe for terminals."""
-    results = [
-        {
-            "node": result.node,
-            "status": result.status,
-            "exit": result.exit,
-            "stdout": result.stdout.decode("utf-8", "replace"),
-            "stderr": result.stderr.decode("utf-8", "replace"),
-            "seconds": round(result.seconds, 6),
-            "layer": result.layer,
-            "error": result.error or None,
-            "truncated": result.truncated,
-            "left_running": result.left,
-        }
-        for result in outcomes.values()
-    ]
+    results = [_encode_result(result) for result in outcomes.values()]
     output.document(
         {"schema": 1, "command": task.command, "time": started, "seconds": round(seconds, 6), "results": results},
         ascii_only=True,
@@ -158,17 +163,25 @@ def print_summary(outcomes: Sequence[ExecResult], seconds: float, fold: Fold) ->
         output.warning(f"the command may still be running on {fold(names)}: termination was not confirmed")
 
 
+def _build_prefixes(names: Sequence[str], width: int, coloured: bool) -> dict[str, str]:
+    return {name: _format_prefix(name, width, coloured) for name in names}
+
+
 def _format_prefix(name: str, width: int, coloured: bool) -> str:
     label = f"{name}:".ljust(width + 1)
     if not coloured:
         return f"{label} "
     # Hash the name, so that a node has the same colour in every run.
-    return f"\x1b[{_COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]}m{label}\x1b[0m "
+    colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
+    return f"\x1b[{colour}m{label}\x1b[0m "
 
 
 def _format_title(group: OutputGroup, fold: Fold) -> str:
+    """Return the heading of a group of nodes with equal output, such as `web[1-3] (3) exit 1`."""
     sample = group.sample
     title = f"{fold(group.nodes)} ({len(group.nodes)})"
     if sample.ok:
         return title
-    return f"{title} {'exit ' + str(sample.exit) if sample.exit is not None else sample.status}"
+    if sample.exit is not None:
+        return f"{title} exit {sample.exit}"
+    return f"{title} {sample.status}"

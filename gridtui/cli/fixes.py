@@ -10,23 +10,31 @@ from ..model import clean
 from . import output
 from .base import CliContext
 
+_PROGRAM_IN_HINT = r"""(?x)
+    (?: (?<=`) | ^(?=gridtui\ (?:playbook|check)) )  # after a backtick, or at the start for these two commands
+    gridtui
+    (?= \ [a-z] (?![^`]*--help) )                    # a command follows, and it does not ask for help
+"""
+
 
 def format_command(context: CliContext, *words: str) -> str:
     """Return a command line with the inventory and settings of this run."""
-    options = [("-i", source) for source in context.sources]
     argv = ["gridtui"]
-    for option, value in (*options, ("-c", context.config), ("--source", context.monitor_source)):
-        argv += [option, str(value)] if value else []
+    for source in context.sources:
+        argv += ["-i", str(source)]
+    if context.config:
+        argv += ["-c", str(context.config)]
+    if context.monitor_source:
+        argv += ["--source", context.monitor_source]
     return shlex.join([*argv, *words])
 
 
 def complete_hint(context: CliContext, hint: str) -> str:
-    """Add the inventory and settings to a command at the start or between backticks, except those for help."""
-    return re.sub(
-        r"(?:(?<=`)|^(?=gridtui (?:playbook|check)))gridtui(?= [a-z](?![^`]*--help))",
-        lambda _: format_command(context),
-        hint,
-    )
+    """Add the inventory and settings of this run to the gridtui commands in an error's hint.
+
+    For example, `gridtui check` becomes `gridtui -i hosts.yaml check`. Commands that ask for help stay as they are.
+    """
+    return re.sub(_PROGRAM_IN_HINT, lambda _: format_command(context), hint)
 
 
 def print_node_fixes(
@@ -37,12 +45,14 @@ def print_node_fixes(
 ) -> None:
     """Print one command for all nodes with the same problem. `problems` are pairs of node and message.
 
-    `scripts` maps a part of a message to what root must run. A node's message can only select a script, never write one.
+    `scripts` maps a part of a message to what root must run. A node's message can only select a script, never write
+    one.
     """
-    groups: dict[str, set[str]] = {}
+    nodes_by_script: dict[str, set[str]] = {}
     for node, message in problems:
         for part, script in scripts.items():
             if part in message:
-                groups.setdefault(script, set()).add(node)
-    for script, nodes in groups.items():
-        output.note(clean(f"fix: {format_command(context, 'exec', '--sudo', '-w', fold(nodes), '--', script)}"))
+                nodes_by_script.setdefault(script, set()).add(node)
+    for script, nodes in nodes_by_script.items():
+        command = format_command(context, "exec", "--sudo", "-w", fold(nodes), "--", script)
+        output.note(clean(f"fix: {command}"))

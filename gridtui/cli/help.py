@@ -50,18 +50,26 @@ _JOB_GROUPS = {
     "Verification": "verify verify-with verify-sample",
     "Slurm, HTCondor and Kubernetes": "engine engine-option",
 }
+"""The sections in the help of commands that submit jobs, each with the names of its options."""
 _GROUPS = {
     "Nodes": "where except limit",
     "Sources": "unit file container priority since lines",
     "Files": "filter include exclude delete yes-delete allow-lockout chmod chown sparse hard-links checksum",
     "Tasks and variables": "extra tags skip-tags start-at-task skip-matching strategy",
-    "Login and sudo": "user key ask-password password-fd host-keys fingerprints sudo become become-method ask-become-pass "
-    "become-password-fd vault-id vault-password-file ask-vault-pass",
-    "Speed and limits": "fanout forks batch max-failures timeout timeout-all wait bwlimit bwlimit-all compress whole-file via sftp",
+    "Login and sudo": (
+        "user key ask-password password-fd host-keys fingerprints sudo become become-method ask-become-pass "
+        "become-password-fd vault-id vault-password-file ask-vault-pass"
+    ),
+    "Speed and limits": (
+        "fanout forks batch max-failures timeout timeout-all wait bwlimit bwlimit-all compress whole-file via sftp"
+    ),
     "Rollback": "confirm-within no-confirm",
 }
-_LONG = 18
-"""Options from which a command's are grouped."""
+"""The sections in the help of the other commands."""
+_MIN_OPTIONS_TO_GROUP = 18
+"""A command with fewer options lists them in one section."""
+_AFTER_FIRST_CLAUSE = r"([:;] |\. [A-Z ]).*"
+"""Everything from the first colon or semicolon, or from the end of the first sentence."""
 
 
 def format_brief_help(ctx: click.Context, flags: Sequence[str], hidden: frozenset[str]) -> str:
@@ -71,14 +79,25 @@ def format_brief_help(ctx: click.Context, flags: Sequence[str], hidden: frozense
     formatter.write_paragraph()
     formatter.write_text(ctx.command.get_short_help_str(200))
     write_examples(ctx, formatter, most=1)
-    rows = {flag: row for option, row in _describe_options(ctx, hidden) for flag in option.opts}
+
+    rows_by_flag = {}
+    for option, row in _describe_options(ctx, hidden):
+        for flag in option.opts:
+            rows_by_flag[flag] = row
+    brief_rows = []
+    for flag in flags:
+        names, text = rows_by_flag[flag]
+        brief_rows.append((names, re.sub(_AFTER_FIRST_CLAUSE, ".", text)))
+
     with formatter.section("Common options"):
-        formatter.write_dl([(rows[flag][0], re.sub(r"([:;] |\. [A-Z ]).*", ".", rows[flag][1])) for flag in flags])
+        formatter.write_dl(brief_rows)
     return f"{formatter.getvalue()}\nFor all options, run `{ctx.command_path} --help`."
 
 
 def write_examples(ctx: click.Context, formatter: click.HelpFormatter, most: int | None = None) -> None:
-    examples = _EXAMPLES.get(ctx.command_path.partition(" ")[2])
+    """Write the command's examples, if it has any. `most` limits their number."""
+    _program, _, command_name = ctx.command_path.partition(" ")
+    examples = _EXAMPLES.get(command_name)
     if examples:
         with formatter.section("Example" if most == 1 else "Examples"):
             for example in examples[:most]:
@@ -86,24 +105,47 @@ def write_examples(ctx: click.Context, formatter: click.HelpFormatter, most: int
 
 
 def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: frozenset[str]) -> None:
-    """List the options, without the `hidden` spellings."""
-    options = [parameter for parameter in ctx.command.get_params(ctx) if isinstance(parameter, click.Option)]
-    flags = {flag for option in options for flag in option.opts}
-    groups = {} if len(options) < _LONG else _JOB_GROUPS if "--cpus" in flags else _GROUPS
-    titles = {f"--{name}": title for title, names in groups.items() for name in names.split()}
-    if "--grep" in flags:
-        titles.pop("--exclude", None)  # of lines, not of files
+    """List the options, in sections if there are many. The spellings in `hidden` are left out."""
+    groups = _choose_groups(ctx)
+    titles_by_flag = {}
+    for title, names in groups.items():
+        for name in names.split():
+            titles_by_flag[f"--{name}"] = title
+    if _has_flag(ctx, "--grep"):
+        titles_by_flag.pop("--exclude", None)  # here it excludes lines, not files
+
     sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *groups)}
     for option, row in _describe_options(ctx, hidden):
-        sections[next((titles[flag] for flag in option.opts if flag in titles), "Options")].append(row)
+        titles = [titles_by_flag[flag] for flag in option.opts if flag in titles_by_flag]
+        title = titles[0] if titles else "Options"
+        sections[title].append(row)
+
     for title, rows in sections.items():
         if rows:
             with formatter.section(title):
                 formatter.write_dl(rows)
 
 
+def _choose_groups(ctx: click.Context) -> dict[str, str]:
+    """Return the sections for the command's options; none if it has only a few."""
+    if len(_list_options(ctx)) < _MIN_OPTIONS_TO_GROUP:
+        return {}
+    return _JOB_GROUPS if _has_flag(ctx, "--cpus") else _GROUPS
+
+
+def _list_options(ctx: click.Context) -> list[click.Option]:
+    return [parameter for parameter in ctx.command.get_params(ctx) if isinstance(parameter, click.Option)]
+
+
+def _has_flag(ctx: click.Context, flag: str) -> bool:
+    return any(flag in option.opts for option in _list_options(ctx))
+
+
 def _describe_options(ctx: click.Context, hidden: frozenset[str]) -> Iterator[tuple[click.Parameter, tuple[str, str]]]:
     """Yield each option with its row in the help: its names without the `hidden` spellings, and its text."""
-    for option in ctx.command.get_params(ctx):
-        if isinstance(option, click.Option) and (record := option.get_help_record(ctx)):
-            yield option, (", ".join(name for name in record[0].split(", ") if name not in hidden), record[1])
+    for option in _list_options(ctx):
+        record = option.get_help_record(ctx)
+        if record:
+            names, text = record
+            shown_names = [name for name in names.split(", ") if name not in hidden]
+            yield option, (", ".join(shown_names), text)

@@ -7,13 +7,14 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from string import ascii_uppercase
 
 from ..inventory import fold
 from ..jobs.queue.timeline import list_job_marks
 from ..model.metrics import METRICS
 from ..monitor.history import OBJECT_METRICS
 from ..monitor.recorder.timeline import read_timeline
-from ..monitor.timeline import Timeline, Window, combine_tracks
+from ..monitor.timeline import Timeline, Track, Window, combine_tracks
 from ..tui.fleet.metrics import list_series, rate
 from ..tui.kit import text
 from ..tui.kit.chart import MARGIN, Chart, Curve, TimeAxis, describe_period
@@ -21,7 +22,10 @@ from . import output
 
 HEIGHT = 10
 LETTERS = "ABCDEFGH"
+"""The letters that identify curves. With more nodes than letters, their mean is plotted."""
 _FORMATS = {"%": text.percent, "B/s": rate, "s": text.seconds, "°C": text.degrees, "": text.number}
+_LEAST_TOPS = {"s": 0.001, "B/s": 1024.0}
+"""By unit, the least value at the top of a plot's scale. For other units it is 1."""
 _TITLES = {"cpu": "CPU", "gpu": "GPU", "mem": "memory", "rtt": "round trip", "disk": "space", "temp": "temperature"}
 _COLOURS = {"title": "bold", "critical": "red", "warning": "yellow", "accent": "cyan", "bar": "cyan"}
 _COLOURS |= dict.fromkeys(("track", "faint", "dim", "flow0"), "dim")
@@ -31,60 +35,92 @@ _CURVE_ROLES = ("accent", "warning", "text")
 def show_plots(
     path: Path | None, names: Sequence[str], metrics: Sequence[str], since: float, until: float, has_jobs: bool
 ) -> None:
-    """Plot each object of one node, each of a few nodes, or the mean of many."""
+    """Print one plot for each metric, from the recording at `path`. With `has_jobs`, also mark the jobs.
+
+    For a single node, each of its objects (such as disks or GPUs) gets a curve. For a few nodes, each node gets one.
+    For many nodes, there is only their mean.
+    """
     width = max(MARGIN + 20, shutil.get_terminal_size((100, 24)).columns - 1)
-    window = Window.ending(until, until - since, width - MARGIN, 2)
-    wanted = list_series(*metrics) | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS and not names[1:]}
-    timeline = read_timeline(path, window, names, wanted, until)
+    window = Window.ending(until, until - since, width - MARGIN, split=2)
+    wanted_series = list_series(*metrics)
+    if len(names) <= 1:  # `disk:` asks for the series of all objects, such as `disk:/home`
+        wanted_series = wanted_series | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS}
+    timeline = read_timeline(path, window, names, wanted_series, until)
     if has_jobs:
         timeline = replace(timeline, marks=[*timeline.marks, *list_job_marks(window, names)])
-    presence = [max(bucket) for bucket in zip(*map(timeline.list_presence, names), strict=True)]
+
+    # For each bucket of time, take the worst presence of any node. That says whether it was up, down or not watched.
+    presence_of_nodes = [timeline.list_presence(name) for name in names]
+    presence = [max(bucket) for bucket in zip(*presence_of_nodes, strict=True)]
     axis = TimeAxis(window, presence, timeline.marks)
-    period = " to ".join(time.strftime("%a %b %-d %H:%M", time.localtime(moment)) for moment in (since, until))
-    _print([(f" {text.plain(fold(names))}", "title"), (f"  {period}", "text")])
-    _print(
-        [
-            span
-            for chunk in describe_period(timeline, axis, names, until)
-            for span in ((" ", "text"), *chunk, (" ", "text"))
-        ]
-    )
+
+    _print_heading(timeline, axis, names, since, until)
     for metric in metrics:
-        base, _, part = metric.partition(":")
-        unit = METRICS[base].unit
-        least = {"s": 0.001, "B/s": 1024.0}.get(unit, 1.0)
-        chart = Chart(
-            text.plain(" ".join(filter(None, (_TITLES.get(base, base), part)))),
-            _FORMATS[unit],
-            100.0 if unit == "%" else None,
-            least,
-            unit == "B/s",
-            latest=0.0,
-        )
+        chart = _build_chart(metric)
         output.data("\n")
         for line in chart.draw(_build_curves(timeline, names, metric), axis, width, HEIGHT, "no values"):
             _print(line)
 
 
+def _print_heading(timeline: Timeline, axis: TimeAxis, names: Sequence[str], since: float, until: float) -> None:
+    """Print the nodes and the period, and then a summary of that period."""
+    period = " to ".join(time.strftime("%a %b %-d %H:%M", time.localtime(moment)) for moment in (since, until))
+    nodes = text.plain(fold(names))
+    _print([(f" {nodes}", "title"), (f"  {period}", "text")])
+
+    space = (" ", "text")
+    summary: list[text.Span] = []
+    for chunk in describe_period(timeline, axis, names, until):
+        summary += [space, *chunk, space]
+    _print(summary)
+
+
+def _build_chart(metric: str) -> Chart:
+    """Return the title and scale of the plot for a metric, such as `cpu` or `disk:/home`."""
+    base_metric, _, object_name = metric.partition(":")
+    unit = METRICS[base_metric].unit
+    title = _TITLES.get(base_metric, base_metric)
+    if object_name:
+        title += f" {object_name}"
+    return Chart(
+        text.plain(title),
+        _FORMATS[unit],
+        high=100.0 if unit == "%" else None,
+        least=_LEAST_TOPS.get(unit, 1.0),
+        binary=unit == "B/s",
+        latest=0.0,
+    )
+
+
 def _build_curves(timeline: Timeline, names: Sequence[str], metric: str) -> list[Curve]:
+    """Return the curves of one plot: the mean of many nodes, or one curve for each object, or one for each node."""
     if len(names) > len(LETTERS):
         return [Curve("mean", combine_tracks(timeline.track(name, metric) for name in names))]
-    sources = [(name, name, metric) for name in names]
-    objects = sorted(series for series in timeline.nodes[names[0]].tracks if series.startswith(f"{metric}:"))
-    if objects:
-        sources = [(series.partition(":")[2], names[0], series) for series in objects]
-    return [
-        Curve(
-            text.plain(label),
-            timeline.track(node, series),
-            _CURVE_ROLES[at % len(_CURVE_ROLES)],
-            chr(ord("A") + at % 26) * bool(sources[1:]),
-            timeline.track(node, "loss" * (metric == "rtt")).means,
-        )
-        for at, (label, node, series) in enumerate(sources)
-    ]
+
+    # Each source is a label, a node and the name of a series.
+    first_node = names[0]
+    prefix = f"{metric}:"
+    object_series = sorted(series for series in timeline.nodes[first_node].tracks if series.startswith(prefix))
+    if object_series:
+        sources = [(series.partition(":")[2], first_node, series) for series in object_series]
+    else:
+        sources = [(name, name, metric) for name in names]
+
+    curves = []
+    for index, (label, node, series) in enumerate(sources):
+        role = _CURVE_ROLES[index % len(_CURVE_ROLES)]
+        letter = ascii_uppercase[index % len(ascii_uppercase)] if len(sources) > 1 else ""
+        loss = timeline.track(node, "loss") if metric == "rtt" else Track()
+        curves.append(Curve(text.plain(label), timeline.track(node, series), role, letter, loss.means))
+    return curves
 
 
 def _print(spans: Sequence[text.Span]) -> None:
-    line = "".join(output.styled(part, _COLOURS[role]) if role in _COLOURS and part else part for part, role in spans)
+    """Print one line. A span is a piece of text with its role, which selects the colour."""
+    line = ""
+    for part, role in spans:
+        if part and role in _COLOURS:
+            line += output.styled(part, _COLOURS[role])
+        else:
+            line += part
     output.data(line.rstrip() + "\n")

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class InterruptHandler:
-    """Installs signal handlers that request its `stop` and `clear` the progress display. The first signal prints `stopping: <message>`."""
+    """Turns SIGINT and SIGTERM into requests to `stop` a run.
+
+    Each signal also calls `clear`, which removes the progress display. The first prints `stopping: <message>`.
+    """
 
     def __init__(
         self,
@@ -26,17 +29,17 @@ class InterruptHandler:
         hangup: bool = False,
         stop: Stop | None = None,
     ) -> None:
-        """With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
+        """Install the signal handlers. With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
         self._message = message
         self._clear = clear
         self.stop = stop or Stop()
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""
         loop = asyncio.get_running_loop()
-        self._terminals = list(filter(os.isatty, (1, 2)))
+        self._terminals = [descriptor for descriptor in (1, 2) if os.isatty(descriptor)]  # standard output and error
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_signal, number)
-        if hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
+        if hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup makes us ignore it
             loop.add_signal_handler(signal.SIGHUP, self._on_signal, signal.SIGHUP)
 
     def cancel_on_repeat(self, task: asyncio.Task[Any]) -> None:
@@ -49,8 +52,10 @@ class InterruptHandler:
         self.stop.listen(on_request)
 
     def _on_signal(self, number: int) -> None:
-        for descriptor in self._terminals if number == signal.SIGHUP else ():  # writing would fail
-            os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
+        """Request the stop, and remember the exit status for this signal."""
+        if number == signal.SIGHUP:  # the terminal is gone, so writing to it would fail
+            for descriptor in self._terminals:
+                os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         self.status = 128 + number
         self.stop.ask()
         self._clear()
@@ -59,19 +64,26 @@ class InterruptHandler:
 
 
 def pause_dispatcher_on_suspend(dispatching: Dispatching) -> None:
-    """Handle Ctrl-Z. A suspended dispatcher would keep the queue's lease, so that no other command could start a job."""
+    """Make Ctrl-Z pause the dispatcher, which starts queued jobs, before it suspends this process.
+
+    A suspended dispatcher would keep the queue's lease, so that no other command could start a job.
+    """
     if signal.getsignal(signal.SIGTSTP) is signal.SIG_IGN:
         return
     loop = asyncio.get_running_loop()
 
     async def suspend() -> None:
         async with dispatching.pause():
+            # Without our handler, the signal really suspends the process. It goes on from here after `fg`.
             loop.remove_signal_handler(signal.SIGTSTP)
             signal.raise_signal(signal.SIGTSTP)
             loop.add_signal_handler(signal.SIGTSTP, on_suspend)
 
     def on_suspend() -> None:
-        if not dispatching.is_paused:  # the shell of a script is suspended at once, so `fg` may come first
-            loop.add_signal_handler(signal.SIGCONT, loop.create_task(suspend()).cancel)
+        if dispatching.is_paused:
+            return
+        suspending = loop.create_task(suspend())
+        # The shell of a script is suspended at once, so `fg` may come before we have suspended ourselves.
+        loop.add_signal_handler(signal.SIGCONT, suspending.cancel)
 
     loop.add_signal_handler(signal.SIGTSTP, on_suspend)

@@ -21,12 +21,16 @@ from . import exits, output
 from .base import CliContext, common_options, exit_on_signal, name_variables
 
 _UNKNOWN = 3
+"""The exit status with which a monitoring plugin reports that it could not do its check."""
 _SHARED_MODULES = {
     **dict.fromkeys(("ack", "silence", "maintenance"), "alerts"),
     **dict.fromkeys(("wake", "sleep"), "power"),
     **dict.fromkeys(("updates", "reboot"), "updates"),
 }
-"""The modules that define these as `NAME_command`. Any other is `command` in a module of its own name."""
+"""The commands that share a module, in which they are called `NAME_command`.
+
+Any other command is called `command`, in a module of its own name.
+"""
 
 COMMANDS = {
     "ack": "Acknowledge alerts.",
@@ -82,8 +86,11 @@ _TASKS = {
     "Set up": "demo inventory provision doctor cron watch clean uninstall",
     "Integrate": "notify export serve mcp generate schema",
 }
+"""The sections of `--help`, each with its commands."""
 _GUESSES = {"status": "check", "ls": "inventory list", "list": "inventory list", "jobs": "job list", "shell": "ssh"}
-"""What people type without having read the help."""
+"""What people type without having read the help, and the command that they mean."""
+_HOST = r"\w[\w.@:,-]*"
+"""A word that could name hosts, such as `web1` or `ann@web2:2222,`."""
 
 
 class PipeClosed(Exception):
@@ -105,31 +112,26 @@ class LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module = importlib.import_module(f".commands.{_SHARED_MODULES.get(cmd_name, cmd_name)}", __package__)
-        command: click.Command = getattr(module, f"{cmd_name}_command" if cmd_name in _SHARED_MODULES else "command")
+        module_name = _SHARED_MODULES.get(cmd_name, cmd_name)
+        attribute = f"{cmd_name}_command" if cmd_name in _SHARED_MODULES else "command"
+        module = importlib.import_module(f".commands.{module_name}", __package__)
+        command: click.Command = getattr(module, attribute)
         name_variables(command, f"GRIDTUI_{cmd_name.upper()}")
         return command
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that `args` begin with. This also understands `help COMMAND` and the `_GUESSES`."""
         if args[0] == "help":
-            if not args[1:]:
+            if len(args) == 1:
                 output.data(ctx.get_help())
                 ctx.exit()
             args = [*args[1:], "--help"]
-        args = [*_GUESSES.get(args[0], args[0]).split(" "), *args[1:]]
-        name = args[0]
-        if name not in COMMANDS:
-            near = difflib.get_close_matches(name, COMMANDS, 1)
-            hosts = list(takewhile(lambda word: word not in COMMANDS and re.fullmatch(r"\w[\w.@:,-]*", word), args))
-            hint = f"did you mean `{near[0]}`?" if near else "see `gridtui --help`"
-            if hosts and not (near and name.isalpha()):
-                line = shlex.join(
-                    ["gridtui", "-i", ",".join(word.strip(",") for word in hosts) + ",", *args[len(hosts) :]]
-                )
-                hint = f"for hosts, run `{line}`; for commands, see `gridtui --help`"
-            raise UsageError(f"unknown command `{name}`", hint=hint)
+        if args[0] in _GUESSES:
+            args = [*_GUESSES[args[0]].split(" "), *args[1:]]
+        if args[0] not in COMMANDS:
+            raise UsageError(f"unknown command `{args[0]}`", hint=_suggest_command(args))
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -143,11 +145,33 @@ class LazyGroup(click.Group):
         click.Command.format_options(self, ctx, formatter)
 
 
+def _suggest_command(args: Sequence[str]) -> str:
+    """Return the hint for a command line whose first word is no command. It may be a typo, or the name of a host."""
+    name = args[0]
+    similar_commands = difflib.get_close_matches(name, COMMANDS, 1)
+    is_typo = similar_commands and name.isalpha()
+    hosts = list(takewhile(_could_be_host, args))
+    if hosts and not is_typo:
+        inventory = ",".join(host.strip(",") for host in hosts) + ","
+        line = shlex.join(["gridtui", "-i", inventory, *args[len(hosts) :]])
+        return f"for hosts, run `{line}`; for commands, see `gridtui --help`"
+    if similar_commands:
+        return f"did you mean `{similar_commands[0]}`?"
+    return "see `gridtui --help`"
+
+
+def _could_be_host(word: str) -> bool:
+    return word not in COMMANDS and bool(re.fullmatch(_HOST, word))
+
+
 @click.group(
     cls=LazyGroup,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Without a command, the dashboard opens. New here? Try `gridtui demo`. `gridtui help COMMAND` explains a command.",
+    epilog=(
+        "Without a command, the dashboard opens. New here? Try `gridtui demo`. "
+        "`gridtui help COMMAND` explains a command."
+    ),
 )
 @common_options
 @click.option("-c", "--config", type=click.Path(path_type=Path), help="Use this settings file (TOML).")
@@ -182,43 +206,48 @@ def main(args: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, exit_on_signal)
     output.open_streams()
     context = CliContext(arguments=list(args))
-    checking = _is_check(args)
+    is_check = _is_check(args)
     try:
         status = cli.main(args=list(args), prog_name="gridtui", standalone_mode=False, obj=context)
         sys.stdout.flush()
-        if output.write_failed() and not checking:
+        if output.write_failed() and not is_check:
             return exits.FAILED
         return status if isinstance(status, int) else exits.OK
     except click.exceptions.Exit as stop:
         return stop.exit_code
     except click.ClickException as error:
         usage = UsageError(_format_click_error(error), hint=_usage_hint(error))
-        return _report_error(usage, context, checking, exits.USAGE)
+        return _report_error(usage, context, is_check, exits.USAGE)
     except (SelectionError, UsageError) as error:
-        return _report_error(error, context, checking, exits.USAGE)
+        return _report_error(error, context, is_check, exits.USAGE)
     except GridtuiError as error:
-        return _report_error(error, context, checking, exits.FAILED)
+        return _report_error(error, context, is_check, exits.FAILED)
     except (KeyboardInterrupt, click.Abort):
         output.progress("")
-        return _UNKNOWN if checking else exits.INTERRUPTED
+        return _UNKNOWN if is_check else exits.INTERRUPTED
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else exits.FAILED
     except (BrokenPipeError, PipeClosed):
         # Prevent a second error when the interpreter flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return _UNKNOWN if checking else exits.OK
+        return _UNKNOWN if is_check else exits.OK
     except Exception as error:
         output.internal_error(error, context.verbosity)
-        return _UNKNOWN if checking else exits.INTERNAL
+        return _UNKNOWN if is_check else exits.INTERNAL
 
 
-def _report_error(error: GridtuiError, context: CliContext, checking: bool, status: int) -> int:
-    """Print the error and return the exit status. `check` prints UNKNOWN on standard output, which monitoring systems read."""
+def _report_error(error: GridtuiError, context: CliContext, is_check: bool, status: int) -> int:
+    """Print the error, and return the exit status.
+
+    A check (see `_is_check`) returns UNKNOWN in place of `status`. It prints on standard output, which is what
+    monitoring systems read.
+    """
     from .fixes import complete_hint
 
     error.hint = complete_hint(context, error.hint)
-    if checking:
-        output.data(f"UNKNOWN: {output.format_error(error).replace('|', '¦')}")
+    if is_check:
+        text = output.format_error(error).replace("|", "¦")  # after a `|`, Nagios expects performance data
+        output.data(f"UNKNOWN: {text}")
         if context.verbosity:
             output.error(error, context.verbosity)
         return _UNKNOWN
@@ -227,20 +256,21 @@ def _report_error(error: GridtuiError, context: CliContext, checking: bool, stat
 
 
 def _is_check(args: Sequence[str]) -> bool:
-    """Whether the command follows the monitoring-plugins guidelines, where usage errors are UNKNOWN (3)."""
+    """Whether the command line runs a check, which reports all errors as UNKNOWN, as monitoring plugins do."""
     takes_value = {"-i", "--inventory", "-c", "--config", "--host-keys", "--source"}
-    skip = False
+    is_option_value = False
     for arg in args:
-        if skip:
-            skip = False
+        if is_option_value:
+            is_option_value = False
         elif arg in takes_value:
-            skip = True
+            is_option_value = True
         elif not arg.startswith("-"):
             return arg in ("check", "status", "alerts")
     return False
 
 
 def _format_click_error(error: click.ClickException) -> str:
+    """Return click's message in our style: with a small first letter, and without a final full stop."""
     text = error.format_message().rstrip(".")
     return text[:1].lower() + text[1:]
 

@@ -1,4 +1,8 @@
-"""The man page, built from the commands. Format: groff_man(7)."""
+"""The man page, built from the commands.
+
+Its format is groff_man(7): `.SH` begins a section, `.SS` a subsection, `.PP` a paragraph, and `.TP` an entry of a list.
+Lines between `.nf` and `.fi` are not joined.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +40,8 @@ _LISTS = {
         "~/.ssh/config, ~/.ssh/known_hosts": "Shared with `ssh`.",
     },
 }
+_ESCAPES = {"\\": r"\e", "-": r"\-", "'": r"\(aq", '"': r"\(dq", "~": r"\(ti", "^": r"\(ha", "|": r"|\:"}
+"""The characters that groff would interpret or change. `\\:` permits a line break."""
 
 
 def build(root: click.Command) -> str:
@@ -62,6 +68,7 @@ def build(root: click.Command) -> str:
 
 
 def _format_commands(parent: click.Context) -> Iterator[str]:
+    """Yield a subsection for each command of a group, and for the commands that those have in turn."""
     group = parent.command
     if not isinstance(group, click.Group):
         return
@@ -69,7 +76,8 @@ def _format_commands(parent: click.Context) -> Iterator[str]:
         command = group.get_command(parent, name)
         if command and not command.hidden:
             context = click.Context(command, parent, name)
-            path = " ".join(level.info_name or "" for level in (parent.parent, parent, context) if level)
+            levels = [parent.parent, parent, context] if parent.parent else [parent, context]
+            path = " ".join(level.info_name or "" for level in levels)  # such as `gridtui job list`
             yield f".SS {_escape(path)}"
             yield _escape(" ".join([f"`{path}`", *command.collect_usage_pieces(context)]))
             yield from _format_help(command)
@@ -78,24 +86,31 @@ def _format_commands(parent: click.Context) -> Iterator[str]:
 
 
 def _format_help(command: click.Command) -> Iterator[str]:
+    """Yield the lines for a command's help text and epilog."""
     for text in (command.help, command.epilog):
-        for paragraph in filter(None, inspect.cleandoc(text or "").partition("\f")[0].split("\n\n")):
-            first, *rest = paragraph.strip("\n").splitlines()
-            if first.strip() == "\b":  # click's mark for lines that are not joined
-                yield from (".PP", ".nf", *map(_escape, rest), ".fi")
-            else:
-                yield from (".PP", _escape(" ".join(paragraph.split())))
+        public_text, _, _ = inspect.cleandoc(text or "").partition("\f")  # click hides what follows a form feed
+        for paragraph in public_text.split("\n\n"):
+            if paragraph:
+                yield from _format_paragraph(paragraph)
+
+
+def _format_paragraph(paragraph: str) -> list[str]:
+    first_line, *other_lines = paragraph.strip("\n").splitlines()
+    if first_line.strip() == "\b":  # click's mark for lines that are not joined
+        return [".PP", ".nf", *map(_escape, other_lines), ".fi"]
+    return [".PP", _escape(" ".join(paragraph.split()))]
 
 
 def _format_options(command: click.Command, context: click.Context) -> Iterator[str]:
-    """`-i` and `-v` are listed only once, with the global options."""
+    """Yield the list of a command's options. `-i` and `-v` are listed only once, with the global options."""
     shared = ("inventory", "verbose") if context.parent else ()
     options = [
         parameter
         for parameter in command.params
         if isinstance(parameter, click.Option) and parameter.name not in shared
     ]
-    return _format_list(filter(None, (option.get_help_record(context) for option in options)))
+    records = [option.get_help_record(context) for option in options]  # None for a hidden option
+    return _format_list(record for record in records if record)
 
 
 def _format_list(items: Iterable[tuple[str, str]]) -> Iterator[str]:
@@ -105,6 +120,13 @@ def _format_list(items: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 def _escape(text: str) -> str:
     """Make one line of text literal, with `code` in bold. A long list of choices may break after `|`."""
-    special = {"\\": r"\e", "-": r"\-", "'": r"\(aq", '"': r"\(dq", "~": r"\(ti", "^": r"\(ha", "|": r"|\:"}
-    text = "".join(special.get(char, char if char.isascii() else rf"\[u{ord(char):04X}]") for char in text)
-    return r"\&" * text.startswith(".") + re.sub(r"`([^`]*)`", r"\\fB\1\\fR", text)
+    escaped = "".join(_escape_character(char) for char in text)
+    if escaped.startswith("."):  # such a line would be a command for groff
+        escaped = r"\&" + escaped
+    return re.sub(r"`([^`]*)`", r"\\fB\1\\fR", escaped)
+
+
+def _escape_character(char: str) -> str:
+    if char.isascii():
+        return _ESCAPES.get(char, char)
+    return rf"\[u{ord(char):04X}]"

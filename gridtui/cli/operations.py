@@ -1,4 +1,8 @@
-"""Run an operation from the command line: the selection, Ctrl-C, the plan and its question, progress and the exit status."""
+"""Run an operation, such as a reboot, from the command line.
+
+This handles the selection, Ctrl-C, the plan and its confirmation, the progress and the exit status. A plan says what
+the operation would do on one node. A node is "due" if its plan has something to do.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,8 @@ def run_operation(
             outcomes = await fleet.operations.run(operation, names, dry_run=dry_run, stop=interrupts.stop, **hooks)
         finally:
             output.progress("")
-        return Ending(outcomes, interrupts.status if interrupts.stop.count else None)
+        signal_status = interrupts.status if interrupts.stop.count else None
+        return Ending(outcomes, signal_status)
 
     return run_and_close(fleet, work())
 
@@ -138,10 +143,15 @@ class _Dialogue(Generic[Value]):
         self._must_ask = not options["yes"]
         self._as_json = options["as_json"]
         self._started: float | None = None
+        """When the change began. It stays None if nothing is changed."""
         self.stop = Stop()
         self.is_confirmed = False
 
     async def confirm(self, plans: Sequence[Outcome[Value]]) -> bool:
+        """Show the plans, and ask the user unless `--yes` was given or nothing is to be done.
+
+        Return whether to go on.
+        """
         if not (self._as_json and self._is_dry_run):  # the document has the same plan
             self._show_plans(plans)
         due = [plan.node for plan in self._operation.list_due(plans)]
@@ -159,6 +169,7 @@ class _Dialogue(Generic[Value]):
             self._print(text if kind is LineKind.NODES else f"  {text}")
 
     async def _ask(self, plans: Sequence[Outcome[Value]], due: Sequence[str]) -> bool:
+        """Ask whether to change the `due` nodes. Raises UsageError if there is no terminal."""
         from . import prompts
 
         if not prompts.has_terminal():
@@ -176,12 +187,14 @@ class _Dialogue(Generic[Value]):
         self._print(f"{outcome.node}: {self._operation.describe(outcome)}")
 
     def show_totals(self, outcomes: Sequence[Outcome[Value]]) -> None:
+        """Print a line such as `3 nodes in 5 s: 2 rebooted, 1 failed`, if the change has started."""
         if self._started is None:
             return
         counts = Counter(map(self._operation.summarize, outcomes))
         parts = ", ".join(f"{count} {words}" for words, count in counts.items())
         nodes = "1 node" if len(outcomes) == 1 else f"{len(outcomes)} nodes"
-        output.note(f"{nodes} in {duration(time.monotonic() - self._started)}: {parts}")
+        elapsed = duration(time.monotonic() - self._started)
+        output.note(f"{nodes} in {elapsed}: {parts}")
 
     def _print(self, line: str) -> None:
         output.progress("")

@@ -26,18 +26,25 @@ def display_width(text: str) -> int:
     """Count terminal cells: two for wide characters, none for combining ones."""
     if text.isascii():
         return len(text)
-    return sum(
-        0 if unicodedata.combining(char) else 2 if unicodedata.east_asian_width(char) in "WF" else 1 for char in text
-    )
+    width = 0
+    for char in text:
+        if unicodedata.combining(char):
+            continue
+        is_wide = unicodedata.east_asian_width(char) in "WF"  # wide or full-width
+        width += 2 if is_wide else 1
+    return width
 
 
 _STYLES = {"red": "31", "green": "32", "yellow": "33", "cyan": "36", "bold": "1", "dim": "2"}
+"""The codes of ECMA-48 for colours and weights."""
+_STDERR = 2
 
 
 class _FallbackStream(io.FileIO):
     """A stream that falls back to standard error when a write fails, so that a full disk does not lose results."""
 
     lost = False
+    """Whether a write has failed."""
 
     def write(self, content: Any) -> int:
         try:
@@ -46,56 +53,73 @@ class _FallbackStream(io.FileIO):
             raise  # the reader has exited
         except OSError as problem:
             with contextlib.suppress(OSError):
-                if self.fileno() != _STDERR:
-                    if not self.lost:
-                        message = f"cannot write to standard output: {problem.strerror}; using standard error"
-                        os.write(_STDERR, f"warning: {message}\n".encode())
-                    os.write(_STDERR, content)
+                self._write_to_stderr(content, problem)
             self.lost = True
             return len(content)
 
-
-_STDERR = 2
+    def _write_to_stderr(self, content: Any, problem: OSError) -> None:
+        """Write what could not be written to standard error instead. The first time, explain why."""
+        if self.fileno() == _STDERR:
+            return
+        if not self.lost:
+            message = f"cannot write to standard output: {problem.strerror}; using standard error"
+            os.write(_STDERR, f"warning: {message}\n".encode())
+        os.write(_STDERR, content)
 
 
 def open_streams() -> None:
-    """Prepare the standard streams. Closed ones (`<&-`) become /dev/null, so that no socket gets their descriptors."""
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        stream = getattr(sys, name)
-        if stream is None:
-            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115  # for the life of the process
-        elif mode == "w" and isinstance(stream, io.TextIOWrapper) and _is_file(stream):
-            fallback: Any = _FallbackStream(stream.fileno(), "w", closefd=False)
-            buffer = fallback if stream.write_through else io.BufferedWriter(fallback)  # honours PYTHONUNBUFFERED
-            new = io.TextIOWrapper(
-                buffer,
-                stream.encoding,
-                stream.errors,
-                line_buffering=stream.line_buffering,
-                write_through=stream.write_through,
-            )
-            setattr(sys, name, new)
-        out = getattr(sys, name)
-        if mode == "w" and isinstance(out, io.TextIOWrapper) and not _is_utf8(out):
-            out.reconfigure(errors="backslashreplace")  # an ASCII locale must not abort a command
+    """Prepare the standard streams, so that a closed one, a full disk or an ASCII locale cannot abort a command."""
+    if sys.stdin is None:
+        sys.stdin = _open_null("r")
+    sys.stdout = _prepare_output(sys.stdout)
+    sys.stderr = _prepare_output(sys.stderr)
+
+
+def _open_null(mode: str) -> Any:
+    """Open /dev/null in place of a stream that was closed (`<&-`), so that no socket gets its descriptor."""
+    return open(os.devnull, mode, encoding="utf-8")
+
+
+def _prepare_output(stream: Any) -> Any:
+    """Return the stream to use in place of standard output or standard error. It may be the same one."""
+    if stream is None:
+        return _open_null("w")
+    if not isinstance(stream, io.TextIOWrapper):
+        return stream
+
+    if _is_file(stream):
+        fallback: Any = _FallbackStream(stream.fileno(), "w", closefd=False)
+        buffer = fallback if stream.write_through else io.BufferedWriter(fallback)  # honours PYTHONUNBUFFERED
+        stream = io.TextIOWrapper(
+            buffer,
+            stream.encoding,
+            stream.errors,
+            line_buffering=stream.line_buffering,
+            write_through=stream.write_through,
+        )
+    if not _is_utf8(stream):
+        stream.reconfigure(errors="backslashreplace")
+    return stream
 
 
 def _is_utf8(stream: Any) -> bool:
-    return (getattr(stream, "encoding", None) or "utf-8").lower() in ("utf-8", "utf8")
+    encoding = getattr(stream, "encoding", None) or "utf-8"
+    return encoding.lower() in ("utf-8", "utf8")
 
 
 def _is_file(stream: io.TextIOWrapper) -> bool:
     """Whether the stream is a file or pipe, as opposed to a terminal or an in-memory stream."""
-    return isinstance(_raw(stream), io.FileIO) and not stream.isatty()
+    return isinstance(_get_raw_stream(stream), io.FileIO) and not stream.isatty()
 
 
-def _raw(stream: io.TextIOWrapper) -> Any:
+def _get_raw_stream(stream: io.TextIOWrapper) -> Any:
+    """Return the unbuffered binary stream under a text stream."""
     return getattr(stream.buffer, "raw", stream.buffer)
 
 
 def write_failed() -> bool:
     """Whether a write to standard output failed."""
-    return isinstance(sys.stdout, io.TextIOWrapper) and getattr(_raw(sys.stdout), "lost", False)
+    return isinstance(sys.stdout, io.TextIOWrapper) and getattr(_get_raw_stream(sys.stdout), "lost", False)
 
 
 def data(text: str) -> None:
@@ -104,7 +128,10 @@ def data(text: str) -> None:
 
 
 def document(value: Any, *, ascii_only: bool = False) -> None:
-    """Print a JSON document. Use `ascii_only` for raw text from nodes, which could contain terminal control characters."""
+    """Print a JSON document.
+
+    Use `ascii_only` for raw text from nodes, which could contain terminal control characters.
+    """
     ascii_only = ascii_only or not _is_utf8(sys.stdout)
     sys.stdout.write(json.dumps(value, indent=2, ensure_ascii=ascii_only, allow_nan=False) + "\n")
 
@@ -121,20 +148,22 @@ def note_dry_run(text: str = DRY_RUN_NOTE) -> None:
 
 
 def warning(text: str) -> None:
-    sys.stderr.write(f"{styled('warning', 'yellow', sys.stderr)}: {clean(text)}\n")
+    label = styled("warning", "yellow", sys.stderr)
+    sys.stderr.write(f"{label}: {clean(text)}\n")
 
 
 def format_error(problem: GridtuiError) -> str:
     """Format an error as one line, with the position for selection errors."""
     if isinstance(problem, SelectionError) and problem.text.strip():
-        at = f"`{problem.text}`, character {problem.position + 1}: "
-        return clean(at + str(problem))
+        place = f"`{problem.text}`, character {problem.position + 1}: "
+        return clean(place + str(problem))
     return clean(str(problem))
 
 
 def error(problem: GridtuiError, verbosity: int = 0) -> None:
     """Print an error, with its evidence at `-v` and the traceback at `-vv`."""
-    sys.stderr.write(f"{styled('error', 'red', sys.stderr)}: {format_error(problem)}\n")
+    label = styled("error", "red", sys.stderr)
+    sys.stderr.write(f"{label}: {format_error(problem)}\n")
     if verbosity >= 1:
         evidence = problem.evidence
         for name, value in (
@@ -154,7 +183,8 @@ def internal_error(problem: BaseException, verbosity: int = 0) -> None:
     """Print an unexpected exception, with the traceback at `-v`."""
     hint = "" if verbosity else "; run again with -v for the traceback, and please report it"
     text = clean(f"{type(problem).__name__}: {problem}")
-    sys.stderr.write(f"{styled('internal error', 'red', sys.stderr)}: {text}{hint}\n")
+    label = styled("internal error", "red", sys.stderr)
+    sys.stderr.write(f"{label}: {text}{hint}\n")
     if verbosity:
         traceback.print_exception(problem, file=sys.stderr)
 
@@ -169,6 +199,7 @@ def allows_colour(environ: Mapping[str, str]) -> bool:
 
 
 def paint(text: str, style: str) -> str:
+    """Apply a colour or weight, even if the output is no terminal."""
     return f"\x1b[{_STYLES[style]}m{text}\x1b[0m"
 
 
@@ -193,7 +224,8 @@ def progress(text: str) -> None:
     """Replace the progress line on a terminal. Empty text clears it."""
     if live():
         width = shutil.get_terminal_size().columns
-        sys.stderr.write("\r\x1b[K" + text[: width - 1])
+        clear_line = "\r\x1b[K"
+        sys.stderr.write(clear_line + text[: width - 1])
         sys.stderr.flush()
 
 
@@ -208,15 +240,15 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]], right: Iterable[in
     Uses plain padding instead of rich: `awk` can read it, and it needs no import.
     """
     cells = [[clean(cell) for cell in row] for row in rows]
-    numbers = frozenset(right)
+    right_aligned = frozenset(right)
     widths = [max(map(display_width, column)) for column in zip(head, *cells, strict=True)]
 
-    def line(row: Sequence[str]) -> str:
+    def format_row(row: Sequence[str]) -> str:
         parts = []
         for index, (cell, width) in enumerate(zip(row, widths, strict=True)):
             pad = " " * (width - display_width(cell))
-            parts.append(pad + cell if index in numbers else cell + pad)
+            parts.append(pad + cell if index in right_aligned else cell + pad)
         return "  ".join(parts).rstrip()
 
-    lines = [styled(line(head), "bold"), *map(line, cells)]
+    lines = [styled(format_row(head), "bold"), *map(format_row, cells)]
     sys.stdout.write("\n".join(lines) + "\n")

@@ -27,6 +27,7 @@ sudo_options = combine_options(
 
 
 def require_sudo(sudo: bool, ask: bool, descriptor: int | None) -> None:
+    """Raise UsageError if one of the `sudo_options` is given without `--sudo`."""
     if not sudo and (ask or descriptor is not None):
         raise UsageError("a sudo password needs --sudo")
 
@@ -37,7 +38,9 @@ def read_sudo_password(ask: bool, descriptor: int | None) -> str | None:
 
 
 def read_password(name: str, ask: bool, descriptor: int | None, option: str) -> str | None:
-    """A password from `descriptor`, else from the terminal with `ask`, else None. Raises UsageError.
+    """Read a password from `descriptor`, or else from the terminal if `ask` is set. With neither, return None.
+
+    `name` and `option` are for messages. Raises UsageError.
 
     Call it before the event loop starts: a descriptor that the user did not open could be one of the loop's.
     """
@@ -65,7 +68,10 @@ def ask_password(name: str, question: str, hint: str) -> str:
 
 
 def offer_prompt(fleet: FleetCore, ask: bool = False, descriptor: int | None = None) -> str | None:
-    """Give the fleet the password of `sudo_options`, which is returned. Without one, it asks on a terminal when a node needs it."""
+    """Tell the fleet how to get the sudo password. Return the password if `sudo_options` have supplied one.
+
+    Without such a password, the fleet asks on the terminal when a node needs one.
+    """
     from ..inventory.become import SudoPrompt, answer_with
     from . import output, prompts
 
@@ -82,18 +88,24 @@ def offer_prompt(fleet: FleetCore, ask: bool = False, descriptor: int | None = N
 
 
 def _read_line(descriptor: int, option: str) -> str:
+    """Read a password, which is one line, from a file descriptor. `option` is for messages. Raises UsageError."""
     line = b""
     try:
         # Byte by byte: the rest of standard input belongs to `exec --stdin`.
-        while len(line) <= _MAX_BYTES and (byte := os.read(descriptor, 1)) not in (b"", b"\n"):
+        while len(line) <= _MAX_BYTES:
+            byte = os.read(descriptor, 1)
+            if byte in (b"", b"\n"):
+                break
             line += byte
-        if descriptor > 2:
+        is_standard_stream = descriptor <= 2
+        if not is_standard_stream:
             os.close(descriptor)  # child processes must not inherit it
     except OSError as error:
         reason = (error.strerror or "").lower()
         raise UsageError(
             f"file descriptor {descriptor} cannot be read: {reason}", hint=f"use {option} 3 3<FILE"
         ) from None
+
     if len(line) > _MAX_BYTES:
         raise UsageError(f"invalid password for {option}: longer than {_MAX_BYTES} bytes")
     try:

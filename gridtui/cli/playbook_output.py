@@ -50,20 +50,23 @@ class PlaybookBoard(ProgressBoard):
         self._is_brief = is_brief
         self._dry_run = dry_run
         self._states: dict[str, dict[int, TaskState]] = {name: {} for name in names}
+        """For each node, the state of each task by its number."""
         self._done: set[str] = set()
         self._batch: tuple[str, ...] = tuple(names)
         self._title = ""
         self._number = 0
+        """The number of the current task, whose name is in `_title`. It is 0 before the first task."""
         self._started = time.monotonic()
         self._pending: list[TaskResult] = []
         self.results: list[TaskResult] = []
         """All results that have a diff or a message."""
 
     def on_progress(self, progress: PlaybookEvent) -> None:
+        """Take in one event of the run. The results of a task are collected, and printed when the next task begins."""
         match progress:
             case TaskStarted():
                 self.flush()
-                self._title = f"{progress.role}: {progress.task}" if progress.role else progress.task
+                self._title = _format_title(progress)
                 self._number = progress.number
                 self._started = time.monotonic()
             case TaskResult():
@@ -90,11 +93,9 @@ class PlaybookBoard(ProgressBoard):
         self._pending = []
         groups: dict[tuple[int, str, TaskState, str], list[str]] = {}
         for result in pending:
-            title = f"{result.role}: {result.task}" if result.role else result.task
-            text = result.text.partition("\n")[0]
-            if result.state in (TaskState.OK, TaskState.CHANGED) and text != result.text:  # show messages in full
-                text = "".join(f"\n      {line}" for line in result.text.splitlines())
-            groups.setdefault((result.number, title, result.state, text), []).append(result.node)
+            key = (result.number, _format_title(result), result.state, _format_message(result))
+            groups.setdefault(key, []).append(result.node)
+
         for (number, title, state, text), nodes in groups.items():
             if self.enabled and state not in _FAILED and not text:
                 continue  # shown on the board
@@ -114,14 +115,30 @@ class PlaybookBoard(ProgressBoard):
         return [ProgressRow(name, self._format_tasks(name)) for name in self._batch if name not in self._done]
 
     def build_footer(self) -> ProgressRow:
-        done = [self._number in self._states[name] for name in self._batch if name not in self._done]
+        active = [name for name in self._batch if name not in self._done]
+        finished_task = [name for name in active if self._number in self._states[name]]
+        progress = f"{len(finished_task)}/{len(active)} nodes"
         seconds = round(time.monotonic() - self._started)
-        return ProgressRow("", f"task {self._number}: {self._title}  {sum(done)}/{len(done)} nodes  {seconds} s")
+        return ProgressRow("", f"task {self._number}: {self._title}  {progress}  {seconds} s")
 
     def _format_tasks(self, name: str) -> str:
+        """Return one character for each of a node's recent tasks."""
         states = {self._number: TaskState.RUNNING} | self._states[name]
+        recent_numbers = range(1, self._number + 1)[-_MAX_TASKS:]
         # A task that did not apply to the node, such as a handler that was not notified, leaves a space.
-        return "".join(_GLYPHS.get(states.get(number), " ") for number in range(1, self._number + 1)[-_MAX_TASKS:])
+        return "".join(_GLYPHS.get(states.get(number), " ") for number in recent_numbers)
+
+
+def _format_title(event: TaskStarted | TaskResult) -> str:
+    return f"{event.role}: {event.task}" if event.role else event.task
+
+
+def _format_message(result: TaskResult) -> str:
+    """Return the first line of a task's message. A successful task gets all its lines, indented below its title."""
+    first_line, _, _ = result.text.partition("\n")
+    if result.state in (TaskState.OK, TaskState.CHANGED) and first_line != result.text:
+        return "".join(f"\n      {line}" for line in result.text.splitlines())
+    return first_line
 
 
 def print_diffs(results: Iterable[TaskResult], fold: Fold) -> None:
@@ -159,21 +176,22 @@ def print_json(
             "error": result.error or None,
             "results": [outcome_document(outcome) for outcome in result.outcomes.values()],
             "losses": [asdict(loss) for loss in result.losses],
-            "tasks": [
-                {
-                    "number": task.number,
-                    "task": task.task,
-                    "role": task.role,
-                    "node": task.node,
-                    "state": task.state,
-                    "text": task.text,
-                    "diff": task.diff,
-                }
-                for task in tasks
-            ],
+            "tasks": [_encode_task(task) for task in tasks],
         },
         ascii_only=True,
     )
+
+
+def _encode_task(task: TaskResult) -> dict[str, object]:
+    return {
+        "number": task.number,
+        "task": task.task,
+        "role": task.role,
+        "node": task.node,
+        "state": task.state,
+        "text": task.text,
+        "diff": task.diff,
+    }
 
 
 def outcome_document(outcome: PlaybookOutcome) -> dict[str, object]:

@@ -37,6 +37,7 @@ class ProgressBoard(ABC):
     # Shared by all boards, because the process has one terminal.
     _live: Live | None = None
     _prompts = 0
+    """How many prompts are open. No board is drawn meanwhile."""
 
     def __init__(self, *, quiet: bool = False) -> None:
         self.enabled = output.live() and not quiet
@@ -98,8 +99,8 @@ class ProgressBoard(ABC):
             live.stop()
 
     def _draw(self) -> None:
-        from rich.console import Console, Group
-        from rich.live import Live
+        """Draw the rows and the footer, in place of the previous ones."""
+        from rich.console import Group
         from rich.text import Text
 
         self._timer = None
@@ -107,27 +108,36 @@ class ProgressBoard(ABC):
         if not rows or ProgressBoard._prompts or not output.live():
             self._erase()
             return
-        live = ProgressBoard._live
-        if not live:
-            console = Console(stderr=True, force_terminal=True, force_interactive=True)
-            live = ProgressBoard._live = Live(
-                console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
-            )
-            live.start()
-            console.show_cursor()  # it would stay hidden after Ctrl-Z or a kill
+        live = ProgressBoard._live or self._start_display()
+
+        # Leave room for the line `and N more`, the footer and the cursor.
         limit = max(1, min(_MAX_ROWS, live.console.height - 3))
         if len(rows) > limit:
             rows[limit:] = [ProgressRow("", f"and {len(rows) - limit} more", "dim")]
         footer = self.build_footer()
         if footer:
             rows.append(footer)
+
         lines = [Text(clean(row.label), row.style, no_wrap=True, overflow="crop") for row in rows]
-        width = max(line.cell_len for line in lines)
+        label_width = max(line.cell_len for line in lines)
         for line, row in zip(lines, rows, strict=True):
-            line.align("left", width + 2 if row.label else 0)
+            line.align("left", label_width + 2 if row.label else 0)
             line.append(clean(row.text))
         # The cursor rests on an empty line, where an echoed ^C cannot wrap.
         live.update(Group(*lines, Text()), refresh=True)
+
+    @staticmethod
+    def _start_display() -> Live:
+        """Start the area of the terminal that rich redraws in place."""
+        from rich.console import Console
+        from rich.live import Live
+
+        console = Console(stderr=True, force_terminal=True, force_interactive=True)
+        live = Live(console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False)
+        ProgressBoard._live = live
+        live.start()
+        console.show_cursor()  # it would stay hidden after Ctrl-Z or a kill
+        return live
 
 
 def format_bar(fraction: float) -> str:
@@ -145,6 +155,8 @@ def print_totals(headline: str, failures: Iterable[tuple[str, str]]) -> None:
 def print_diff(title: str, lines: Iterable[str]) -> None:
     """Print a coloured unified diff."""
     output.data(output.styled(title, "bold"))
-    output.data(
-        "\n".join(output.styled(line, style) if (style := _DIFF_STYLES.get(line[:1])) else line for line in lines)
-    )
+    styled_lines = []
+    for line in lines:
+        style = _DIFF_STYLES.get(line[:1])
+        styled_lines.append(output.styled(line, style) if style else line)
+    output.data("\n".join(styled_lines))

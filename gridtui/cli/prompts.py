@@ -1,6 +1,7 @@
 """Confirmation, password and passphrase prompts on the controlling terminal. Input is never stored or logged.
 
-Prompts open /dev/tty, so standard input stays available to the command. They use no thread, so Ctrl-C takes effect at once.
+Prompts open /dev/tty, so standard input stays available to the command. They use no thread, so Ctrl-C takes effect at
+once.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import contextlib
 import os
 import sys
 import termios
+from typing import Any
 
 from .._base.cancellation import time_limit
 from .._base.fanout import Stop
@@ -17,6 +19,8 @@ from ..fleet import SecretPrompt
 
 _TERMINAL = "/dev/tty"
 _MAX_BYTES = 1024
+_LOCAL_MODES = 3
+"""The position of the flags that include ECHO, in the list that `termios.tcgetattr` returns."""
 
 
 def has_terminal() -> bool:
@@ -57,11 +61,17 @@ async def confirm_in_run(question: str, stop: Stop) -> bool:
         await asyncio.wait([reading])
     finally:
         reading.cancel()
-    return not reading.cancelled() and (reading.result() or "").strip().lower() in ("y", "yes")
+    if reading.cancelled():
+        return False
+    answer = reading.result() or ""
+    return answer.strip().lower() in ("y", "yes")
 
 
 async def read_secret(question: str, *, echo: bool = False) -> str | None:
-    """Read a line, by default without echo, without blocking the event loop. Return None for empty input or a closed terminal."""
+    """Read a line, by default without echo, without blocking the event loop.
+
+    Return None for empty input or a closed terminal.
+    """
     from .progress import ProgressBoard
 
     try:
@@ -72,42 +82,53 @@ async def read_secret(question: str, *, echo: bool = False) -> str | None:
 
 
 async def _read_line(question: str, echo: bool) -> str | None:
+    """Show the question on the terminal, and wait for a line. Return None if it is empty."""
     handle = os.open(_TERMINAL, os.O_RDWR | os.O_NOCTTY)
     loop = asyncio.get_running_loop()
-    ready: asyncio.Future[bytes] = loop.create_future()
+    answer: asyncio.Future[bytes] = loop.create_future()
 
-    def read() -> None:
+    def on_readable() -> None:
         loop.remove_reader(handle)
-        if not ready.done():
+        if not answer.done():
             try:
-                ready.set_result(os.read(handle, _MAX_BYTES))
+                answer.set_result(os.read(handle, _MAX_BYTES))
             except OSError as error:  # the loop would only log it, and the caller would wait forever
-                ready.set_exception(error)
+                answer.set_exception(error)
 
+    prompt = f"{question} " if echo else question.rstrip(": ") + ": "
     try:
-        before = termios.tcgetattr(handle)
-        modes = [*before]
-        if not echo:
-            modes[3] &= ~termios.ECHO
-        termios.tcsetattr(handle, termios.TCSAFLUSH, modes)
+        old_modes = _prepare_terminal(handle, echo)
         try:
-            prompt = f"{question} " if echo else f"{question.rstrip(': ')}: "
             os.write(handle, prompt.encode(errors="surrogateescape"))
-            loop.add_reader(handle, read)
-            line = await ready
+            loop.add_reader(handle, on_readable)
+            line = await answer
         finally:
             loop.remove_reader(handle)
             with contextlib.suppress(termios.error):
-                termios.tcsetattr(handle, termios.TCSAFLUSH, before)
-            if not (echo and ready.done() and not ready.cancelled()):
+                termios.tcsetattr(handle, termios.TCSAFLUSH, old_modes)
+            was_newline_echoed = echo and answer.done() and not answer.cancelled()
+            if not was_newline_echoed:
                 os.write(handle, b"\n")
     finally:
         os.close(handle)
     return line.decode("utf-8", "replace").rstrip("\r\n") or None
 
 
+def _prepare_terminal(handle: int, echo: bool) -> list[Any]:
+    """Discard what was typed ahead, and turn the echo off unless `echo` is set. Return the previous modes."""
+    old_modes = termios.tcgetattr(handle)
+    modes = list(old_modes)
+    if not echo:
+        modes[_LOCAL_MODES] &= ~termios.ECHO
+    termios.tcsetattr(handle, termios.TCSAFLUSH, modes)
+    return old_modes
+
+
 def passphrase_prompt(timeout: float | None = None) -> SecretPrompt | None:
-    """Return a callback that asks for one passphrase at a time. Without a terminal return None, which skips encrypted keys."""
+    """Return a callback that asks for one passphrase at a time.
+
+    Without a terminal return None, which skips encrypted keys.
+    """
     if not (sys.stdin.isatty() and has_terminal()):
         return None
     lock = asyncio.Lock()

@@ -39,7 +39,8 @@ class ProvisionBoard(ProgressBoard):
         self._width = max((len(clean(name)) for name in names), default=0)
 
     def on_progress(self, step: ProvisionStep) -> None:
-        text = f"{clean(step.name):10}  {_LABELS.get(step.state, '...'):8}  {clean(step.text, 300)}".rstrip()
+        label = _LABELS.get(step.state, "...")
+        text = f"{clean(step.name):10}  {label:8}  {clean(step.text, 300)}".rstrip()
         self._rows[step.node] = ProgressRow(step.node, text, _STYLES.get(step.state, ""))
         if not self.enabled and step.state is not StepState.RUNNING:
             self.note(f"{clean(step.node):{self._width}}  {text}")
@@ -50,7 +51,7 @@ class ProvisionBoard(ProgressBoard):
         self.update()
 
     def build_rows(self) -> list[ProgressRow]:
-        return sorted(self._rows.values(), key=lambda row: row.label in self._done)
+        return sorted(self._rows.values(), key=lambda row: row.label in self._done)  # finished nodes come last
 
     def build_footer(self) -> ProgressRow:
         return ProgressRow("", f"{len(self._done)} of {self._total} nodes")
@@ -60,21 +61,21 @@ def print_host_keys(keys: Sequence[PresentedHostKey]) -> None:
     """Print the fingerprints of unknown host keys for the user to verify."""
     output.note("unknown host keys; compare them with the fingerprints on each node's console")
     output.note("(`ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`):")
-    width = max(len(clean(key.node)) for key in keys)
+    node_width = max(len(clean(key.node)) for key in keys)
     address_width = max(len(clean(key.where)) for key in keys)
     for key in sorted(keys, key=lambda key: key.node):
-        output.note(
-            f"  {clean(key.node).ljust(width)}  {clean(key.where).ljust(address_width)}  {key.kind:8}  {key.fingerprint}"
-        )
+        node = clean(key.node).ljust(node_width)
+        address = clean(key.where).ljust(address_width)
+        output.note(f"  {node}  {address}  {key.kind:8}  {key.fingerprint}")
 
 
 def print_dry_run(outcomes: Mapping[str, ProvisionOutcome]) -> None:
     """Print the steps of a dry run."""
-    rows = [
-        (outcome.node, step.name, _LABELS.get(step.state, str(step.state)), step.text)
-        for outcome in outcomes.values()
-        for step in outcome.steps
-    ]
+    rows = []
+    for outcome in outcomes.values():
+        for step in outcome.steps:
+            label = _LABELS.get(step.state, str(step.state))
+            rows.append((outcome.node, step.name, label, step.text))
     output.table(("NODE", "STEP", "STATE", "DETAILS"), rows)
 
 
@@ -102,38 +103,41 @@ def print_summary(
 
 def print_json(outcomes: Mapping[str, ProvisionOutcome], started: float, seconds: float, *, dry_run: bool) -> None:
     """Print the result of `provision --json`."""
-    results = [
-        {
-            "node": outcome.node,
-            "status": outcome.status,
-            "seconds": round(outcome.seconds, 6),
-            "layer": outcome.layer,
-            "error": outcome.error or None,
-            "evidence": outcome.evidence or None,
-            "user": outcome.user or None,
-            "admin_user": outcome.admin_user or None,
-            "fingerprint": outcome.fingerprint or None,
-            "steps": [
-                {
-                    "name": step.name,
-                    "state": step.state,
-                    "text": step.text,
-                    "seconds": round(step.seconds, 6),
-                    "messages": list(step.messages),
-                }
-                for step in outcome.steps
-            ],
-        }
-        for outcome in outcomes.values()
-    ]
-    output.document(
-        {
-            "schema": 1,
-            "dry_run": dry_run,
-            "time": started,
-            "seconds": round(seconds, 6),
-            "results": results,
-            "losses": [asdict(loss) for outcome in outcomes.values() for loss in outcome.losses],
-        },
-        ascii_only=True,
-    )
+    losses = []
+    for outcome in outcomes.values():
+        losses += [asdict(loss) for loss in outcome.losses]
+    document = {
+        "schema": 1,
+        "dry_run": dry_run,
+        "time": started,
+        "seconds": round(seconds, 6),
+        "results": [_encode_outcome(outcome) for outcome in outcomes.values()],
+        "losses": losses,
+    }
+    output.document(document, ascii_only=True)
+
+
+def _encode_outcome(outcome: ProvisionOutcome) -> dict[str, object]:
+    """Return a node's entry in `provision --json`."""
+    return {
+        "node": outcome.node,
+        "status": outcome.status,
+        "seconds": round(outcome.seconds, 6),
+        "layer": outcome.layer,
+        "error": outcome.error or None,
+        "evidence": outcome.evidence or None,
+        "user": outcome.user or None,
+        "admin_user": outcome.admin_user or None,
+        "fingerprint": outcome.fingerprint or None,
+        "steps": [_encode_step(step) for step in outcome.steps],
+    }
+
+
+def _encode_step(step: ProvisionStep) -> dict[str, object]:
+    return {
+        "name": step.name,
+        "state": step.state,
+        "text": step.text,
+        "seconds": round(step.seconds, 6),
+        "messages": list(step.messages),
+    }

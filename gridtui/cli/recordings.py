@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..errors import StateError
-from ..model import Verdict, amounts
+from ..model import Reason, Verdict, amounts
 from . import output
 from .base import Body, CliContext, combine_options
 
@@ -48,16 +48,19 @@ def open_recording(context: CliContext, source: Path | None) -> Recording:
     """Open `source`, or the inventory's recording. Raises StateError."""
     from ..monitor.recorder import Recording
 
-    return Recording.open(find_recording(context) if source is None else source)
+    path = find_recording(context) if source is None else source
+    return Recording.open(path)
 
 
 def open_or_empty(context: CliContext, source: Path | None) -> Recording:
     """Like `open_recording`, but print a note and return an empty recording if the inventory has none."""
     from ..monitor.recorder import Recording
 
-    if source is None and (fleet := context.fleet(need_nodes=False)).live.recording is None:
-        output.note(f"{_NO_RECORDING}; {_HINT}")
-        return Recording.empty(fleet.nodes)
+    if source is None:
+        fleet = context.fleet(need_nodes=False)
+        if fleet.live.recording is None:
+            output.note(f"{_NO_RECORDING}; {_HINT}")
+            return Recording.empty(fleet.nodes)
     return open_recording(context, source)
 
 
@@ -77,34 +80,38 @@ def select_nodes(recording: Recording, where: str, exclude: str, when: float) ->
     from ..monitor.recorder import STEP
 
     inventory = inventories.from_nodes(recording.nodes.values())
-    wanted = inventories.combine_selections(where, exclude, inventory)
-    if not wanted.needs:
-        return list(wanted.resolve(inventory))
+    selection = inventories.combine_selections(where, exclude, inventory)
+    if not selection.needs:  # it depends on no measured values
+        return list(selection.resolve(inventory))
+
     when = min(when, recording.until)
-    if not all(segment.checked for segment in recording.list_segments(when, when, when)):
-        when -= STEP  # a monitor's last complete slot
+    was_recorded_by_checks = all(segment.checked for segment in recording.list_segments(when, when, when))
+    if not was_recorded_by_checks:
+        when -= STEP  # a monitor records in slots of time, so use its last complete one
     statuses = recording.at(when)
-    return list(wanted.resolve(inventory, statuses.__getitem__))
+    return list(selection.resolve(inventory, lambda name: statuses[name]))
 
 
 def encode_verdict(verdict: Verdict) -> dict[str, Any]:
+    """Return a node's recorded health state for JSON. Reasons that were not confirmed ("soft") are left out."""
     return {
         "state": verdict.state.name,
         "layer": verdict.layer,
         "since": verdict.since,
         "maintenance": verdict.maintenance,
-        **dict.fromkeys(("caused_by", "blamed"), verdict.blamed),
+        "caused_by": verdict.blamed,
+        "blamed": verdict.blamed,  # the older name
         "muted": str(verdict.mute.kind) if verdict.mute else None,
-        "reasons": [
-            {
-                "rule": reason.rule,
-                "object": reason.object,
-                "state": reason.state.name,
-                "text": reason.text,
-                "since": reason.since,
-                "value": reason.value,
-            }
-            for reason in verdict.reasons
-            if not reason.soft
-        ],
+        "reasons": [_encode_reason(reason) for reason in verdict.reasons if not reason.soft],
+    }
+
+
+def _encode_reason(reason: Reason) -> dict[str, Any]:
+    return {
+        "rule": reason.rule,
+        "object": reason.object,
+        "state": reason.state.name,
+        "text": reason.text,
+        "since": reason.since,
+        "value": reason.value,
     }

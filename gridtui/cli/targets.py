@@ -34,32 +34,54 @@ async def choose_nodes(fleet: FleetCore, where: str, exclude: str) -> list[str]:
 
 
 def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str], *, is_script: bool = False) -> None:
-    """Raise UsageError, with the corrected line, if a selection is among the `words` that end the command line."""
+    """Raise UsageError if the user has put a selection of nodes into the command that is to run on them.
+
+    `words` are that command, at the end of our command line, as in `gridtui exec uptime -w web1`. The error's hint has
+    the corrected line. After `--`, all words are accepted.
+    """
     from ..exec.misplaced import find_misplaced
 
     before = context.arguments[: len(context.arguments) - len(words)]
     if not words or before[-1:] == ["--"]:
         return
-    params = (param for param in click.get_current_context().command.params if isinstance(param, click.Option))
-    options = {name: not (param.is_flag or param.count) for param in params for name in param.opts}
-    correction = find_misplaced(words, fleet.inventory, {"-x": True, **options})
-    if correction:
-        corrected = shlex.join(
-            ["gridtui", *before, *correction.options, *["--"] * (not is_script), *correction.command]
-        )
-        escape = "your own -w before the script" if is_script else "`--` before the command"
-        meant = correction.options[1:] if correction.options[0] not in words else correction.options
-        raise UsageError(
-            f"`{shlex.join(meant)}` would be part of the command and select no nodes (if you mean that, put {escape})",
-            hint=f"fix: {corrected}",
-        )
+    correction = find_misplaced(words, fleet.inventory, _list_options())
+    if not correction:
+        return
+
+    separator = [] if is_script else ["--"]
+    corrected_line = shlex.join(["gridtui", *before, *correction.options, *separator, *correction.command])
+    # The correction may have added an option in front of a bare selection. Quote only what the user has typed.
+    was_option_added = correction.options[0] not in words
+    misplaced = shlex.join(correction.options[1:] if was_option_added else correction.options)
+    remedy = "your own -w before the script" if is_script else "`--` before the command"
+    raise UsageError(
+        f"`{misplaced}` would be part of the command and select no nodes (if you mean that, put {remedy})",
+        hint=f"fix: {corrected_line}",
+    )
+
+
+def _list_options() -> dict[str, bool]:
+    """Return the names of the running command's options, each with whether it takes a value."""
+    takes_value = {"-x": True}
+    for parameter in click.get_current_context().command.params:
+        if isinstance(parameter, click.Option):
+            for name in parameter.opts:
+                takes_value[name] = not (parameter.is_flag or parameter.count)
+    return takes_value
 
 
 def announce_nodes(fleet: FleetCore, names: Sequence[str], *, is_selected: bool) -> None:
-    """On a terminal, name the nodes of a change that has no selection."""
-    if not is_selected and sys.stderr.isatty():
-        whole = "all " * (1 < len(names) == len(fleet.nodes))
-        output.note(f"on {whole}{len(names)} node{'s' * (len(names) > 1)}: {fleet.fold(names)}")
+    """Name the nodes of a change on the terminal, unless the user has selected them (`is_selected`)."""
+    if is_selected or not sys.stderr.isatty():
+        return
+    count = len(names)
+    if count <= 1:
+        nodes = f"{count} node"
+    elif count == len(fleet.nodes):
+        nodes = f"all {count} nodes"
+    else:
+        nodes = f"{count} nodes"
+    output.note(f"on {nodes}: {fleet.fold(names)}")
 
 
 def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
@@ -73,7 +95,7 @@ def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_sel
 
 
 async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: FleetCore, stop: Stop, ask: bool) -> bool:
-    """Print what hardening takes away. With `ask` and a terminal, let the user decide."""
+    """Print what hardening takes away, and return whether to go on. With `ask` and a terminal, the user decides."""
     from ..playbooks.losses import format_losses
     from . import prompts
     from .progress import ProgressBoard
@@ -82,4 +104,6 @@ async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: FleetCore, st
         output.note(output.styled("what the nodes will lose:", "yellow", sys.stderr))
         for line in format_losses(losses, fleet.fold):
             output.note(f"  {line}")
-        return not (ask and prompts.has_terminal()) or await prompts.confirm_in_run("Continue?", stop)
+        if ask and prompts.has_terminal():
+            return await prompts.confirm_in_run("Continue?", stop)
+        return True

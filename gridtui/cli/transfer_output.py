@@ -11,6 +11,9 @@ from . import fixes, output
 from .base import CliContext
 from .progress import ProgressBoard, ProgressRow, format_bar, print_totals
 
+_MAX_ETA = 100 * 3600
+"""Seconds. A longer estimate of the remaining time is not shown."""
+
 
 class TransferBoard(ProgressBoard):
     """Shows a bar for each running transfer, and one for the total."""
@@ -42,28 +45,36 @@ class TransferBoard(ProgressBoard):
 
     def build_footer(self) -> ProgressRow | None:
         total = summary.sum_progress(self._progress, self._nodes)
-        return ProgressRow(f"{self._done}/{self._nodes}", _format_progress(total)) if self._nodes > 1 else None
+        if self._nodes <= 1:
+            return None
+        return ProgressRow(f"{self._done}/{self._nodes}", _format_progress(total))
 
 
 def _format_progress(progress: TransferProgress) -> str:
+    """Describe a transfer: what it waits for, or its bar, percentage, size, rate, remaining time and files."""
     if progress.stage is TransferStage.LOCKED:
         return "waiting for another transfer to the same destination"
     if progress.stage in (TransferStage.WAITING, TransferStage.CONNECTING):
         return progress.stage
     fraction = min(1.0, progress.bytes / progress.total) if progress.total else None
+    percent = "  ?%" if fraction is None else f"{fraction:4.0%}"
+    files = "1 file" if progress.files == 1 else f"{progress.files} files"
     parts = [
         format_bar(fraction or 0),
-        "  ?%" if fraction is None else f"{fraction:4.0%}",
+        percent,
         f"{size(progress.bytes):>8}",
         f"{size(progress.rate):>8}/s",
         _format_eta(progress.remaining),
-        f"{progress.files} file{'' if progress.files == 1 else 's'}",
+        files,
     ]
-    return "  ".join(parts) + (f"  from {progress.feeder}" if progress.feeder else "")
+    if progress.feeder:  # the node that passes the data on to this one
+        parts.append(f"from {progress.feeder}")
+    return "  ".join(parts)
 
 
 def _format_eta(seconds: float | None) -> str:
-    if seconds is None or seconds > 360_000:
+    """Format the remaining time as `1:02:03` or ` 2:03`, and as ` -:--` if it is unknown."""
+    if seconds is None or seconds > _MAX_ETA:
         return " -:--"
     minutes, rest = divmod(round(seconds), 60)
     hours, minutes = divmod(minutes, 60)
@@ -100,30 +111,32 @@ def print_fixes(context: CliContext, outcomes: Iterable[TransferResult], fold: F
         output.note(clean(f"fix: {command}"))
 
 
+def _encode_result(result: TransferResult) -> dict[str, object]:
+    """Return a node's entry in the JSON document."""
+    return {
+        "node": result.node,
+        "status": result.status,
+        "exit": result.exit,
+        "stdout": "",
+        "stderr": "".join(f"{line}\n" for line in result.stderr),
+        "seconds": round(result.seconds, 6),
+        "layer": result.layer,
+        "error": result.error or None,
+        "warning": result.warning or None,
+        "bytes": result.bytes,
+        "size": result.size,
+        "literal": result.literal,
+        "files": result.files,
+        "deleted": result.deleted,
+        "via": result.via,
+        "feeder": result.feeder or None,
+        "changes": list(result.changes),
+    }
+
+
 def print_json(plan: TransferPlan, outcomes: Mapping[str, TransferResult], started: float, seconds: float) -> None:
     """Print the result of `--json`: the fields of `exec --json`, plus transfer statistics."""
-    results = [
-        {
-            "node": result.node,
-            "status": result.status,
-            "exit": result.exit,
-            "stdout": "",
-            "stderr": "".join(f"{line}\n" for line in result.stderr),
-            "seconds": round(result.seconds, 6),
-            "layer": result.layer,
-            "error": result.error or None,
-            "warning": result.warning or None,
-            "bytes": result.bytes,
-            "size": result.size,
-            "literal": result.literal,
-            "files": result.files,
-            "deleted": result.deleted,
-            "via": result.via,
-            "feeder": result.feeder or None,
-            "changes": list(result.changes),
-        }
-        for result in outcomes.values()
-    ]
+    results = [_encode_result(result) for result in outcomes.values()]
     output.document(
         {
             "schema": 1,
