@@ -1,7 +1,10 @@
-"""Decide which job runs on which node, and explain why. No I/O and no clock: callers pass in node states and the time.
+"""Decide which job runs on which node, and explain why.
 
-offers = [build_offer(fleet.status(name), ground=engine.ground(name), now=now) for name in fleet.nodes]
-placements = planner.plan(lots, offers, match, usage, now)  # reuse one Planner: it remembers reservations
+This package does no I/O and reads no clock. Callers pass in the time, and an *offer* for each node, which says what
+the node has free:
+
+    offers = [build_offer(fleet.status(name), capabilities=engine.capabilities(name), now=now) for name in fleet.nodes]
+    placements = planner.plan(ready, offers, match, usage, now)  # reuse one Planner: it remembers reservations
 """
 
 from ..._base.compat import install_aliases

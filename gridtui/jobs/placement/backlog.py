@@ -1,4 +1,9 @@
-"""Divide waiting jobs among nodes that will start them by themselves, in proportion to how many each can run at once."""
+"""Divide waiting jobs among nodes that will start them by themselves.
+
+A node's *backlog* is the list of jobs that it starts without a dispatcher. Each node gets jobs in proportion to its
+*lanes*. A lane is the room for one such job, so a node with four lanes runs four at once. An *offer* says what a node
+has free.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +21,9 @@ from .rules import after_reserving, array_allowance, choose_gpus, find_obstacles
 MAX_BACKLOG = 1000
 """Jobs per node."""
 
+_Lanes = list[tuple[int, ...]]
+"""The lanes of one node, each as the numbers of the GPUs that a job there uses."""
+
 
 def plan_backlog(
     ready: Sequence[ReadyJobs],
@@ -24,83 +32,127 @@ def plan_backlog(
     now: float,
     waiting: Iterable[StartRequest] = (),
 ) -> tuple[list[Placement], dict[int, str | None]]:
-    """Return placements in the order of their start, and by submission why jobs remain.
+    """Choose a node's backlog for each ready job. `waiting` has the jobs that are in backlogs already.
 
-    `waiting` is in the backlogs already. The reason is None if none of the offers can run the jobs alone.
+    Returns the placements in the order of their start, and by submission number why jobs remain. That reason is None
+    if none of the nodes can run the jobs alone.
     """
-    placements: list[Placement] = []
+    backlogs = _Backlogs(offers, waiting)
     reasons: dict[int, str | None] = {}
-    counts = Counter[str]()
-    work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
-    known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
-    by_name = {offer.node: offer for offer in offers}
-    for request in waiting:
-        offer = by_name.get(request.node)
-        if offer:
-            counts[request.node] += 1
-            work[request.node] += max(
-                request.spec.needs.cpus / (offer.cpus or 1), len(request.gpus) / (len(offer.gpus) or 1)
-            )
+    lanes_by_kind: dict[object, dict[str, _Lanes]] = {}
     for submission in sorted(ready, key=lambda other: (-other.priority, other.submitted, other.number)):
         spec = submission.spec
         number = submission.number
-        reason = find_central_option(spec)
-        if reason:
-            reasons[number] = f"the nodes cannot apply {reason} by themselves"
+        option = find_central_option(spec)
+        if option:
+            reasons[number] = f"the nodes cannot apply {option} by themselves"
             continue
+
         kind = (spec.needs, spec.sandbox, spec.where, spec.idle is None)
-        if kind not in known:
+        if kind not in lanes_by_kind:
             names = match(spec.where)
-            known[kind] = {offer.node: _list_lanes(spec, offer, now) for offer in offers if offer.node in names}
-        lanes = {name: own for name, own in known[kind].items() if own}
-        heap = [(work[name] + 1 / len(own), name) for name, own in lanes.items() if counts[name] < MAX_BACKLOG]
-        heapify(heap)
-        if 0 <= (allowed := array_allowance(submission)) < len(submission.ready):
+            lanes_by_kind[kind] = {offer.node: _list_lanes(spec, offer, now) for offer in offers if offer.node in names}
+        lanes_by_node = {name: lanes for name, lanes in lanes_by_kind[kind].items() if lanes}
+
+        indices = submission.ready
+        allowance = array_allowance(submission)  # -1 means no limit
+        if 0 <= allowance < len(indices):
             reasons[number] = "the nodes cannot apply --at-once by themselves"
-        for index in submission.ready[:allowed] if allowed >= 0 else submission.ready:
+            indices = indices[:allowance]
+        has_added_all = backlogs.add(submission, indices, lanes_by_node)
+        if not has_added_all:
+            reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes_by_node else None
+    return backlogs.placements, reasons
+
+
+class _Backlogs:
+    """The backlogs of all nodes, while jobs are divided among them."""
+
+    def __init__(self, offers: Sequence[NodeOffer], waiting: Iterable[StartRequest]) -> None:
+        self.placements: list[Placement] = []
+        self._offers = {offer.node: offer for offer in offers}
+        self._counts = Counter[str]()
+        """The number of jobs in each node's backlog."""
+        self._work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
+        """How much each node has to do. Jobs that fill the whole node once count as 1."""
+        for request in waiting:
+            offer = self._offers.get(request.node)
+            if offer:
+                part_of_cpus = request.spec.needs.cpus / (offer.cpus or 1)
+                part_of_gpus = len(request.gpus) / (len(offer.gpus) or 1)
+                self._counts[request.node] += 1
+                self._work[request.node] += max(part_of_cpus, part_of_gpus)
+
+    def add(self, submission: ReadyJobs, indices: Sequence[int | None], lanes_by_node: dict[str, _Lanes]) -> bool:
+        """Give each job to the node that then has the least work. Returns whether there was room for all."""
+        sandbox = submission.spec.sandbox
+        counts = self._counts
+        work = self._work
+        # Each entry has the work that a node would have with one more job, and the node's name.
+        heap = [
+            (work[name] + 1 / len(lanes), name) for name, lanes in lanes_by_node.items() if counts[name] < MAX_BACKLOG
+        ]
+        heapify(heap)
+        for index in indices:
             if not heap:
-                reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes else None
-                break
-            work[heap[0][1]], name = heap[0]
-            level = choose_level(spec.sandbox, by_name[name].levels)
-            limits = by_name[name].limits
+                return False
+            new_work, name = heap[0]
+            offer = self._offers[name]
+            lanes = lanes_by_node[name]
+            level = choose_level(sandbox, offer.levels)
             assert level is not None
-            gpus = lanes[name][counts[name] % len(lanes[name])]
-            placements.append(
-                Placement(JobId(number, index), name, level, gpus, limits and limits.for_sandbox(spec.sandbox))
-            )
+            gpus = lanes[counts[name] % len(lanes)]
+            limits = offer.limits.for_sandbox(sandbox) if offer.limits else None
+            self.placements.append(Placement(JobId(submission.number, index), name, level, gpus, limits))
+
+            work[name] = new_work
             counts[name] += 1
             if counts[name] < MAX_BACKLOG:
-                heapreplace(heap, (work[name] + 1 / len(lanes[name]), name))
+                heapreplace(heap, (new_work + 1 / len(lanes), name))
             else:
                 heappop(heap)
-    return placements, reasons
+        return True
 
 
 def find_central_option(spec: Spec) -> str:
-    """Return an option that needs a dispatcher, or ""."""
-    uses = (("--nodes", spec.nodes > 1), ("--mpi", spec.mpi), ("--verify", spec.verify), ("--licence", spec.licences))
-    others = (("--secret", spec.secrets or spec.secret_files), ("--user", spec.user), ("--tty", uses_terminal(spec)))
-    return next((option for option, is_used in (*uses, *others) if is_used), "")
-
-
-def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...]]:
-    """Return the GPUs of each job that fits on the node once it is empty. The node itself waits for owners, load and other users."""
-    if spec.idle and offer.owner.word:
-        return []
-    memory = min(filter(None, (offer.memory, offer.policy.memory if offer.policy else 0)), default=None)
-    gpus = tuple(replace(gpu, free=gpu.memory) if gpu.taken else gpu for gpu in offer.gpus)
-    offer = replace(
-        without_own_jobs(replace(offer, gpus=gpus)),
-        load=0.0,
-        reserved=(),
-        memory_free=memory,
+    """Return the first of the job's options that needs a dispatcher, or "" if a node can run the job alone."""
+    options = (
+        ("--nodes", spec.nodes > 1),
+        ("--mpi", spec.mpi),
+        ("--verify", spec.verify),
+        ("--licence", spec.licences),
+        ("--secret", spec.secrets or spec.secret_files),
+        ("--user", spec.user),
+        ("--tty", uses_terminal(spec)),
     )
-    if offer.closure is Closure.OUTSIDE_HOURS:
-        offer = replace(offer, closed="", closure=None)
+    for option, is_used in options:
+        if is_used:
+            return option
+    return ""
+
+
+def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> _Lanes:
+    """Return one lane for each such job that fits on the node once it is empty."""
+    owner_refuses_idle_jobs = offer.owner.word
+    if spec.idle and owner_refuses_idle_jobs:
+        return []
+
+    offer = _assume_empty(offer)
     spec = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0))
-    lanes = list[tuple[int, ...]]()
-    while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, True, now):
+    lanes: _Lanes = []
+    while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, matches=True, now=now):
         lanes.append(choose_gpus(spec.needs, offer.gpus) or ())
         offer = after_reserving(offer, spec.needs)
     return lanes
+
+
+def _assume_empty(offer: NodeOffer) -> NodeOffer:
+    """Return the offer without any jobs, load or closing hours. The node itself waits until these are over."""
+    allowed_memory = offer.policy.memory if offer.policy else 0
+    memory_limits = [limit for limit in (offer.memory, allowed_memory) if limit]
+    gpus = tuple(replace(gpu, free=gpu.memory) if gpu.taken else gpu for gpu in offer.gpus)
+    offer = without_own_jobs(replace(offer, gpus=gpus))
+    offer = replace(offer, load=0.0, reserved=(), memory_free=min(memory_limits, default=None))
+    if offer.closure is Closure.OUTSIDE_HOURS:
+        offer = replace(offer, closed="", closure=None)
+    return offer

@@ -1,10 +1,15 @@
-"""Explain placement decisions, by applying the planner's rules to one node at a time."""
+"""Explain placement decisions, by applying the planner's rules to one node at a time.
+
+An *offer* says what a node has free; a *closed* node accepts no jobs. An *obstacle* is a text that says why a job
+cannot start on a node. A *submission* is one job or an array of jobs. The *voters* of a job with `--verify` are the
+owners whose nodes have computed its result already.
+"""
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple
 
@@ -29,6 +34,7 @@ from .rules import (
 )
 
 Answer = Literal["chosen", "could", "no"]
+"""Whether a node gets the job, could run it too, or cannot run it."""
 _VOTED = "its owner has already computed a result"
 UNSEEN_IF_READ_ONLY = "read-only mode does not see sandboxes, owners' rules, or what other users' jobs reserve"
 
@@ -65,89 +71,122 @@ def explain(
     *,
     is_read_only: bool = False,
 ) -> list[NodeExplanation]:
-    """Return one explanation per node, by score and then name.
+    """Explain for each node whether it can run a job. The result is sorted by score, and then by name.
 
-    `index` is the array element; `kept` has reservations by node.
-    Read-only mode contacts no runner, so it judges the nodes by their samples alone, and says so.
+    `index` is the job's element of an array. `kept` has the reservations by node. `knows_caches` says whether the
+    offers list the cached inputs. Read-only mode contacts no runner, so it judges the nodes by their samples alone,
+    and says so.
     """
-    names = frozenset(match(submission.spec.where)) if submission.spec.where else None
-    if is_read_only:
-        offers = [_assume_open(offer) for offer in offers]
-    else:
-        offers = [offer if names is None or offer.node in names else _assume_open(offer) for offer in offers]
-    failed = submission.avoid.get(index, frozenset())
-    obstacles = {
-        offer.node: find_obstacles(submission.spec, offer, names is None or offer.node in names, now)
-        for offer in offers
-    }
+    spec = submission.spec
+    offers = list(offers)
+    selected = frozenset(match(spec.where) if spec.where else [offer.node for offer in offers])
+    offers = [_assume_open(offer) if is_read_only or offer.node not in selected else offer for offer in offers]
+    failed_on = submission.avoid.get(index, frozenset())
     voters = submission.voters.get(index, frozenset())
-    for offer in offers:
-        if offer.owned_by in voters:
-            obstacles[offer.node].insert(0, _VOTED)
-    # After a failure a job waits for other nodes, even full ones, if any are suitable.
-    elsewhere = (
-        bool(failed)
-        and submission.spec.nodes == 1
-        and any(
-            not find_obstacles(submission.spec, without_own_jobs(offer), names is None or offer.node in names, now)
-            for offer in offers
-            if offer.node not in failed and offer.owned_by not in voters
-        )
-    )
+    avoids_failed_nodes = _has_alternative(spec, offers, selected, failed_on, voters, now)
+
     explanations = []
     for offer in offers:
-        reason = obstacles[offer.node]
-        if offer.node in failed and not reason and elsewhere:
-            reason = ["an earlier attempt failed there"]
-        reservation = kept.get(offer.node)
-        if reservation:
-            if reservation.number == submission.number:
-                reason = ["reserved for this job", *reason] if reason else []
-            elif not reason and find_obstacles(submission.spec, after_reserving(offer, reservation.needs), True, now):
-                reason = [f"reserved for job {reservation.number}"]
-        if reason:
-            text = "; ".join(reason)
-        elif is_read_only:
-            observed = replace(offer, levels=frozenset())
-            text = f"{_describe_fit(submission, observed, inputs, knows_caches)}; {UNSEEN_IF_READ_ONLY}"
+        is_selected = offer.node in selected
+        obstacles = find_obstacles(spec, offer, is_selected, now)
+        if offer.owned_by in voters:
+            obstacles.insert(0, _VOTED)
+        if not obstacles and avoids_failed_nodes and offer.node in failed_on:
+            obstacles = ["an earlier attempt failed there"]
+        if offer.node in kept:
+            obstacles = _add_reservation(obstacles, kept[offer.node], submission, offer, now)
+
+        if obstacles:
+            explanation = NodeExplanation(offer.node, "no", 0.0, "; ".join(obstacles), _is_selected=is_selected)
         else:
-            text = _describe_fit(submission, offer, inputs, knows_caches)
-        text += f"; policy: {offer.policy}" if offer.policy else ""
-        answer: Answer = "no" if reason else "could"
-        score = 0.0 if reason else _score(submission, offer, inputs)
-        is_selected = names is None or offer.node in names
-        explanations.append(NodeExplanation(offer.node, answer, score, text, _is_selected=is_selected))
+            explanation = _explain_fit(submission, offer, inputs, knows_caches, is_read_only)
+        if offer.policy:
+            explanation = replace(explanation, reason=f"{explanation.reason}; policy: {offer.policy}")
+        explanations.append(explanation)
+
     explanations.sort(key=lambda explanation: (-explanation.score, explanation.node))
-    if submission.spec.nodes > 1:
-        return _explain_ranks(explanations, {offer.node: offer for offer in offers}, submission.spec.nodes, failed)
+    if spec.nodes > 1:
+        return _explain_ranks(explanations, {offer.node: offer for offer in offers}, spec.nodes, failed_on)
     if explanations and explanations[0].answer == "could":
-        first = explanations[0]
-        explanations[0] = NodeExplanation(first.node, "chosen", first.score, first.reason)
+        explanations[0] = replace(explanations[0], answer="chosen")
     return explanations
+
+
+def _has_alternative(
+    spec: Spec,
+    offers: Iterable[NodeOffer],
+    selected: Collection[str],
+    failed_on: Collection[str],
+    voters: Collection[str],
+    now: float,
+) -> bool:
+    """Whether a job that has failed on some nodes could run on another. It then waits for that one, even if full."""
+    if not failed_on or spec.nodes != 1:
+        return False
+    others = (offer for offer in offers if offer.node not in failed_on and offer.owned_by not in voters)
+    return any(not find_obstacles(spec, without_own_jobs(offer), offer.node in selected, now) for offer in others)
+
+
+def _add_reservation(
+    obstacles: list[str], reservation: NodeReservation, submission: ReadyJobs, offer: NodeOffer, now: float
+) -> list[str]:
+    """Return the obstacles of a reserved node. They mention the reservation if it matters to this submission."""
+    if reservation.number == submission.number:
+        return ["reserved for this job", *obstacles] if obstacles else []
+    if obstacles:
+        return obstacles
+    unreserved_part = after_reserving(offer, reservation.needs)
+    if find_obstacles(submission.spec, unreserved_part, matches=True, now=now):
+        return [f"reserved for job {reservation.number}"]
+    return []
+
+
+def _explain_fit(
+    submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, knows_caches: bool, is_read_only: bool
+) -> NodeExplanation:
+    """Return the explanation for a node that could run the job."""
+    if is_read_only:
+        observed = replace(offer, levels=frozenset())  # its sandbox levels were only assumed
+        description = _describe_fit(submission, observed, inputs, knows_caches)
+        description += f"; {UNSEEN_IF_READ_ONLY}"
+    else:
+        description = _describe_fit(submission, offer, inputs, knows_caches)
+    return NodeExplanation(offer.node, "could", _score(submission, offer, inputs), description)
 
 
 def _explain_ranks(
     explanations: Sequence[NodeExplanation], offers: Mapping[str, NodeOffer], count: int, avoided: frozenset[str]
 ) -> list[NodeExplanation]:
+    """Adapt the explanations of single nodes to a job that needs `count` nodes. The chosen nodes come first."""
     fitting = [offers[explanation.node] for explanation in explanations if explanation.answer != "no"]
-    chosen = choose_close(fitting, count, avoided)[0] if len(fitting) >= count else []
+    chosen: list[NodeOffer] = []
+    if len(fitting) >= count:
+        chosen, _ = choose_close(fitting, count, avoided)
 
-    def extend(own: NodeExplanation) -> NodeExplanation:
-        if own.answer == "no":
-            return own
+    def adapt(explanation: NodeExplanation) -> NodeExplanation:
+        if explanation.answer == "no":
+            return explanation
         if not chosen:
-            return replace(
-                own, answer="no", score=0.0, reason=f"only {len(fitting)} of {count} nodes are free; {own.reason}"
-            )
-        offer = offers[own.node]
-        seconds, is_measured, name = max(
-            (*find_latency(offer, other), other.node) for other in chosen if other is not offer
+            reason = f"only {len(fitting)} of {count} nodes are free; {explanation.reason}"
+            return replace(explanation, answer="no", score=0.0, reason=reason)
+        offer = offers[explanation.node]
+        is_chosen = any(other is offer for other in chosen)
+        latency = _describe_slowest_link(offer, chosen)
+        return replace(
+            explanation, answer="chosen" if is_chosen else "could", reason=f"{explanation.reason}, {latency}"
         )
-        text = f"{'' if is_measured else 'an estimated '}{seconds * 1000:.1f} ms to {name}"
-        text = f"{own.reason}, {f'cannot reach {name}' if math.isinf(seconds) else text}"
-        return replace(own, answer="chosen" if any(other is offer for other in chosen) else "could", reason=text)
 
-    return sorted(map(extend, explanations), key=lambda explanation: explanation.answer != "chosen")
+    return sorted(map(adapt, explanations), key=lambda explanation: explanation.answer != "chosen")
+
+
+def _describe_slowest_link(offer: NodeOffer, group: Sequence[NodeOffer]) -> str:
+    """Describe the latency from a node to the farthest other node of a group: `0.4 ms to node2`."""
+    links = [(find_latency(offer, other), other.node) for other in group if other is not offer]
+    (seconds, is_measured), name = max(links)
+    if math.isinf(seconds):
+        return f"cannot reach {name}"
+    text = f"{seconds * 1000:.1f} ms to {name}"
+    return text if is_measured else f"an estimated {text}"
 
 
 class _WaitCause(NamedTuple):
@@ -157,6 +196,10 @@ class _WaitCause(NamedTuple):
     many: str
     detail: str = ""
     help: str = ""
+
+
+_NodesWithCause = list[tuple[str, _WaitCause]]
+"""Nodes that keep a job out for the same kind of cause: the name of each, and its exact cause."""
 
 
 _CLOSED_HINTS = {
@@ -169,43 +212,61 @@ _CLOSED_HINTS = {
 """The word and the hint for each state in which a node accepts no jobs."""
 _MAX_DETAIL = 120
 """Characters of an error to show."""
+_MAX_CAUSES = 3
+"""Causes to show in one line."""
+_END_OF_FIRST_CLAUSE = "; |: |, | [(]"
+"""A regular expression for a semicolon, colon, comma or opening parenthesis between words."""
 _SLOTS_HINT = "gridtui_slots in the inventory sets the CPUs for jobs"
 
 
 def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher, now: float) -> str:
-    """Explain in one line why none of a submission's jobs starts: causes (available nodes first), then a hint."""
+    """Explain in one line why none of a submission's jobs starts."""
     spec = submission.spec
-    matching = ""
     if not offers:
         return "the inventory has no nodes"
     if spec.where:
-        names = frozenset(match(spec.where))
-        matching = f" that matches `{spec.where}`"
-        offers = [offer for offer in offers if offer.node in names]
+        selected = frozenset(match(spec.where))
+        offers = [offer for offer in offers if offer.node in selected]
         if not offers:
             return f"no node matches `{spec.where}`"
-    if spec.idle is not None and (reason := hours_obstacle(spec.idle, now)):
-        return reason
+    if spec.idle is not None:
+        reason = hours_obstacle(spec.idle, now)
+        if reason:
+            return reason
     offers = [_assume_open(offer) if is_too_small(spec.needs, offer) else offer for offer in offers]
-    reason = _too_large(spec.needs, offers, matching)
-    if reason:
-        return reason
-    groups: dict[tuple[bool, str], list[tuple[str, _WaitCause]]] = {}
-    free = 0
+    return _too_large(spec, offers) or _list_causes(submission, offers, now)
+
+
+def _list_causes(submission: ReadyJobs, offers: Sequence[NodeOffer], now: float) -> str:
+    """Describe the main causes that keep the jobs off these nodes, and end with a hint for the first cause."""
+    wanted_nodes = submission.spec.nodes
+    free_nodes = 0
+    groups: dict[tuple[bool, str], _NodesWithCause] = {}
     for offer in offers:
         cause = _find_cause(submission, offer, now)
         if cause is not None:
             groups.setdefault((bool(offer.closed), cause.many), []).append((offer.node, cause))
-        elif (free := free + 1) >= spec.nodes:
+            continue
+        free_nodes += 1
+        if free_nodes >= wanted_nodes:
             return "other jobs are ahead in the queue"
-    order = sorted(groups, key=lambda key: (key[0], -len(groups[key]), key[1]))
-    parts = [f"needs {spec.nodes} nodes, {free} free"] * (spec.nodes > 1) + [
-        _summarise(groups[key]) for key in order[:3]
-    ]
-    if len(order) > 3:
-        parts.append(f"{len(order) - 3} other reasons")
-    if order and (hint := groups[order[0]][0][1].help):
-        parts.append(hint)
+
+    def rank(key: tuple[bool, str]) -> tuple[bool, int, str]:
+        """Sort open nodes before closed ones, and then frequent causes first."""
+        is_closed, text = key
+        return is_closed, -len(groups[key]), text
+
+    ranked = [groups[key] for key in sorted(groups, key=rank)]
+    parts = []
+    if wanted_nodes > 1:
+        parts.append(f"needs {wanted_nodes} nodes, {free_nodes} free")
+    parts += [_summarise(group) for group in ranked[:_MAX_CAUSES]]
+    if len(ranked) > _MAX_CAUSES:
+        parts.append(f"{len(ranked) - _MAX_CAUSES} other reasons")
+    if ranked:
+        _, main_cause = ranked[0][0]
+        if main_cause.help:
+            parts.append(main_cause.help)
     return "; ".join(parts)
 
 
@@ -218,51 +279,74 @@ def awaits_first_check(spec: Spec, offers: Iterable[NodeOffer], match: NodeMatch
 
 
 def _assume_open(offer: NodeOffer) -> NodeOffer:
-    """A node that a job does not select or fit is never contacted for it, so that is the reason to report."""
-    if offer.closure is not Closure.NOT_CONTACTED or (offer.slots and not offer.cpus):
+    """Treat a node that has not been contacted as open, with all sandbox levels.
+
+    A node that a job does not select or fit is never contacted for it. The explanation should give that reason, and
+    not say that the node is still being checked.
+    """
+    has_zero_slots = offer.slots and not offer.cpus
+    if offer.closure is not Closure.NOT_CONTACTED or has_zero_slots:
         return offer
     return replace(offer, closed="", closure=None, levels=frozenset(SandboxLevel))
 
 
-def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
-    """Return a reason if the job is known to exceed the total resources of every node."""
+def _too_large(spec: Spec, offers: Sequence[NodeOffer]) -> str:
+    """Return a reason if the job is known to exceed the total resources of every node, or else ""."""
+    needs = spec.needs
+    no_node_has = f"no node that matches `{spec.where}` has" if spec.where else "no node has"
 
-    def insufficient(requested: float, amounts: Iterable[float | None]) -> float | None:
-        """Return the largest amount if it is insufficient."""
-        known = list(amounts)
-        largest = max((amount for amount in known if amount is not None), default=0.0)
-        return largest if None not in known and requested > largest + EPSILON else None
-
-    none = f"no node{matching} has"
-    cpus = insufficient(needs.cpus, (offer.cpus or None for offer in offers))
+    cpus = _largest_if_too_small(needs.cpus, [offer.cpus or None for offer in offers])
     if cpus is not None:
         hint = f"; {_SLOTS_HINT}" if any(offer.slots for offer in offers) else ""
-        return f"{none} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(cpus)}{hint}"
-    memory = insufficient(needs.memory, (offer.memory for offer in offers))
+        return f"{no_node_has} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(cpus)}{hint}"
+
+    memory = _largest_if_too_small(needs.memory, [offer.memory for offer in offers])
     if memory is not None:
-        return f"{none} {size(needs.memory)} of memory; the largest has {size(memory)}"
-    gpus = insufficient(needs.gpus, (count_gpus(needs, offer) or (None if offer.closed else 0) for offer in offers))
-    if gpus is not None and needs.gpu_id:
-        return f"{none} the GPU {needs.gpu_id}"
-    if gpus == 0 and any(offer.gpus for offer in offers):
-        return f"{none} a GPU other than an integrated one, which needs --gpu-id"
-    if gpus is not None:
-        return f"{none} {needs.gpus} GPUs; the largest has {gpus:.0f}" if gpus else f"{none} a GPU"
-    return ""
+        return f"{no_node_has} {size(needs.memory)} of memory; the largest has {size(memory)}"
+
+    gpus = _largest_if_too_small(needs.gpus, [_count_known_gpus(needs, offer) for offer in offers])
+    if gpus is None:
+        return ""
+    if needs.gpu_id:
+        return f"{no_node_has} the GPU {needs.gpu_id}"
+    if gpus:
+        return f"{no_node_has} {needs.gpus} GPUs; the largest has {gpus:.0f}"
+    if any(offer.gpus for offer in offers):
+        return f"{no_node_has} a GPU other than an integrated one, which needs --gpu-id"
+    return f"{no_node_has} a GPU"
+
+
+def _largest_if_too_small(requested: float, amounts: Sequence[float | None]) -> float | None:
+    """Return the largest amount if it is less than `requested`. Returns None if it is enough, or if one is unknown."""
+    if None in amounts:
+        return None
+    largest = max((amount for amount in amounts if amount is not None), default=0.0)
+    return largest if requested > largest + EPSILON else None
+
+
+def _count_known_gpus(needs: Needs, offer: NodeOffer) -> float | None:
+    """Count the cards that the job asks for. Returns None for a closed node that shows none, as it may have some."""
+    count = count_gpus(needs, offer)
+    if count == 0 and offer.closed:
+        return None
+    return count
 
 
 def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCause | None:
     """Return why the submission cannot run on the node now, or None if it can."""
-    needs = submission.spec.needs
-    if submission.voters and all(offer.owned_by in submission.voters.get(index, ()) for index in submission.ready):
+    spec = submission.spec
+    voters = submission.voters
+    if voters and all(offer.owned_by in voters.get(index, ()) for index in submission.ready):
         return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
-    obstacles = find_obstacles(submission.spec, offer, True, now)
+
+    obstacles = find_obstacles(spec, offer, matches=True, now=now)
     if not obstacles:
-        if submission.spec.nodes > 1 or any(
-            offer.node not in submission.avoid.get(index, ()) for index in submission.ready
-        ):
+        if spec.nodes > 1:
             return None
-        return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
+        if all(offer.node in submission.avoid.get(index, ()) for index in submission.ready):
+            return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
+        return None
+
     if offer.is_pending:
         if offer.slots and not offer.cpus:
             return _WaitCause("gridtui_slots is 0 on {}", "gridtui_slots is 0 on {}")
@@ -271,95 +355,119 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
         state, hint = _CLOSED_HINTS[offer.closure]
         detail = offer.closed.removeprefix(state).removeprefix(": ")  # say the state only once
         return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, hint)
-    if offer.closed or choose_level(submission.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
+    if offer.closed or choose_level(spec.sandbox, offer.levels) is None or exceeded_limits(spec.needs, offer):
         return _generic_cause(obstacles[0])
-    if offer.cpus_open + EPSILON < needs.cpus <= offer.cpus + EPSILON:
-        unplaced = offer.cpus - offer.cpus_placed
-        if needs.cpus <= unplaced + EPSILON:
-            if needs.cpus > unplaced - offer.cpus_reserved + EPSILON:
-                users = format_users(reservation for reservation in offer.reserved if reservation.cpus)
-                reserved = f"{format_cpus(offer.cpus_reserved)} of {format_cpus(offer.cpus)}"
-                return _WaitCause(
-                    f"jobs of {users} hold {reserved} cpus on {{}}", "jobs of other users hold the cpus of {}"
-                )
-            return _WaitCause(
-                f"background load {format_cpus(round(offer.load, 1))} on {{}}",
-                "background load on {}",
-                help=_SLOTS_HINT,
-            )
-        placed = f"{format_cpus(offer.cpus_placed)} of {format_cpus(offer.cpus)}"
-        return _WaitCause(f"jobs hold {placed} cpus on {{}}", "jobs hold the cpus of {}")
-    whole = offer.memory
+    return (
+        _find_cpu_cause(spec.needs.cpus, offer)
+        or _find_memory_cause(spec.needs.memory, offer)
+        or _generic_cause(obstacles[0])
+    )
+
+
+def _find_cpu_cause(requested: float, offer: NodeOffer) -> _WaitCause | None:
+    """Return who uses the CPUs that a job needs. Returns None if enough are free, or if the node is too small."""
+    if not offer.cpus_open + EPSILON < requested <= offer.cpus + EPSILON:
+        return None
+    total = format_cpus(offer.cpus)
+    unplaced = offer.cpus - offer.cpus_placed
+    if requested > unplaced + EPSILON:
+        placed = format_cpus(offer.cpus_placed)
+        return _WaitCause(f"jobs hold {placed} of {total} cpus on {{}}", "jobs hold the cpus of {}")
+    if requested > unplaced - offer.cpus_reserved + EPSILON:
+        users = format_users(reservation for reservation in offer.reserved if reservation.cpus)
+        reserved = format_cpus(offer.cpus_reserved)
+        return _WaitCause(
+            f"jobs of {users} hold {reserved} of {total} cpus on {{}}", "jobs of other users hold the cpus of {}"
+        )
+    load = format_cpus(round(offer.load, 1))
+    return _WaitCause(f"background load {load} on {{}}", "background load on {}", help=_SLOTS_HINT)
+
+
+def _find_memory_cause(requested: int, offer: NodeOffer) -> _WaitCause | None:
+    """Return who uses the memory that a job needs. Returns None if enough is free, or if the node is too small."""
+    total = offer.memory
     free = offer.memory_free
-    if whole is not None and free is not None and free < needs.memory <= whole:
-        ours = offer.memory_placed
-        if needs.memory <= free + ours:
-            return _WaitCause(
-                f"jobs hold {size(ours)} of {size(whole)} of memory on {{}}", "jobs hold the memory of {}"
-            )
-        others = sum(reservation.memory for reservation in offer.reserved)
-        if needs.memory <= free + ours + others:
-            users = format_users(reservation for reservation in offer.reserved if reservation.memory)
-            have = f"hold {size(others)} of {size(whole)} of memory"
-            return _WaitCause(f"jobs of {users} {have} on {{}}", "jobs of other users hold the memory of {}")
-        used = f"{size(whole - free - ours)} of {size(whole)}"
-        return _WaitCause(f"other programs use {used} of memory on {{}}", "other programs use the memory of {}")
-    return _generic_cause(obstacles[0])
+    if total is None or free is None or not free < requested <= total:
+        return None
+    placed = offer.memory_placed
+    if requested <= free + placed:
+        return _WaitCause(f"jobs hold {size(placed)} of {size(total)} of memory on {{}}", "jobs hold the memory of {}")
+    reserved = sum(reservation.memory for reservation in offer.reserved)
+    if requested <= free + placed + reserved:
+        users = format_users(reservation for reservation in offer.reserved if reservation.memory)
+        return _WaitCause(
+            f"jobs of {users} hold {size(reserved)} of {size(total)} of memory on {{}}",
+            "jobs of other users hold the memory of {}",
+        )
+    used = total - free - placed
+    return _WaitCause(
+        f"other programs use {size(used)} of {size(total)} of memory on {{}}", "other programs use the memory of {}"
+    )
 
 
-def _generic_cause(reason: str) -> _WaitCause:
-    """Wrap an obstacle. The plural form omits node-specific numbers."""
-    return _WaitCause(f"{reason} ({{}})", f"{re.split('; |: |, | [(]', reason)[0]} ({{}})")
+def _generic_cause(obstacle: str) -> _WaitCause:
+    """Turn an obstacle into a cause. For many nodes it keeps only the first clause, without one node's numbers."""
+    first_clause = re.split(_END_OF_FIRST_CLAUSE, obstacle)[0]
+    return _WaitCause(f"{obstacle} ({{}})", f"{first_clause} ({{}})")
 
 
-def _summarise(causes: Sequence[tuple[str, _WaitCause]]) -> str:
-    """Summarise nodes that have the same cause."""
-    node, cause = causes[0]
+def _summarise(group: _NodesWithCause) -> str:
+    """Describe nodes that have the same cause, such as `3 nodes are down, web1: timed out`."""
+    first_node, cause = group[0]
     detail = _shorten(cause.detail)
-    if len(causes) == 1:
-        return cause.one.replace("{}", node) + (f": {detail}" if detail else "")
-    text = cause.many.replace("{}", f"{len(causes)} nodes")
-    if detail and any(other.detail != cause.detail for _, other in causes):
-        return f"{text}, {node}: {detail}"
-    return f"{text}: {detail}" if detail else text
+    if len(group) == 1:
+        text = cause.one.replace("{}", first_node)
+        return f"{text}: {detail}" if detail else text
+
+    text = cause.many.replace("{}", f"{len(group)} nodes")
+    if not detail:
+        return text
+    if any(other.detail != cause.detail for _, other in group):
+        return f"{text}, {first_node}: {detail}"
+    return f"{text}: {detail}"
 
 
 def _score(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> float:
-    near = 1.0 / (1 + weigh_transfer(count_missing(inputs, offer), offer)) if inputs else 1.0
-    full = _fullness(offer)
-    step = int(full * STEPS) / STEPS
-    capacity = step if submission.spec.pack else 1.0 - step
+    """Rate a node that could run the job, from 0 to 1."""
+    reliability = 0.0 if offer.shunned else 1.0
+    nearness = 1.0
+    if inputs:
+        distance = weigh_transfer(count_missing(inputs, offer), offer)
+        nearness = 1.0 / (1 + distance)
+    fullness = int(_fullness(offer) * STEPS) / STEPS  # rounded down to the planner's steps
+    capacity = fullness if submission.spec.pack else 1.0 - fullness
     # Reliability, then inputs, then free capacity, as in `NodeIndex.choose_node`. Each outweighs the next.
-    return round((0.0 if offer.shunned else 0.5) + 0.4 * near + 0.1 * capacity, 4)
+    return round(0.5 * reliability + 0.4 * nearness + 0.1 * capacity, 4)
 
 
 def _fullness(offer: NodeOffer) -> float:
-    return min(1.0, max(0.0, 1.0 - offer.cpus_open / offer.cpus)) if offer.cpus else 1.0
+    """Return the part of the node's CPUs that is in use, from 0 to 1."""
+    if not offer.cpus:
+        return 1.0
+    used = 1.0 - offer.cpus_open / offer.cpus
+    return min(1.0, max(0.0, used))
 
 
 def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, knows_caches: bool) -> str:
-    parts = [f"{format_cpus(max(0.0, offer.cpus_free))} of {format_cpus(offer.cpus)} cpus free"]
-    if submission.spec.needs.memory and offer.memory_free is not None:
+    """Describe what a suitable node has for the job, such as `6 of 8 cpus free, sandbox plain`."""
+    spec = submission.spec
+    free_cpus = max(0.0, offer.cpus_free)
+    parts = [f"{format_cpus(free_cpus)} of {format_cpus(offer.cpus)} cpus free"]
+    if spec.needs.memory and offer.memory_free is not None:
         parts.append(f"{size(offer.memory_free)} of memory free")
-    if submission.spec.needs.gpus:
-        cards = find_candidates(submission.spec.needs, offer.gpus)
-        parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
-    if inputs and uses_workspace(submission.spec):
-        held = sum(key in offer.holds for key in inputs)
-        parts.append(f"has {('no', 'an older', 'the newest')[held]} workspace of the project")
+    if spec.needs.gpus:
+        cards = find_candidates(spec.needs, offer.gpus)
+        free_cards = sum(not (gpu.taken or gpu.busy) for gpu in cards)
+        parts.append(f"{free_cards} of {len(cards)} GPUs free")
+
+    if inputs and uses_workspace(spec):
+        parts.append(_describe_workspace(offer, inputs))
     elif inputs:
-        missing = count_missing(inputs, offer)
-        total = sum(inputs.values())
-        rate = offer.network.rate
-        parts += [f"holds {size(total - missing)} of {size(total)} of its inputs"] * knows_caches
-        if weigh_transfer(missing, offer):
-            needed = f"{'' if knows_caches else 'up to '}{duration(max(1, missing / (rate or USUAL_RATE)))}"
-            parts.append(
-                f"{needed} to send {size(missing)} at {'' if rate else 'an assumed '}{size(rate or USUAL_RATE)}/s"
-            )
-    if submission.spec.idle is not None and offer.owner.idle is None:
+        parts += _describe_inputs(offer, inputs, knows_caches)
+
+    if spec.idle is not None and offer.owner.idle is None:
         parts.append("the node checks for user activity")
-    level = choose_level(submission.spec.sandbox, offer.levels)
+    level = choose_level(spec.sandbox, offer.levels)
     if level is not None:
         parts.append(f"sandbox {level.word}")
     if offer.shunned:
@@ -367,7 +475,38 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
     return ", ".join(parts)
 
 
+def _describe_workspace(offer: NodeOffer, inputs: InputSizes) -> str:
+    """Say whether the node has a copy of the job's project.
+
+    A project counts as two inputs. A node with an older workspace holds one of them, and one with the newest both.
+    """
+    held = sum(key in offer.holds for key in inputs)
+    if held == 0:
+        return "has no workspace of the project"
+    if held == 1:
+        return "has an older workspace of the project"
+    return "has the newest workspace of the project"
+
+
+def _describe_inputs(offer: NodeOffer, inputs: InputSizes, knows_caches: bool) -> list[str]:
+    """Say how much of the inputs the node has cached, and how long it takes to send the rest."""
+    missing = count_missing(inputs, offer)
+    total = sum(inputs.values())
+    parts = []
+    if knows_caches:
+        parts.append(f"holds {size(total - missing)} of {size(total)} of its inputs")
+    is_transfer_noticeable = weigh_transfer(missing, offer) > 0
+    if is_transfer_noticeable:
+        rate = offer.network.rate or USUAL_RATE
+        needed_time = duration(max(1, missing / rate))
+        up_to = "" if knows_caches else "up to "
+        assumed = "" if offer.network.rate else "an assumed "
+        parts.append(f"{up_to}{needed_time} to send {size(missing)} at {assumed}{size(rate)}/s")
+    return parts
+
+
 def _shorten(error: str) -> str:
     """Cut the description of an error, but not its fix."""
-    text, mark, rest = error.partition("; fix: ")
-    return text[:_MAX_DETAIL] + mark + rest.partition("; ")[0]
+    description, separator, rest = error.partition("; fix: ")
+    fix, _, _ = rest.partition("; ")
+    return description[:_MAX_DETAIL] + separator + fix

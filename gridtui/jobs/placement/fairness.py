@@ -1,19 +1,24 @@
 """Fair shares between the queues of several users, without a server.
 
-A queue that refills a node immediately would hold it forever. So a queue with waiting jobs reserves resources on nodes where queues with a
-larger share have jobs, and gets them as those jobs end. This continues until the shares are equal. No job is terminated.
+A queue's *share* is what its jobs hold on all nodes, counted in CPUs. An *offer* says what a node has free, and what
+other queues have reserved there.
+
+A queue that refills a node immediately would hold it forever. So a queue with waiting jobs reserves resources *ahead*
+on nodes where queues with a larger share have jobs. It gets these resources as those jobs end. This continues until the
+shares are equal. No job is terminated.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Container, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import replace
 from heapq import nsmallest
+from typing import NamedTuple
 
 from ...model import NOTHING
 from ..engines.protocol import Reservation
-from ..model import Needs, Placement, ReadyJobs
+from ..model import Needs, Placement, ReadyJobs, Spec
 from .index import NodeMatcher
 from .offers import NodeOffer
 from .rules import (
@@ -39,6 +44,14 @@ SPREAD_AFTER = 2.0
 """Seconds after which the reservation spreads to more nodes, since it is unknown where a job ends first."""
 
 
+class _Candidate(NamedTuple):
+    """A node on which a job could run once the jobs of queues with a larger share have ended."""
+
+    current: NodeOffer
+    later: NodeOffer
+    """The offer without those jobs."""
+
+
 def reserve_ahead(
     ready: Sequence[ReadyJobs],
     offers: Sequence[NodeOffer],
@@ -50,78 +63,137 @@ def reserve_ahead(
     before: Container[str] = (),
     licences: Licences = NOTHING,
 ) -> dict[str, Reservation]:
-    """Plan reservations by node after a round. `served` is when the queue last placed a job; `before` has the reserved nodes."""
-    held = _queue_shares(offers)
-    if not held:
+    """Return, by node, what to reserve for the jobs that still wait after a round of placements.
+
+    `placed` has the placements of that round. `served` is when this queue last placed a job. `before` has the nodes
+    on which it has reservations already.
+    """
+    shares = _queue_shares(offers)
+    if not shares:
         return {}
     ready, offers = _after_placements(ready, offers, placed)
-    own_share = sum(offer.cpus_placed + GPU_WEIGHT * sum(gpu.taken for gpu in offer.gpus) for offer in offers)
-    larger = {queue for queue, amount in held.items() if amount > own_share + EPSILON}
-    competing_queues = {offer.node: {reservation.queue for reservation in offer.reserved} & larger for offer in offers}
-    waiting = (
-        [submission for submission in ready[:MAX_JOBS] if not limit_obstacle(submission, licences)] if larger else []
-    )
-    for submission in nsmallest(
-        MAX_CANDIDATES,
-        waiting,
-        key=lambda submission: (-submission.priority, submission.running, submission.submitted, submission.number),
-    ):
-        spec = submission.spec
-        needs = submission.spec.needs
-        names = match(spec.where) if spec.where else competing_queues
-        # Each node's offer now, and after those jobs have ended.
-        candidates = [
-            (offer, _without_queues(offer, competing_queues[offer.node]))
-            for offer in offers
-            if competing_queues[offer.node] and offer.node in names
-        ]
-        candidates = [pair for pair in candidates if not find_obstacles(spec, pair[1], True, now)]
-        if candidates:
-            break
-    else:
+    own_share = sum(_own_share(offer) for offer in offers)
+    larger_queues = {queue for queue, share in shares.items() if share > own_share + EPSILON}
+    if not larger_queues:
         return {}
-    failed = submission.avoid.get(submission.ready[0], frozenset())
-    candidates.sort(
-        key=lambda pair: (
-            pair[0].node in failed,
-            -_free_fraction(needs, pair[0]),
-            pair[0].node not in before,
-            _expected_wait(pair[0]),
-        )
-    )
-    alike = [
-        submission for submission in waiting if submission.spec.needs == needs and submission.spec.where == spec.where
-    ]
-    wanted = sum(
-        len(submission.ready[: array_allowance(submission)] if submission.spec.at_once else submission.ready)
-        for submission in alike
-    )
-    if not _free_fraction(needs, candidates[0][0]):  # a large job that partly fits needs only one node
-        wanted *= 1 + int(max(0.0, now - max(submission.submitted, served)) / SPREAD_AFTER)
-    wanted = min(wanted * spec.nodes, MAX_JOBS)
-    cost = job_weight(needs)
-    reservations = dict[str, Reservation]()
-    nodes = deque(later for _, later in candidates[:MAX_RESERVED_NODES])
-    while nodes and wanted:
-        offer = nodes.popleft()
-        largest = max(competing_queues[offer.node], key=held.__getitem__)
-        if own_share + EPSILON >= held[largest]:
+    # By node: the queues with a larger share that hold something there.
+    rivals = {offer.node: _list_queues(offer) & larger_queues for offer in offers}
+
+    waiting = [submission for submission in ready[:MAX_JOBS] if not limit_obstacle(submission, licences)]
+    for submission in nsmallest(MAX_CANDIDATES, waiting, key=_rank_submission):
+        candidates = _find_candidates(submission.spec, offers, rivals, match, now)
+        if not candidates:
             continue
-        wanted = wanted - 1
-        own_share = own_share + cost
-        held[largest] -= cost
-        old = reservations.get(offer.node, Reservation("", ""))
-        gpus = (*old.gpus, *(choose_gpus(needs, offer.gpus) or ()))
-        reservations[offer.node] = replace(old, cpus=old.cpus + needs.cpus, memory=old.memory + needs.memory, gpus=gpus)
+        _sort_candidates(candidates, submission, before)
+        waited = max(0.0, now - max(submission.submitted, served))
+        count = _count_wanted(submission.spec, waiting, candidates[0].current, waited)
+        return _reserve_in_turn(submission.spec, count, candidates, rivals, shares, own_share, now)
+    return {}
+
+
+def _own_share(offer: NodeOffer) -> float:
+    """Return what this queue's jobs hold on the node, in CPUs."""
+    return offer.cpus_placed + GPU_WEIGHT * sum(gpu.taken for gpu in offer.gpus)
+
+
+def _list_queues(offer: NodeOffer) -> set[str]:
+    return {reservation.queue for reservation in offer.reserved}
+
+
+def _rank_submission(submission: ReadyJobs) -> tuple[int, int, float, int]:
+    """Sort by highest priority, then fewest running jobs, then age."""
+    return -submission.priority, submission.running, submission.submitted, submission.number
+
+
+def _find_candidates(
+    spec: Spec, offers: Sequence[NodeOffer], rivals: Mapping[str, set[str]], match: NodeMatcher, now: float
+) -> list[_Candidate]:
+    """Return the nodes on which the job could run without the queues that `rivals` lists for each node."""
+    selected = match(spec.where) if spec.where else rivals.keys()
+    candidates = []
+    for offer in offers:
+        if rivals[offer.node] and offer.node in selected:
+            later = _without_queues(offer, rivals[offer.node])
+            if not find_obstacles(spec, later, matches=True, now=now):
+                candidates.append(_Candidate(offer, later))
+    return candidates
+
+
+def _sort_candidates(candidates: list[_Candidate], submission: ReadyJobs, reserved_nodes: Container[str]) -> None:
+    """Put the best node for the submission's next job first."""
+    failed_on = submission.avoid.get(submission.ready[0], frozenset())
+
+    def rank(candidate: _Candidate) -> tuple[bool, float, bool, float]:
+        offer = candidate.current
+        return (
+            offer.node in failed_on,
+            -_free_fraction(submission.spec.needs, offer),
+            offer.node not in reserved_nodes,
+            _expected_wait(offer),
+        )
+
+    candidates.sort(key=rank)
+
+
+def _count_wanted(spec: Spec, waiting: Sequence[ReadyJobs], best_offer: NodeOffer, waited: float) -> int:
+    """Return for how many jobs like `spec` to reserve room. The number grows with the seconds that they `waited`."""
+    count = 0
+    for submission in waiting:
+        if submission.spec.needs == spec.needs and submission.spec.where == spec.where:
+            if submission.spec.at_once:
+                count += min(len(submission.ready), array_allowance(submission))
+            else:
+                count += len(submission.ready)
+    if not _free_fraction(spec.needs, best_offer):  # a large job that partly fits needs only one node
+        count *= 1 + int(waited / SPREAD_AFTER)
+    return min(count * spec.nodes, MAX_JOBS)
+
+
+def _reserve_in_turn(
+    spec: Spec,
+    count: int,
+    candidates: Sequence[_Candidate],
+    rivals: Mapping[str, set[str]],
+    shares: dict[str, float],
+    own_share: float,
+    now: float,
+) -> dict[str, Reservation]:
+    """Reserve room for up to `count` jobs, one on each node in turn, until this queue's share is no longer smaller.
+
+    Each job moves its weight from the largest of the node's `rivals` in `shares` to `own_share`.
+    """
+    needs = spec.needs
+    weight = job_weight(needs)
+    reservations: dict[str, Reservation] = {}
+    turns = deque(candidate.later for candidate in candidates[:MAX_RESERVED_NODES])
+    while turns and count:
+        offer = turns.popleft()
+        largest_rival = max(rivals[offer.node], key=lambda queue: shares[queue])
+        if own_share + EPSILON >= shares[largest_rival]:
+            continue
+        count -= 1
+        own_share += weight
+        shares[largest_rival] -= weight
+
+        old = reservations.get(offer.node, Reservation(queue="", user=""))
+        new_gpus = choose_gpus(needs, offer.gpus) or ()
+        reservations[offer.node] = replace(
+            old, cpus=old.cpus + needs.cpus, memory=old.memory + needs.memory, gpus=(*old.gpus, *new_gpus)
+        )
+
         offer = after_reserving(offer, needs)
-        if spec.nodes == 1 and not find_obstacles(spec, offer, True, now):
-            nodes.append(offer)
+        if spec.nodes == 1 and not find_obstacles(spec, offer, matches=True, now=now):
+            turns.append(offer)
     return reservations
 
 
 def _queue_shares(offers: Sequence[NodeOffer]) -> dict[str, float]:
-    """Return each other queue's share in CPUs. Its next waiting job counts too, so that the order holds between two jobs."""
-    held = defaultdict[str, float](float)
+    """Return the share of each other queue, in CPUs.
+
+    A queue's next waiting job counts too. Otherwise its share would drop between the end of one job and the start of
+    the next, and the order of the queues would change.
+    """
+    shares = defaultdict[str, float](float)
     upcoming = defaultdict[str, float](float)
     for offer in offers:
         for reservation in offer.reserved:
@@ -129,10 +201,10 @@ def _queue_shares(offers: Sequence[NodeOffer]) -> dict[str, float]:
             if reservation.ahead:
                 upcoming[reservation.queue] = max(upcoming[reservation.queue], amount)
             else:
-                held[reservation.queue] += amount
+                shares[reservation.queue] += amount
     for queue, amount in upcoming.items():
-        held[queue] += amount
-    return held
+        shares[queue] += amount
+    return shares
 
 
 def _after_placements(
@@ -141,27 +213,33 @@ def _after_placements(
     """Return the jobs and offers that remain after the placements."""
     by_number = {submission.number: submission for submission in ready}
     by_node = {offer.node: offer for offer in offers}
-    for placement in (rank for first in placed for rank in (first, *first.peers)):
-        by_node[placement.node] = after_reserving(by_node[placement.node], by_number[placement.id.number].spec.needs)
-    for number, count in Counter(other.id.number for other in placed).items():
+    for placement in placed:
+        for rank in (placement, *placement.peers):  # a job on several nodes has a peer for each further node
+            needs = by_number[rank.id.number].spec.needs
+            by_node[rank.node] = after_reserving(by_node[rank.node], needs)
+
+    placed_counts = Counter(placement.id.number for placement in placed)
+    for number, count in placed_counts.items():
         submission = by_number[number]
         by_number[number] = replace(submission, ready=submission.ready[count:], running=submission.running + count)
-    return [submission for submission in by_number.values() if submission.ready], list(by_node.values())
+    still_waiting = [submission for submission in by_number.values() if submission.ready]
+    return still_waiting, list(by_node.values())
 
 
 def _without_queues(offer: NodeOffer, queues: Collection[str]) -> NodeOffer:
-    """Return the offer without the jobs of these queues and without earlier reservations."""
+    """Return the offer without the jobs of these queues, and without anything that is reserved ahead."""
     gone = [reservation for reservation in offer.reserved if reservation.queue in queues]
-    gpus = {index for reservation in gone for index in reservation.gpus}
-    free = offer.memory_free
-    return replace(
-        offer,
-        reserved=tuple(
-            reservation for reservation in offer.reserved if not reservation.ahead and reservation.queue not in queues
-        ),
-        memory_free=None if free is None else free + sum(reservation.memory for reservation in gone),
-        gpus=tuple(replace(gpu, busy=False, free=gpu.memory) if gpu.index in gpus else gpu for gpu in offer.gpus),
+    staying = tuple(
+        reservation for reservation in offer.reserved if not reservation.ahead and reservation.queue not in queues
     )
+    memory_free = offer.memory_free
+    if memory_free is not None:
+        memory_free += sum(reservation.memory for reservation in gone)
+    freed_gpus: set[int] = set()
+    for reservation in gone:
+        freed_gpus.update(reservation.gpus)
+    gpus = tuple(replace(gpu, busy=False, free=gpu.memory) if gpu.index in freed_gpus else gpu for gpu in offer.gpus)
+    return replace(offer, reserved=staying, memory_free=memory_free, gpus=gpus)
 
 
 def _expected_wait(offer: NodeOffer) -> float:
@@ -170,12 +248,12 @@ def _expected_wait(offer: NodeOffer) -> float:
 
 
 def _free_fraction(needs: Needs, offer: NodeOffer) -> float:
-    """Return the fraction of the job's needs that is free now."""
-    parts = [1.0]
+    """Return the fraction of the job's needs that is free now, from 0 to 1. The scarcest resource counts."""
+    fractions = [1.0]
     if needs.cpus:
-        parts.append(offer.cpus_open / needs.cpus)
+        fractions.append(offer.cpus_open / needs.cpus)
     if needs.memory:
-        parts.append((offer.memory_free or 0) / needs.memory)
+        fractions.append((offer.memory_free or 0) / needs.memory)
     if needs.gpus:
-        parts.append(sum(gpu_fits(needs, gpu) for gpu in offer.gpus) / needs.gpus)
-    return max(0.0, min(parts))
+        fractions.append(sum(gpu_fits(needs, gpu) for gpu in offer.gpus) / needs.gpus)
+    return max(0.0, min(fractions))

@@ -1,7 +1,11 @@
 """Indexes of the free resources and cached inputs of all nodes during one placement round.
 
-Nodes are numbered, and a node set is an integer with one bit per node. Eligible nodes are computed once per job profile, and the sets are
-updated as nodes fill. Placing a job therefore costs a few integer operations instead of a scan of all nodes.
+An *offer* says what a node has free. The offers are numbered, and a `node` is such a number. A *node set* is an integer
+with one bit per node: `1 << node` is the set of one node, `a & b` has the nodes that are in both sets, and `~a` has all
+that are not in `a`.
+
+A job's *profile* holds its requirements. The eligible nodes are computed once per profile, and the sets are updated as
+nodes fill. Placing a job therefore costs a few integer operations instead of a scan of all nodes.
 """
 
 from __future__ import annotations
@@ -31,27 +35,32 @@ class InputLocations:
 
     def __init__(self, inputs: Iterable[InputSizes], offers: Sequence[NodeOffer]) -> None:
         self._offers = offers
-        self._with_rate = [node for node, offer in enumerate(offers) if offer.network.rate]
-        wanted = frozenset(digest for sizes in inputs for digest in sizes)
-        self._nodes: dict[str, list[int]] = {}
+        self._with_known_rate = [node for node, offer in enumerate(offers) if offer.network.rate]
+        wanted: set[str] = set()
+        for sizes in inputs:
+            wanted.update(sizes)
+        self._nodes_by_digest: dict[str, list[int]] = {}
         if wanted:
             for node, offer in enumerate(offers):
                 for digest in wanted & offer.holds:
-                    self._nodes.setdefault(digest, []).append(node)
+                    self._nodes_by_digest.setdefault(digest, []).append(node)
 
     def by_distance(self, inputs: InputSizes) -> list[int]:
-        """Return node sets, by the time to send them the inputs."""
+        """Group the nodes by the time to send them these inputs. Returns node sets, the fastest first."""
         total = sum(inputs.values())
-        held = dict.fromkeys(self._with_rate, 0)
+        cached_bytes = dict.fromkeys(self._with_known_rate, 0)
         for digest, size in inputs.items():
-            for node in self._nodes.get(digest, ()):
-                held[node] = held.get(node, 0) + size
-        others = (1 << len(self._offers)) - 1 - sum(1 << node for node in held)
-        sets = {weigh_transfer(total, NodeOffer("")): others}
-        for node, size in held.items():
-            far = weigh_transfer(total - size, self._offers[node])
-            sets[far] = sets.get(far, 0) | 1 << node
-        return [sets[far] for far in sorted(sets)]
+            for node in self._nodes_by_digest.get(digest, ()):
+                cached_bytes[node] = cached_bytes.get(node, 0) + size
+
+        # The other nodes have nothing cached and no known rate, so an empty offer stands for all of them.
+        all_nodes = (1 << len(self._offers)) - 1
+        other_nodes = all_nodes - sum(1 << node for node in cached_bytes)
+        nodes_by_distance = {weigh_transfer(total, NodeOffer("")): other_nodes}
+        for node, size in cached_bytes.items():
+            distance = weigh_transfer(total - size, self._offers[node])
+            nodes_by_distance[distance] = nodes_by_distance.get(distance, 0) | (1 << node)
+        return [nodes_by_distance[distance] for distance in sorted(nodes_by_distance)]
 
 
 UNKNOWN = float("-inf")
@@ -59,113 +68,142 @@ UNKNOWN = float("-inf")
 
 
 class CapacityIndex:
-    """One resource on all nodes, with the set of nodes that fit each requested amount. Every node fits an amount of 0.
+    """One resource, such as memory, on all nodes, with the set of nodes that fit each requested amount.
 
-    The amounts are few and known in advance. Capacity only shrinks during a round, so a node leaves each set at most once.
+    The amounts are few and known in advance. If jobs request 2 and 8, then `sets[0]` has all nodes, `sets[1]` those
+    with at least 2 left, and `sets[2]` those with at least 8. Capacity only shrinks during a round, so a node leaves
+    each set at most once.
     """
 
-    __slots__ = ("_amounts", "_at", "least", "left", "sets")
+    __slots__ = ("_amounts", "_last_set", "least", "left", "sets")
 
     def __init__(self, amounts: Iterable[float], left: Sequence[float]) -> None:
         requested = set(amounts)
         self._amounts = sorted(amount for amount in requested if amount > 0)
-        self.least = int(bool(requested) and min(requested) > 0)
-        """The `index` of the smallest request."""
+        self.least = 1 if requested and min(requested) > 0 else 0
+        """The position in `sets` of the smallest request."""
         self.left = list(left)
+        """What each node has left."""
+        self._last_set = [bisect_right(self._amounts, free + EPSILON) for free in self.left]
+        """For each node, the position of the last set that has it."""
+
         sets = [0] * (len(self._amounts) + 1)
-        self._at = [bisect_right(self._amounts, have + EPSILON) for have in self.left]
-        for node, at in enumerate(self._at):
-            sets[at] |= 1 << node
-        for at in range(len(self._amounts) - 1, -1, -1):
-            sets[at] |= sets[at + 1]
+        for node, position in enumerate(self._last_set):
+            sets[position] |= 1 << node
+        # A node that fits an amount also fits all smaller ones.
+        for position in reversed(range(len(self._amounts))):
+            sets[position] |= sets[position + 1]
         self.sets = sets
-        """Node sets, by the `index` of an amount."""
 
     def index(self, amount: float) -> int:
         """Return the position in `sets` of 0 or of an amount that was passed to the constructor."""
-        return bisect_left(self._amounts, amount) + 1 if amount > 0 else 0
+        if amount > 0:
+            return bisect_left(self._amounts, amount) + 1
+        return 0
 
     def take(self, node: int, amount: float) -> None:
+        """Subtract an amount on a node, and remove the node from the sets of the amounts that no longer fit."""
         if amount <= 0:
             return
-        self.left[node] = left = self.left[node] - amount
-        at = self._at[node]
-        amounts = self._amounts
-        if at and amounts[at - 1] > left + EPSILON:
-            bit = 1 << node
-            while at and amounts[at - 1] > left + EPSILON:
-                self.sets[at] ^= bit
-                at -= 1
-            self._at[node] = at
+        left = self.left[node] - amount
+        self.left[node] = left
+        position = self._last_set[node]
+        while position > 0 and self._amounts[position - 1] > left + EPSILON:
+            self.sets[position] ^= 1 << node
+            position -= 1
+            self._last_set[node] = position
 
 
 class GpuIndex:
-    """The GPUs of all nodes, with a node set for each requested combination of count and memory."""
+    """The GPUs of all nodes, with node sets for each kind of request, such as "2 GPUs with 10 GB free"."""
 
     def __init__(self, requests: Iterable[Needs], offers: Sequence[NodeOffer]) -> None:
-        kinds = {_gpu_kind(needs): needs for needs in requests if needs.gpus}
-        self._at = {kind: at for at, kind in enumerate(kinds)}
-        self._requests = list(kinds.values())
-        self._left = [offer.gpus for offer in offers]
-        self._all = (1 << len(offers)) - 1
-        with_gpus = [(at, gpus) for at, gpus in enumerate(self._left) if gpus]
-        self._sets = [
-            sum(1 << at for at, gpus in with_gpus if choose_gpus(needs, gpus) is not None) for needs in self._requests
-        ]
-        self._owners = [sum(1 << at for at, gpus in with_gpus if _has_gpus(needs, gpus)) for needs in self._requests]
-        self._shared = {at for at, gpus in with_gpus if any(gpu.shared for gpu in gpus)}
+        needs_by_kind = {_gpu_kind(needs): needs for needs in requests if needs.gpus}
+        self._index_by_kind = {kind: index for index, kind in enumerate(needs_by_kind)}
+        self._requests = list(needs_by_kind.values())
+        self._gpus = [offer.gpus for offer in offers]
+        """The cards of each node. They change as jobs take them."""
+        self._all_nodes = (1 << len(offers)) - 1
+
+        gpu_nodes = [(node, gpus) for node, gpus in enumerate(self._gpus) if gpus]
+        self._having: list[int] = []
+        self._owning: list[int] = []
+        for needs in self._requests:
+            self._having.append(sum(1 << node for node, gpus in gpu_nodes if choose_gpus(needs, gpus) is not None))
+            self._owning.append(sum(1 << node for node, gpus in gpu_nodes if _has_gpus(needs, gpus)))
+        self._nodes_with_shared_card = {node for node, gpus in gpu_nodes if any(gpu.shared for gpu in gpus)}
 
     def index(self, needs: Needs) -> int:
-        return self._at[_gpu_kind(needs)] if needs.gpus else -1
+        """Return the number of this kind of request, for `having` and `owning`. It is -1 for a job without GPUs."""
+        return self._index_by_kind[_gpu_kind(needs)] if needs.gpus else -1
 
     def having(self, index: int) -> int:
-        return self._all if index < 0 else self._sets[index]
+        """Return the nodes that have enough free GPUs for a kind of request."""
+        return self._all_nodes if index < 0 else self._having[index]
 
     def owning(self, index: int) -> int:
-        """Return the nodes that have such GPUs, including those that this queue uses."""
-        return self._all if index < 0 else self._owners[index]
+        """Return the nodes that have enough GPUs for a kind of request, including those that this queue uses."""
+        return self._all_nodes if index < 0 else self._owning[index]
 
     def sharing(self, needs: Needs) -> int:
-        """Return the nodes on which the job's part fits on a card that is already shared."""
-        return sum(1 << at for at in self._shared if any(gpu.shared and gpu_fits(needs, gpu) for gpu in self._left[at]))
+        """Return the nodes on which the job's share fits on a card that is already shared."""
+        nodes = 0
+        for node in self._nodes_with_shared_card:
+            if any(gpu.shared and gpu_fits(needs, gpu) for gpu in self._gpus[node]):
+                nodes |= 1 << node
+        return nodes
 
-    def lacking(self, at: int, needs: Needs) -> int:
-        return max(0, needs.gpus - sum(not gpu.taken for gpu in find_candidates(needs, self._left[at])))
+    def lacking(self, node: int, needs: Needs) -> int:
+        """Return how many more GPUs this queue's jobs must release on the node before the job fits."""
+        untaken = sum(not gpu.taken for gpu in find_candidates(needs, self._gpus[node]))
+        return max(0, needs.gpus - untaken)
 
-    def take(self, at: int, needs: Needs) -> tuple[int, ...]:
-        chosen = choose_gpus(needs, self._left[at])
+    def take(self, node: int, needs: Needs) -> tuple[int, ...]:
+        """Allocate GPUs for a job that fits on the node, and return their numbers."""
+        chosen = choose_gpus(needs, self._gpus[node])
         assert chosen is not None
-        self._mark(at, chosen, needs.gpu_share)
+        self._mark_taken(node, chosen, needs.gpu_share)
         if needs.gpu_share:
-            self._shared.add(at)
+            self._nodes_with_shared_card.add(node)
         return chosen
 
-    def reserve(self, at: int, needs: Needs) -> None:
-        """Reserve as many of the requested GPUs as are free. Shared cards come next, so that new parts cannot keep the job out."""
-        cards = [
-            gpu for gpu in find_candidates(needs, self._left[at]) if not gpu.busy and (gpu.shared or not gpu.taken)
-        ]
-        self._mark(at, [gpu.index for gpu in sorted(cards, key=lambda gpu: gpu.shared)][: needs.gpus], 0.0)
+    def reserve(self, node: int, needs: Needs) -> None:
+        """Reserve as many of the requested GPUs as are free.
 
-    def _mark(self, at: int, chosen: Collection[int], share: float) -> None:
-        self._left[at] = take_gpus(self._left[at], chosen, share)
-        bit = 1 << at
+        If these are too few, shared cards are reserved too, so that new shares cannot keep the job out.
+        """
+        candidates = find_candidates(needs, self._gpus[node])
+        cards = [gpu for gpu in candidates if not gpu.busy and (gpu.shared or not gpu.taken)]
+        cards.sort(key=lambda gpu: gpu.shared)
+        self._mark_taken(node, [gpu.index for gpu in cards[: needs.gpus]], share=0.0)
+
+    def _mark_taken(self, node: int, chosen: Collection[int], share: float) -> None:
+        """Take the chosen cards, and remove the node from the sets of the requests that no longer fit."""
+        self._gpus[node] = take_gpus(self._gpus[node], chosen, share)
+        bit = 1 << node
         for index, needs in enumerate(self._requests):
-            if self._sets[index] & bit and choose_gpus(needs, self._left[at]) is None:
-                self._sets[index] ^= bit
+            if self._having[index] & bit and choose_gpus(needs, self._gpus[node]) is None:
+                self._having[index] ^= bit
 
 
 def _gpu_kind(needs: Needs) -> tuple[int, int, float, str]:
+    """Return the part of a job's needs that decides which GPUs suit it."""
     return needs.gpus, needs.gpu_memory, needs.gpu_share, needs.gpu_id
 
 
 def _has_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> bool:
-    gpus = find_candidates(needs, gpus)
-    return sum(not gpu.busy and (gpu.memory is None or gpu.memory >= needs.gpu_memory) for gpu in gpus) >= needs.gpus
+    """Whether enough of the cards would suit the job if this queue's jobs did not use them."""
+    suitable = 0
+    for gpu in find_candidates(needs, gpus):
+        is_large_enough = gpu.memory is None or gpu.memory >= needs.gpu_memory
+        if is_large_enough and not gpu.busy:
+            suitable += 1
+    return suitable >= needs.gpus
 
 
 STEPS = 64
-"""Resolution of node fullness."""
+"""A node's fullness is measured in steps, from 0 for an empty node to `STEPS - 1` for a full one."""
+_DIGIT_ONE = ord("1")
 NodeMatcher = Callable[[str], Collection[str]]
 """Resolves a selection to node names."""
 
@@ -176,13 +214,17 @@ class JobProfile:
 
     needs: Needs
     pack: bool
+    """Prefer full nodes to empty ones."""
     nodes: int
     """Eligible nodes, regardless of free resources."""
     levels: Sequence[SandboxLevel | None]
+    """The sandbox level that the job would get on each node."""
     cpus: int
+    """Like `memory` and `disk`, this is no amount, but the result of `CapacityIndex.index`."""
     memory: int
     disk: int
     gpus: int
+    """The result of `GpuIndex.index`."""
     cost: float
     """See `job_weight`."""
     preferred: Sequence[int] = ()
@@ -215,67 +257,80 @@ class NodeIndex:
         now: float,
         inputs: Mapping[int, InputSizes] = MappingProxyType({}),
     ) -> None:
-        self.offers = offers = sorted(offers, key=lambda offer: offer.node)
+        offers = sorted(offers, key=lambda offer: offer.node)
+        self.offers = offers
         self._match = match
         self._now = now
-        self._number = {offer.node: at for at, offer in enumerate(offers)}
-        needs = [submission.spec.needs for submission in ready]
-        amounts = {need.cpus for need in needs}
-        self._cpus = CapacityIndex(amounts, [offer.cpus_open for offer in offers])
-        self._cpus_most = CapacityIndex(amounts, [offer.cpus_most for offer in offers])
-        amounts = {need.memory for need in needs}
-        self._memory = CapacityIndex(amounts, [_or_unknown(offer.memory_free) for offer in offers])
-        self._memory_most = CapacityIndex(
-            amounts, [_or_unknown(offer.memory_free) + offer.memory_placed for offer in offers]
-        )
-        self._disk = CapacityIndex({need.disk for need in needs}, [_or_unknown(offer.disk_free) for offer in offers])
-        self._gpus = GpuIndex(needs, offers)
+        self._number_by_name = {offer.node: node for node, offer in enumerate(offers)}
+        self._cache = _ProfileCache()
         self._locations = InputLocations(inputs.values(), offers)
+
+        # The indexes that end in `_most` have what is free once this queue's jobs have ended.
+        requests = [submission.spec.needs for submission in ready]
+        cpu_amounts = {needs.cpus for needs in requests}
+        self._cpus = CapacityIndex(cpu_amounts, [offer.cpus_open for offer in offers])
+        self._cpus_most = CapacityIndex(cpu_amounts, [offer.cpus_most for offer in offers])
+        memory_amounts = {needs.memory for needs in requests}
+        self._memory = CapacityIndex(memory_amounts, [_or_unknown(offer.memory_free) for offer in offers])
+        most_memory = [_or_unknown(offer.memory_free) + offer.memory_placed for offer in offers]
+        self._memory_most = CapacityIndex(memory_amounts, most_memory)
+        disk_amounts = {needs.disk for needs in requests}
+        self._disk = CapacityIndex(disk_amounts, [_or_unknown(offer.disk_free) for offer in offers])
+        self._gpus = GpuIndex(requests, offers)
         self._job_slots = [offer.job_slots for offer in offers]
-        self._open = self._set(at for at, offer in enumerate(offers) if not offer.closed)
-        self._with_slots = self._set(at for at, offer in enumerate(offers) if offer.job_slots > 0)
-        shunned = self._set(at for at, offer in enumerate(offers) if offer.shunned)
+        self._wall_limits = [
+            (node, offer.policy.wall) for node, offer in enumerate(offers) if offer.policy and offer.policy.wall
+        ]
+        """The nodes whose owners limit a job's run time, each with that limit."""
+
+        self._open = self._to_set(node for node, offer in enumerate(offers) if not offer.closed)
+        self._with_slots = self._to_set(node for node, offer in enumerate(offers) if offer.job_slots > 0)
+        shunned = self._to_set(node for node, offer in enumerate(offers) if offer.shunned)
         self._reliable = ~shunned if shunned else 0
+        """The nodes without recent failures. It is 0 if that is true of all, which saves a step for each job."""
+
         self._steps_per_cpu = [STEPS / offer.cpus if offer.cpus else 0.0 for offer in offers]
         self._steps_per_byte = [STEPS / offer.memory if offer.memory else 0.0 for offer in offers]
-        self._full = [self._step(at) for at in range(len(offers))]
-        self._fullness = [0] * STEPS
-        for at, step in enumerate(self._full):
-            self._fullness[step] |= 1 << at
-        self._wall_limits = [
-            (at, offer.policy.wall) for at, offer in enumerate(offers) if offer.policy and offer.policy.wall
-        ]
-        self._cache = _ProfileCache()
+        self._fullness_of = [self._compute_fullness(node) for node in range(len(offers))]
+        self._nodes_by_fullness = [0] * STEPS
+        for node, step in enumerate(self._fullness_of):
+            self._nodes_by_fullness[step] |= 1 << node
 
     def profile(self, spec: Spec, inputs: InputSizes | None) -> JobProfile:
+        """Return the profile for a specification. Jobs with the same requirements and no inputs share one."""
         needs = spec.needs
         sandbox = spec.sandbox
         # With 100,000 specifications, plain values hash much faster than dataclasses.
         key = (
             needs.cpus,
             needs.memory,
-            needs.gpus and _gpu_kind(needs),
+            _gpu_kind(needs) if needs.gpus else None,
             needs.disk,
             needs.wall if self._wall_limits else None,
             spec.where,
             spec.pack,
-            sandbox.least + 8 * sandbox.most + 64 * sandbox.weakest,
+            sandbox.least + 8 * sandbox.most + 64 * sandbox.weakest,  # three values below 8 in one number
             sandbox.image != "",
             spec.idle,
         )
         job_profile = self._cache.profiles.get(key)
         if job_profile is None:
-            job_profile = self._cache.profiles[key] = self._build_profile(spec)
-        return replace(job_profile, preferred=self._locations.by_distance(inputs)) if inputs else job_profile
+            job_profile = self._build_profile(spec)
+            self._cache.profiles[key] = job_profile
+        if inputs:
+            return replace(job_profile, preferred=self._locations.by_distance(inputs))
+        return job_profile
 
     def _build_profile(self, spec: Spec) -> JobProfile:
+        """Find the nodes that a job may use, and the positions of its needs in the indexes."""
         nodes, levels = self._sandboxed(spec.sandbox)
         nodes &= self._open & self._matching(spec.where)
         if spec.idle is not None:
             nodes &= self._idle_nodes(spec.idle)
         needs = spec.needs
         if needs.wall and self._wall_limits:
-            nodes &= ~self._set(at for at, wall in self._wall_limits if needs.wall > wall)
+            too_strict = self._to_set(node for node, limit in self._wall_limits if needs.wall > limit)
+            nodes &= ~too_strict
         return JobProfile(
             needs,
             spec.pack,
@@ -290,9 +345,10 @@ class NodeIndex:
 
     def is_full(self) -> bool:
         """Whether no node fits even the smallest request of this round."""
-        cpus = self._cpus
-        memory = self._memory
-        return not self._open & self._with_slots & cpus.sets[cpus.least] & memory.sets[memory.least]
+        with_cpus = self._cpus.sets[self._cpus.least]
+        with_memory = self._memory.sets[self._memory.least]
+        with_room = self._open & self._with_slots & with_cpus & with_memory
+        return not with_room
 
     def fitting(self, profile: JobProfile) -> int:
         """Return the nodes that can run the job now."""
@@ -316,118 +372,158 @@ class NodeIndex:
         )
 
     def choose_node(self, profile: JobProfile, fitting: int, among: int) -> int:
-        """Return the best node of `among`, a non-empty subset of `fitting`: by reliability, cached inputs, fullness, then name."""
+        """Return the best node of `among`, which is a non-empty subset of `fitting`.
+
+        Reliable nodes come first, then those with a shared GPU that suits the job, then those with cached inputs.
+        Fullness decides among the rest, and finally the name.
+        """
         nodes = among
         if self._reliable:
-            nodes = nodes & self._reliable or nodes
+            nodes = (nodes & self._reliable) or nodes
         if profile.needs.gpu_share:
-            nodes = nodes & self._gpus.sharing(profile.needs) or nodes
+            nodes = (nodes & self._gpus.sharing(profile.needs)) or nodes
         for preferred in profile.preferred:
             if nodes & preferred:
                 nodes &= preferred
                 break
-        fullness = self._fullness
+
         if profile.pack:
             if not nodes & profile.last:
-                at = next(step for step in range(STEPS - 1, -1, -1) if nodes & fullness[step])
-                candidates = nodes & fullness[at]
-                profile.last = candidates & -candidates
-            return profile.last.bit_length() - 1
-        at = profile.fullness
-        while not fitting & fullness[at]:
-            at += 1
-        profile.fullness = at
-        while not (candidates := nodes & fullness[at]):
-            at += 1
-        return (candidates & -candidates).bit_length() - 1
+                profile.last = self._find_fullest(nodes)
+            return profile.last.bit_length() - 1  # the number of that bit
+
+        # Find the emptiest nodes. The profile remembers where the search for its next job can begin.
+        by_fullness = self._nodes_by_fullness
+        step = profile.fullness
+        while not fitting & by_fullness[step]:
+            step += 1
+        profile.fullness = step
+        emptiest = nodes & by_fullness[step]
+        while not emptiest:
+            step += 1
+            emptiest = nodes & by_fullness[step]
+        lowest_bit = emptiest & -emptiest
+        return lowest_bit.bit_length() - 1
+
+    def _find_fullest(self, nodes: int) -> int:
+        """Return the fullest node of a non-empty set, as a set of one."""
+        step = STEPS - 1
+        while not nodes & self._nodes_by_fullness[step]:
+            step -= 1
+        fullest = nodes & self._nodes_by_fullness[step]
+        return fullest & -fullest  # only the lowest bit
 
     def choose_ranks(self, profile: JobProfile, count: int, avoided: Collection[str]) -> list[int]:
-        """Return the nodes for a job on several, or none if it has to wait. Only closeness outweighs the order of `choose_node`."""
+        """Return the nodes for a job that needs `count` of them, or an empty list if it has to wait.
 
-        def choose(nodes: int) -> tuple[list[NodeOffer], bool]:
-            def weigh(at: int) -> tuple[int, int]:
-                far = next((far for far, near in enumerate(profile.preferred) if near >> at & 1), 0)
-                return far, -self._full[at] if profile.pack else self._full[at]
-
-            return choose_close([self.offers[at] for at in sorted(members(nodes), key=weigh)], count, avoided)
-
+        The nodes should be close to each other. After that, cached inputs and fullness decide, as in `choose_node`.
+        """
         fitting = self.fitting(profile)
         if fitting.bit_count() < count:
             return []
-        chosen, is_connected = choose(fitting)
-        if not is_connected and choose(fitting | self.possible(profile))[1]:
-            return []
-        return [self._number[offer.node] for offer in chosen]
+        chosen, is_connected = choose_close(self._sort_offers(profile, fitting), count, avoided)
+        if not is_connected:
+            fitting_later = fitting | self.possible(profile)
+            _, is_connected_later = choose_close(self._sort_offers(profile, fitting_later), count, avoided)
+            if is_connected_later:
+                return []  # wait for nodes that can reach each other
+        return [self._number_by_name[offer.node] for offer in chosen]
+
+    def _sort_offers(self, profile: JobProfile, nodes: int) -> list[NodeOffer]:
+        """Return the offers of a node set, the best for the job first: by cached inputs, then by fullness."""
+
+        def rank(node: int) -> tuple[int, int]:
+            fullness = self._fullness_of[node]
+            if profile.pack:
+                fullness = -fullness
+            for distance, preferred in enumerate(profile.preferred):
+                if preferred & (1 << node):
+                    return distance, fullness
+            return 0, fullness
+
+        return [self.offers[node] for node in sorted(members(nodes), key=rank)]
 
     def closest_fit(self, profile: JobProfile, nodes: int, stay: str = "") -> int:
-        """Return the node that lacks the least of the job's needs, preferring `stay` on a tie."""
+        """Return the node of a set that lacks the least of the job's needs. The node named `stay` wins a tie."""
         needs = profile.needs
 
-        def lack(at: int) -> tuple[float, bool, int]:
-            offer = self.offers[at]
-            cpus = (needs.cpus - self._cpus.left[at]) / max(offer.cpus, 1.0)
-            memory = (needs.memory - self._memory.left[at]) / (offer.memory or 1) if needs.memory else 0.0
-            gpus = self._gpus.lacking(at, needs) / max(len(offer.gpus), 1) if needs.gpus else 0.0
-            return max(cpus, memory, gpus), offer.node != stay, at
+        def rank(node: int) -> tuple[float, bool]:
+            offer = self.offers[node]
+            # Each is the part of the node's total that must still become free.
+            cpus = (needs.cpus - self._cpus.left[node]) / max(offer.cpus, 1.0)
+            memory = (needs.memory - self._memory.left[node]) / (offer.memory or 1) if needs.memory else 0.0
+            gpus = self._gpus.lacking(node, needs) / max(len(offer.gpus), 1) if needs.gpus else 0.0
+            return max(cpus, memory, gpus), offer.node != stay
 
-        return min(lack(at) for at in members(nodes))[2]
+        return min(members(nodes), key=rank)
 
-    def take(self, profile: JobProfile, at: int) -> tuple[int, ...]:
+    def take(self, profile: JobProfile, node: int) -> tuple[int, ...]:
         """Allocate a job's resources on a node, and return its GPUs."""
-        self._reserve(profile.needs, at)
-        self._job_slots[at] = free = self._job_slots[at] - 1
-        if free <= 0:
-            self._with_slots &= ~(1 << at)
-        return self._gpus.take(at, profile.needs) if profile.gpus >= 0 else ()
+        self._reserve(profile.needs, node)
+        self._job_slots[node] -= 1
+        if self._job_slots[node] <= 0:
+            self._with_slots &= ~(1 << node)
+        return self._gpus.take(node, profile.needs) if profile.gpus >= 0 else ()
 
-    def reserve(self, profile: JobProfile, at: int) -> None:
+    def reserve(self, profile: JobProfile, node: int) -> None:
         """Withhold a waiting job's resources on a node from other jobs."""
-        self._reserve(profile.needs, at)
+        self._reserve(profile.needs, node)
         if profile.needs.gpus:
-            self._gpus.reserve(at, profile.needs)
+            self._gpus.reserve(node, profile.needs)
 
     def node_set(self, names: Iterable[str]) -> int:
-        return self._set(at for name in names if (at := self._number.get(name)) is not None)
+        """Return the set of the nodes with these names. Names without an offer are ignored."""
+        numbers = self._number_by_name
+        return self._to_set([numbers[name] for name in names if name in numbers])
 
     def of_other_owners(self, owners: frozenset[str] | None) -> int:
         """Return the nodes that belong to none of `owners`."""
         if not owners:
-            return -1
+            return ~0  # all nodes
         if owners not in self._cache.owners:
-            self._cache.owners[owners] = self._set(
-                at for at, offer in enumerate(self.offers) if offer.owned_by not in owners
+            self._cache.owners[owners] = self._to_set(
+                node for node, offer in enumerate(self.offers) if offer.owned_by not in owners
             )
         return self._cache.owners[owners]
 
-    def _reserve(self, needs: Needs, at: int) -> None:
-        self._cpus.take(at, needs.cpus)
+    def _reserve(self, needs: Needs, node: int) -> None:
+        """Subtract a job's CPUs, memory and disk space on a node, and update the node's fullness."""
+        self._cpus.take(node, needs.cpus)
         if needs.memory:
-            self._memory.take(at, needs.memory)
+            self._memory.take(node, needs.memory)
         if needs.disk:
-            self._disk.take(at, needs.disk)
-        old = self._full[at]
-        new = self._step(at)
-        if new != old:
-            bit = 1 << at
-            self._fullness[old] ^= bit
-            self._fullness[new] |= bit
-            self._full[at] = new
+            self._disk.take(node, needs.disk)
+        old_step = self._fullness_of[node]
+        new_step = self._compute_fullness(node)
+        if new_step != old_step:
+            bit = 1 << node
+            self._nodes_by_fullness[old_step] ^= bit
+            self._nodes_by_fullness[new_step] |= bit
+            self._fullness_of[node] = new_step
 
-    def _step(self, at: int) -> int:
-        """Return the fullness step of CPUs or memory, whichever is fuller."""
-        left = self._cpus.left[at] * self._steps_per_cpu[at]
-        per_byte = self._steps_per_byte[at]
-        if per_byte and (memory := self._memory.left[at] * per_byte) < left:
-            left = memory
-        return 0 if left >= STEPS else int(STEPS - left) if left > 1 else STEPS - 1
+    def _compute_fullness(self, node: int) -> int:
+        """Return the node's fullness in steps. CPUs or memory count, whichever is fuller."""
+        free_steps = self._cpus.left[node] * self._steps_per_cpu[node]
+        steps_per_byte = self._steps_per_byte[node]
+        if steps_per_byte:
+            free_memory_steps = self._memory.left[node] * steps_per_byte
+            if free_memory_steps < free_steps:  # faster than min(), and this runs for each job
+                free_steps = free_memory_steps
+        if free_steps >= STEPS:
+            return 0
+        if free_steps > 1:
+            return int(STEPS - free_steps)
+        return STEPS - 1
 
-    def _set(self, numbers: Iterable[int]) -> int:
+    def _to_set(self, nodes: Iterable[int]) -> int:
+        """Return the set of these nodes. It is written as a binary number, whose last digit stands for node 0."""
         digits = bytearray(b"0") * (len(self.offers) or 1)
-        for at in numbers:
-            digits[-1 - at] = 49
+        for node in nodes:
+            digits[-1 - node] = _DIGIT_ONE
         return int(digits, 2)
 
     def _matching(self, where: str) -> int:
+        """Return the nodes that match a selection. An empty selection matches all open nodes."""
         if not where:
             return self._open
         if where not in self._cache.where:
@@ -435,31 +531,36 @@ class NodeIndex:
         return self._cache.where[where]
 
     def _sandboxed(self, sandbox: Sandbox) -> tuple[int, list[SandboxLevel | None]]:
+        """Return the nodes that can provide the sandbox, and for each node the level that it would use, if any."""
         cached = self._cache.sandbox.get(sandbox)
-        if cached is None:
-            known = {levels: choose_level(sandbox, levels) for levels in {offer.levels for offer in self.offers}}
-            levels = [known[offer.levels] for offer in self.offers]
-            nodes = self._set(at for at, level in enumerate(levels) if level is not None)
-            cached = self._cache.sandbox[sandbox] = (nodes, levels)
-        return cached
+        if cached is not None:
+            return cached
+        distinct_levels = {offer.levels for offer in self.offers}
+        choices = {available: choose_level(sandbox, available) for available in distinct_levels}
+        levels = [choices[offer.levels] for offer in self.offers]
+        nodes = self._to_set(node for node, level in enumerate(levels) if level is not None)
+        self._cache.sandbox[sandbox] = nodes, levels
+        return nodes, levels
 
     def _idle_nodes(self, idle: Idle) -> int:
+        """Return the open nodes that meet a job's conditions for being idle."""
         nodes = self._cache.idle.get(idle)
         if nodes is None:
-            nodes = self._cache.idle[idle] = self._set(
-                at
-                for at, offer in enumerate(self.offers)
+            nodes = self._to_set(
+                node
+                for node, offer in enumerate(self.offers)
                 if not offer.closed and not idle_obstacle(idle, offer, self._now)
             )
+            self._cache.idle[idle] = nodes
         return nodes
 
 
 def members(nodes: int) -> Iterator[int]:
     """Yield the node numbers of a set in ascending order."""
     while nodes:
-        bit = nodes & -nodes
-        yield bit.bit_length() - 1
-        nodes ^= bit
+        lowest_bit = nodes & -nodes
+        yield lowest_bit.bit_length() - 1
+        nodes ^= lowest_bit
 
 
 def _or_unknown(amount: int | None) -> float:

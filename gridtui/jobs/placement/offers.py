@@ -1,6 +1,9 @@
-"""Compute the resources that a node has free for jobs, counting each job once.
+"""Compute a node's *offer*: the resources that it has free for jobs.
 
-A newly placed job is reserved but not yet measured. A running job is both. Therefore:
+A *sample* is the latest measurement of a node, and its *capabilities* are what the engine knows about it. A *share* is
+the `Allocation` of one job of this queue. The *background load* is the load that no job causes.
+
+Each job must count once. A newly placed job is reserved but not yet measured. A running job is both. Therefore:
 
     used memory = max(reserved, measured + reserved but not yet visible)
     used CPUs   = reserved + max(0, load - load caused by jobs)
@@ -44,6 +47,7 @@ class LoadTrace:
     __slots__ = ("_cpus", "_loads", "_times")
 
     def __init__(self) -> None:
+        # One entry in each list per change: its time, the reserved CPUs from then on, and the load at that time.
         self._times: list[float] = []
         self._cpus: list[float] = []
         self._loads: list[float] = []
@@ -62,7 +66,8 @@ class LoadTrace:
             return
         self._append(now, cpus, load)
         if len(self._times) >= 2 * _TRACE_LENGTH:
-            del self._times[:_TRACE_LENGTH], self._cpus[:_TRACE_LENGTH], self._loads[:_TRACE_LENGTH]
+            for history in (self._times, self._cpus, self._loads):
+                del history[:_TRACE_LENGTH]
 
     def follow_clock(self, now: float) -> None:
         """If the clock was set back, move the history with it."""
@@ -72,11 +77,13 @@ class LoadTrace:
 
     def load(self, when: float) -> float:
         """Return the jobs' share of the load average at that time."""
-        at = bisect_right(self._times, when) - 1
-        if at < 0:
+        last_change = bisect_right(self._times, when) - 1
+        if last_change < 0:
             return self._loads[0] if self._times else 0.0
-        cpus = self._cpus[at]
-        return cpus + (self._loads[at] - cpus) * math.exp((self._times[at] - when) / LOAD_TIME_CONSTANT)
+        # Since that change, the load has been approaching the reserved CPUs exponentially.
+        cpus = self._cpus[last_change]
+        decay = math.exp((self._times[last_change] - when) / LOAD_TIME_CONSTANT)
+        return cpus + (self._loads[last_change] - cpus) * decay
 
     def _append(self, time: float, cpus: float, load: float) -> None:
         self._times.append(time)
@@ -95,7 +102,9 @@ _PENDING = {
 PENDING_REASONS = tuple(_PENDING.values())
 """A released name. Use `NodeOffer.is_pending`."""
 MAX_JOBS_PER_CPU = 8
-"""Each job has a supervising shell. A node accepts at least 16 jobs."""
+"""Limits the number of small jobs on a node, because each job has a supervising shell."""
+_MIN_JOB_SLOTS = 16
+"""Even the smallest node accepts this many jobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +138,7 @@ class OfferedGpu:
     problem: str = ""
     """Why the card is broken. It is then also `busy`."""
     users: tuple[str, ...] = ()
-    """Of the processes that are not jobs."""
+    """The users of the card's processes that are not jobs."""
     unified: bool = False
     """Whether `memory` and `free` are those of the main memory."""
 
@@ -152,10 +161,12 @@ class NetworkPlace:
     rate: float = 0.0
     """Bytes per second for inputs."""
     rtt: float = 0.0
-    """From the controller."""
+    """Seconds of a round trip from the controller."""
     subnet: str = ""
     latency: Mapping[str, float] = field(default_factory=dict, hash=False)
+    """Measured seconds of a round trip to other nodes, by name."""
     blocked: frozenset[str] = frozenset()
+    """The nodes that this one cannot reach."""
 
 
 @renamed_members(room="job_slots")
@@ -172,9 +183,11 @@ class NodeOffer:
     cpus: float = 0.0
     """The total, or `gridtui_slots` if set."""
     cpus_placed: float = 0.0
+    """Held by the jobs of this queue."""
     load: float = 0.0
     """The one-minute load average without the jobs of any queue. Ignored if slots are set."""
     slots: bool = False
+    """Whether `cpus` comes from `gridtui_slots`."""
     reserved: tuple[Reservation, ...] = ()
     """Reservations of other queues."""
     memory: int | None = None
@@ -216,16 +229,22 @@ class NodeOffer:
     @property
     def cpus_free(self) -> float:
         """Free CPUs, for display. May be negative."""
-        return self._limit(self.cpus - self.cpus_placed - self.cpus_reserved - (0.0 if self.slots else self.load))
+        load = 0.0 if self.slots else self.load
+        return self._limit(self.cpus - self.cpus_placed - self.cpus_reserved - load)
 
     @property
     def cpus_open(self) -> float:
         """CPUs that a job may take. A little background load is tolerated, but reservations never exceed the total."""
         free = self.cpus - self.cpus_placed - self.cpus_reserved
-        return self._limit(free if self.slots else min(free, free - self.load + tolerated_load(self.cpus)))
+        if not self.slots:
+            free = min(free, free - self.load + tolerated_load(self.cpus))
+        return self._limit(free)
 
     def _limit(self, cpus: float) -> float:
-        return min(cpus, self.policy.cpus - self.cpus_placed) if self.policy and self.policy.cpus else cpus
+        """Reduce free CPUs to what the owner's policy still allows."""
+        if self.policy and self.policy.cpus:
+            return min(cpus, self.policy.cpus - self.cpus_placed)
+        return cpus
 
     @property
     def cpus_most(self) -> float:
@@ -234,11 +253,14 @@ class NodeOffer:
 
 
 def other_reservations(capabilities: NodeCapabilities | None, shares: Iterable[Allocation]) -> tuple[Reservation, ...]:
-    """Return the reservations of other queues. A read-only engine has no queue id, so it also reports this queue's."""
+    """Return what other queues have reserved on the node.
+
+    A read-only engine has no queue id, so it also reports this queue's reservations. They are left out here.
+    """
     if capabilities is None or not capabilities.reserved:
         return ()
-    ours = {share.queue for share in shares}
-    return tuple(reservation for reservation in capabilities.reserved if reservation.queue not in ours)
+    own_queues = {share.queue for share in shares}
+    return tuple(reservation for reservation in capabilities.reserved if reservation.queue not in own_queues)
 
 
 def running_cpus(reserved: Iterable[Reservation]) -> float:
@@ -266,25 +288,27 @@ def build_offer(
     machine: Machine | None = None,
     now: float,
 ) -> NodeOffer:
-    """Build a node's offer. `barred` is a reason to accept no jobs (drained, in quarantine); `capabilities` comes from the engine.
+    """Build a node's offer from its status, this queue's jobs there (`shares`), and the engine's `capabilities`.
 
-    Without `trace`, the load of recently ended jobs counts as background load. `others` is the trace of other queues; without it, their
-    jobs are assumed to be long-running. A `suspect` node has returned a wrong result.
+    - `barred` is a reason to accept no jobs, such as a drain or a quarantine, and `barred_as` is its kind.
+    - Jobs have recently failed on a `shunned` node. A `suspect` node has returned a wrong result.
+    - `trace` is the load of this queue's jobs. Without it, recently ended jobs count as background load.
+    - `others` is the load of other queues' jobs. Without it, they are assumed to be long-running.
     """
     placed = tuple(shares)
     sample = status.sample
-    facts = status.facts
-    set_slots = configured_slots(status.node)
-    cpus = set_slots if set_slots is not None else float(facts.cpus) if facts is not None else 0.0
-    load = _background_load(sample, placed, trace) if sample is not None else 0.0
     reserved = other_reservations(capabilities, placed)
-    if sample is not None:
-        load = max(0.0, load - (others.load(sample.time) if others is not None else running_cpus(reserved)))
-    memory, memory_free = _total_and_free_memory(sample, placed, sum(reservation.memory for reservation in reserved))
-    max_jobs = 1 if suspect else max(16, math.ceil(MAX_JOBS_PER_CPU * cpus))
     policy = capabilities.policy if capabilities is not None else None
+
+    slots = configured_slots(status.node)
+    cpus = _measured_cpus(status) if slots is None else slots
+    max_jobs = 1 if suspect else max(_MIN_JOB_SLOTS, math.ceil(MAX_JOBS_PER_CPU * cpus))
+
+    memory, memory_free = _total_and_free_memory(sample, placed, reserved)
+    memory_placed = sum(share.needs.memory for share in placed)
     if policy and policy.memory and memory_free is not None:
-        memory_free = min(memory_free, policy.memory - sum(share.needs.memory for share in placed))
+        memory_free = min(memory_free, policy.memory - memory_placed)
+
     closure, closed = (barred_as, barred) if barred else _find_closure(status, cpus, capabilities, now)
     return NodeOffer(
         node=status.node.name,
@@ -293,17 +317,14 @@ def build_offer(
         shunned=shunned or suspect,
         cpus=cpus,
         cpus_placed=sum(share.needs.cpus for share in placed),
-        load=load,
-        slots=set_slots is not None,
+        load=_background_load(sample, placed, reserved, trace, others),
+        slots=slots is not None,
         reserved=reserved,
         memory=memory,
-        memory_placed=sum(share.needs.memory for share in placed),
+        memory_placed=memory_placed,
         memory_free=memory_free,
-        # A job writes until it ends, so its whole request stays reserved.
-        disk_free=None
-        if capabilities is None or capabilities.disk is None
-        else capabilities.disk - sum(share.needs.disk for share in placed),
-        gpus=_offered_gpus(sample, placed, {index for reservation in reserved for index in reservation.gpus}),
+        disk_free=_free_disk(capabilities, placed),
+        gpus=_offered_gpus(sample, placed, reserved),
         levels=capabilities.levels if capabilities is not None else frozenset(),
         owner=_owner_activity(sample, capabilities),
         holds=capabilities.holds if capabilities is not None else frozenset(),
@@ -317,14 +338,29 @@ def build_offer(
     )
 
 
+def _measured_cpus(status: Status) -> float:
+    """Return the node's number of CPUs, or 0 if it is not known yet."""
+    return float(status.facts.cpus) if status.facts is not None else 0.0
+
+
+def _free_disk(capabilities: NodeCapabilities | None, shares: Iterable[Allocation]) -> int | None:
+    """Return the bytes that are free for the directories of more jobs, or None if that is unknown."""
+    if capabilities is None or capabilities.disk is None:
+        return None
+    # A job writes until it ends, so its whole request stays reserved.
+    return capabilities.disk - sum(share.needs.disk for share in shares)
+
+
 def _locate(status: Status, machine: Machine) -> NetworkPlace:
+    """Return where the node is on the network. Its first interface decides the subnet."""
     interfaces = split_interfaces(status.facts.interfaces[:1]) if status.facts else ()
+    known_rates = [rate for rate in (machine.rate, status.node.bwlimit) if rate]
     return NetworkPlace(
-        min(filter(None, (machine.rate, status.node.bwlimit)), default=0.0),
-        status.trips.min or 0.0,
-        str(interfaces[0].address.network) if interfaces else "",
-        machine.latency,
-        frozenset(filter(machine.cannot_reach, machine.blocked)),
+        rate=min(known_rates, default=0.0),
+        rtt=status.trips.min or 0.0,
+        subnet=str(interfaces[0].address.network) if interfaces else "",
+        latency=machine.latency,
+        blocked=frozenset(filter(machine.cannot_reach, machine.blocked)),
     )
 
 
@@ -335,77 +371,105 @@ def _find_closure(
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
         return Closure.MAINTENANCE, "in maintenance"
-    if reach.failed in (Layer.LOGIN, Layer.SHELL) and status.node.job_user and status.node.job_user == status.node.user:
-        return Closure.DOWN, f"down: cannot use gridtui_job_user: {reach.error}"
-    if reach.failed is not None and status.verdict.asleep:
-        return Closure.ASLEEP, "asleep"
     if reach.failed is not None:
+        logs_in_as_job_user = status.node.job_user and status.node.job_user == status.node.user
+        if logs_in_as_job_user and reach.failed in (Layer.LOGIN, Layer.SHELL):
+            return Closure.DOWN, f"down: cannot use gridtui_job_user: {reach.error}"
+        if status.verdict.asleep:
+            return Closure.ASLEEP, "asleep"
         return Closure.DOWN, f"down: {reach.error or reach.failed.value}"
     if reach.pending and reach.error:
         return Closure.OTHER, reach.error
     if reach.pending or status.sample is None:
         return Closure.UNCHECKED, _PENDING[Closure.UNCHECKED]
+
     age = now - status.sample.time
     if age > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
         return Closure.OTHER, f"last measured {duration(age)} ago"
-    due_in = getattr(status.sample.parts.get("reboot"), "due_in", None)
-    if due_in is not None and due_in < REBOOT_LEAD:
+    reboot_in = getattr(status.sample.parts.get("reboot"), "due_in", None)
+    if reboot_in is not None and reboot_in < REBOOT_LEAD:
         return Closure.OTHER, "about to reboot"
+
     if not cpus:
         return Closure.CPUS_UNKNOWN, _PENDING[Closure.CPUS_UNKNOWN]
     if capabilities is None:
         return Closure.NOT_CONTACTED, _PENDING[Closure.NOT_CONTACTED]
     if not capabilities.closed:
         return None, ""
-    return Closure.OUTSIDE_HOURS if capabilities.is_outside_hours else Closure.OTHER, capabilities.closed
+    if capabilities.is_outside_hours:
+        return Closure.OUTSIDE_HOURS, capabilities.closed
+    return Closure.OTHER, capabilities.closed
 
 
 def configured_slots(node: Node) -> float | None:
     """Return the node's `gridtui_slots`, or None if unset or invalid."""
     value = node.vars.get("gridtui_slots")
+    if value is None:
+        return None
     try:
-        slots = float(value) if value is not None else None
+        slots = float(value)
     except (TypeError, ValueError):
         return None  # inventory validation reports it
-    return slots if slots is not None and math.isfinite(slots) and slots >= 0 else None
+    return slots if math.isfinite(slots) and slots >= 0 else None
 
 
-def _background_load(sample: Sample, shares: Iterable[Allocation], trace: LoadTrace | None) -> float:
+def _background_load(
+    sample: Sample | None,
+    shares: Iterable[Allocation],
+    reserved: Iterable[Reservation],
+    own_trace: LoadTrace | None,
+    other_trace: LoadTrace | None,
+) -> float:
+    """Return the load average without the jobs of this queue (`shares`) and of other queues (`reserved`)."""
+    if sample is None:
+        return 0.0
     load = sample.metrics.get("load")
     if load is None:
         return 0.0
-    if trace is not None:
-        ours = trace.load(sample.time)
+    if own_trace is not None:
+        own_load = own_trace.load(sample.time)
     else:
-        ours = sum(share.needs.cpus * visible_fraction(sample.time - share.since) for share in shares)
-    return max(0.0, load - ours)
+        own_load = sum(share.needs.cpus * visible_fraction(sample.time - share.since) for share in shares)
+    other_load = other_trace.load(sample.time) if other_trace is not None else running_cpus(reserved)
+    load_without_own = max(0.0, load - own_load)
+    return max(0.0, load_without_own - other_load)
 
 
 def _total_and_free_memory(
-    sample: Sample | None, shares: Iterable[Allocation], others: int
+    sample: Sample | None, shares: Iterable[Allocation], reserved: Iterable[Reservation]
 ) -> tuple[int | None, int | None]:
-    if sample is None or (total := sample.metrics.get("mem.total")) is None:
+    """Return the node's total memory and what is free for more jobs, in bytes. Each is None if it is unknown."""
+    if sample is None:
         return None, None
-    free = sample.metrics.get("mem.free")
-    if free is None:
+    total = sample.metrics.get("mem.total")
+    if total is None:
+        return None, None
+    measured_free = sample.metrics.get("mem.free")
+    if measured_free is None:
         return int(total), None
-    reserved = hidden = 0.0
+
+    placed = 0.0
+    not_yet_visible = 0.0
     for share in shares:
         requested = share.needs.memory
-        reserved += requested
+        placed += requested
         if share.since >= sample.time:
-            hidden += requested
+            not_yet_visible += requested
         elif share.memory is not None:
-            hidden += max(0, requested - share.memory)
+            not_yet_visible += max(0, requested - share.memory)
         else:
             # Usage is unknown. Programs allocate early, so assume that memory becomes visible as load does.
-            hidden += requested * (1.0 - visible_fraction(sample.time - share.since))
-    return int(total), int(total - max(reserved + others, total - free + hidden))
+            not_yet_visible += requested * (1.0 - visible_fraction(sample.time - share.since))
+
+    promised = placed + sum(reservation.memory for reservation in reserved)
+    expected_use = total - measured_free + not_yet_visible
+    return int(total), int(total - max(promised, expected_use))
 
 
 def _offered_gpus(
-    sample: Sample | None, shares: Iterable[Allocation], others: Collection[int]
+    sample: Sample | None, shares: Iterable[Allocation], reserved: Iterable[Reservation]
 ) -> tuple[OfferedGpu, ...]:
+    """Return the node's GPUs, with what this queue (`shares`) and other queues (`reserved`) hold of them."""
     gpus = sample.parts.get("gpus") if sample is not None else None
     if not isinstance(gpus, tuple):
         return ()
@@ -413,37 +477,48 @@ def _offered_gpus(
     for share in shares:
         for index in share.gpus:
             held[index] = held.get(index, 0.0) + share.needs.gpu_share
+    held_by_others: set[int] = set()
+    for reservation in reserved:
+        held_by_others.update(reservation.gpus)
+    return tuple(_offer_gpu(gpu, held, held_by_others) for gpu in gpus if isinstance(gpu, Gpu))
 
-    def offer(gpu: Gpu) -> OfferedGpu:
-        # Reservations account for jobs. The sample may still show one that has ended.
-        users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
-        number = gpu.number
-        taken = gpu.number in held
-        is_used = bool(users and held.get(number, 1.0)) or (not taken and gpu.is_loaded)
-        busy = number in others or is_used or bool(gpu.problem)
-        problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
-        return OfferedGpu(
-            number,
-            gpu.memory,
-            gpu.memory_free,
-            busy,
-            taken,
-            held.get(number, 0.0),
-            gpu.integrated,
-            problem,
-            users,
-            gpu.unified,
-        )
 
-    return tuple(offer(gpu) for gpu in gpus if isinstance(gpu, Gpu))
+def _offer_gpu(gpu: Gpu, held: Mapping[int, float], held_by_others: Collection[int]) -> OfferedGpu:
+    """Describe one measured card for placement.
+
+    `held` has the cards of this queue's jobs, each with the sum of their shares, or 0 if one job has all of it.
+    """
+    # The processes of jobs are left out, because reservations account for them. The sample may show an ended job.
+    users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
+    number = gpu.number
+    taken = number in held
+    shared = held.get(number, 0.0)
+    is_held_by_one_job = taken and not shared
+    has_other_programs = bool(users) and not is_held_by_one_job
+    has_unexplained_load = not taken and gpu.is_loaded
+    busy = number in held_by_others or has_other_programs or has_unexplained_load or bool(gpu.problem)
+    problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
+    return OfferedGpu(
+        index=number,
+        memory=gpu.memory,
+        free=gpu.memory_free,
+        busy=busy,
+        taken=taken,
+        shared=shared,
+        integrated=gpu.integrated,
+        problem=problem,
+        users=users,
+        unified=gpu.unified,
+    )
 
 
 def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None) -> OwnerActivity:
-    opt_out = capabilities.idle_closed if capabilities is not None else ""
+    refusal = capabilities.idle_closed if capabilities is not None else ""
     if sample is None:
-        return OwnerActivity(word=opt_out)
+        return OwnerActivity(word=refusal)
     idle = sample.metrics.get("users.idle")
-    if idle is None and (users := sample.metrics.get("users")) is not None:
-        # A user without an idle time may be active in a graphical session.
-        idle = None if users else math.inf
-    return OwnerActivity(idle, bool(sample.metrics.get("battery.on", 0.0)), opt_out)
+    # With logins but no idle time, it stays unknown: a user may be active in a graphical session.
+    if idle is None and sample.metrics.get("users") == 0:
+        idle = math.inf
+    is_on_battery = bool(sample.metrics.get("battery.on", 0.0))
+    return OwnerActivity(idle, is_on_battery, refusal)

@@ -1,7 +1,12 @@
 """Plan one round of placements: jobs take turns, and each goes to the best node that fits.
 
-A large job could starve behind small ones. So if a job has waited long, and would fit on a node without this queue's jobs, the node that
-lacks the least is reserved for it. The reservation uses the job's turn and counts towards its user's usage. There is no backfill.
+A *submission* is one job or an array of jobs. A user's *usage* is what the user's jobs hold, counted in CPUs. A
+*profile* has a job's requirements in the form that `NodeIndex` needs. A node is known by its number there, and a set of
+nodes is an integer with one bit per node, so `a & b` has the nodes that are in both.
+
+A large job could starve behind small ones. So if a job has waited long, and would fit on a node without this queue's
+jobs, the node that lacks the least is reserved for it. The reservation uses the job's turn and counts towards its
+user's usage. There is no backfill: small jobs cannot borrow what is reserved.
 """
 
 from __future__ import annotations
@@ -26,47 +31,54 @@ class SubmissionTurn:
     submission: ReadyJobs
     profile: JobProfile | None = None
     next: int = 0
-    """Position of the next job in `lot.ready`."""
+    """Position of the next job in `submission.ready`."""
     allowance: int = -1
     """How many more jobs may start; negative for no limit."""
 
 
 _SortKey = tuple[int, int, float, int, SubmissionTurn]
-"""Negated priority, running jobs, submission time, number."""
+"""A submission's place in line: its negated priority, running jobs, submission time and number, then its state."""
 
 
 class _UserQueue:
-    """One user's submissions. Most get at most one turn and stay in a sorted list; the others move to a heap."""
+    """One user's submissions, in the order of their turns.
+
+    Most submissions get at most one turn, so they stay in the sorted list `fresh`, whose last entry comes first.
+    Those that have had a turn and want more move to the heap `again`.
+    """
 
     __slots__ = ("again", "fresh", "oldest")
 
     def __init__(self, keys: list[_SortKey]) -> None:
-        self.oldest = min(key[2] for key in keys)
+        self.oldest = min(submitted for _, _, submitted, _, _ in keys)
         keys.sort(reverse=True)
         self.fresh = keys
         self.again: list[_SortKey] = []
 
-    def first(self) -> _SortKey:
+    def first(self) -> SubmissionTurn:
+        """Return the submission whose turn it is."""
         fresh = self.fresh
         again = self.again
-        if fresh and (not again or fresh[-1] < again[0]):
-            return fresh[-1]
-        return again[0]
+        is_fresh_first = fresh and (not again or fresh[-1] < again[0])
+        _, _, _, _, turn = fresh[-1] if is_fresh_first else again[0]
+        return turn
 
     def drop(self) -> None:
         """Remove the first submission."""
         fresh = self.fresh
         again = self.again
-        if fresh and (not again or fresh[-1] < again[0]):
+        is_fresh_first = fresh and (not again or fresh[-1] < again[0])
+        if is_fresh_first:
             fresh.pop()
         else:
             heappop(again)
 
     def count_running(self) -> None:
-        """Count one more running job for the first submission."""
+        """Count one more running job for the first submission, which moves it back in line."""
         fresh = self.fresh
         again = self.again
-        if fresh and (not again or fresh[-1] < again[0]):
+        is_fresh_first = fresh and (not again or fresh[-1] < again[0])
+        if is_fresh_first:
             priority, running, submitted, number, turn = fresh.pop()
             heappush(again, (priority, running + 1, submitted, number, turn))
         else:
@@ -77,36 +89,42 @@ class _UserQueue:
 class TurnOrder:
     """Hands out turns of one job each, so that users, and the arrays of one user, share the nodes evenly.
 
-    The user with the lowest usage goes first, then the one who has waited longest. A user's submissions are ordered by priority, fewest
-    running jobs, then age.
+    The user with the lowest usage goes first, then the one who has waited longest. A user's submissions are ordered by
+    priority, fewest running jobs, then age.
     """
 
     def __init__(
         self, turns: Iterable[SubmissionTurn], usage: Mapping[str, float], served: Mapping[str, float]
     ) -> None:
         """`served` has the time of each user's last placement."""
-        keys: dict[str, list[_SortKey]] = defaultdict(list)
+        keys_by_user: dict[str, list[_SortKey]] = defaultdict(list)
         for turn in turns:
             submission = turn.submission
             key = (-submission.priority, submission.running, submission.submitted, submission.number, turn)
-            keys[submission.user].append(key)
-        queues = [(user, _UserQueue(mine)) for user, mine in keys.items()]
-        self._users = [
-            (usage.get(user, 0.0), max(queue.oldest, served.get(user, 0.0)), user, queue) for user, queue in queues
-        ]
+            keys_by_user[submission.user].append(key)
+
+        self._users: list[tuple[float, float, str, _UserQueue]] = []
+        """A heap with each user's usage, start of waiting, name and submissions. The first entry has the turn."""
+        for user, keys in keys_by_user.items():
+            queue = _UserQueue(keys)
+            waiting_since = max(queue.oldest, served.get(user, 0.0))
+            self._users.append((usage.get(user, 0.0), waiting_since, user, queue))
         heapify(self._users)
 
     def next(self) -> SubmissionTurn | None:
         """Return the next submission, or None if none is left."""
-        return self._users[0][3].first()[4] if self._users else None
+        if not self._users:
+            return None
+        _, _, _, queue = self._users[0]
+        return queue.first()
 
     def next_per_user(self) -> list[SubmissionTurn]:
         """Return each user's next submission, in turn order."""
-        return [user[3].first()[4] for user in sorted(self._users, key=lambda user: user[:3])]
+        return [queue.first() for _, _, _, queue in sorted(self._users)]
 
     def record_placement(self, cost: float, *, last: bool = False) -> None:
-        """Charge the current submission for a placed job."""
-        queue = self._users[0][3]
+        """Charge the current submission for a placed job. After its `last` job, it gets no more turns."""
+        _, _, _, queue = self._users[0]
         if last:
             queue.drop()
         else:
@@ -115,15 +133,17 @@ class TurnOrder:
 
     def skip(self, cost: float = 0.0) -> None:
         """Remove the current submission from this round. A reservation costs as much as a running job."""
-        self._users[0][3].drop()
+        _, _, _, queue = self._users[0]
+        queue.drop()
         self._charge(cost)
 
     def _charge(self, cost: float) -> None:
-        usage, since, user, queue = self._users[0]
+        """Add `cost` to the current user's usage, or remove the user if no submission is left."""
+        usage, waiting_since, user, queue = self._users[0]
         if not queue.fresh and not queue.again:
             heappop(self._users)
         elif cost:
-            heapreplace(self._users, (usage + cost, since, user, queue))
+            heapreplace(self._users, (usage + cost, waiting_since, user, queue))
 
 
 NO_INPUTS: Mapping[int, InputSizes] = MappingProxyType({})
@@ -140,6 +160,7 @@ class Planner:
         self._reserve_after = reserve_after
         self._kept: dict[int, str] = {}
         self._served: dict[str, float] = {}
+        """When a job of each user was last placed."""
 
     @property
     def kept(self) -> Mapping[int, str]:
@@ -156,21 +177,21 @@ class Planner:
         inputs: Mapping[int, InputSizes] = NO_INPUTS,
         licences: Licences = NOTHING,
     ) -> list[Placement]:
-        """Return placements in the order of decision.
+        """Choose nodes for the ready jobs that fit, and return the placements in the order of decision.
 
-        `match` is called once per distinct selection. `usage` has the current CPUs per user, and `inputs` the input sizes by submission and
-        digest.
+        `match` is called once per distinct selection. `usage` has the current CPUs per user. `inputs` has the sizes of
+        the inputs, by submission number and digest.
         """
         ready = [submission for submission in ready if submission.ready]
         if not ready:
             self._kept = {}
             return []
         node_index = NodeIndex(offers, ready, match, now, inputs)
-        current = _PlacementRound(
+        this_round = _PlacementRound(
             node_index, now, self._reserve_after, self._kept, self._served, inputs, LicencePool(licences)
         )
-        placements = current.run(ready, usage)
-        self._kept = current.kept
+        placements = this_round.run(ready, usage)
+        self._kept = this_round.kept
         return placements
 
 
@@ -188,6 +209,8 @@ def plan(
 
 
 class _PlacementRound:
+    """The state of one call of `Planner.plan`."""
+
     def __init__(
         self,
         node_index: NodeIndex,
@@ -201,7 +224,7 @@ class _PlacementRound:
         self._nodes = node_index
         self._now = now
         self._reserve_after = reserve_after
-        self._before = kept
+        self._kept_before = kept
         self._inputs = inputs
         self._licences = licences
         self._served = served
@@ -209,131 +232,171 @@ class _PlacementRound:
         self._reserving_users: set[str] = set()
         self._placements: list[Placement] = []
         self.kept: dict[int, str] = {}
+        """The node that this round has reserved for each large submission, by the submission's number."""
 
     def run(self, ready: Sequence[ReadyJobs], usage: Mapping[str, float]) -> list[Placement]:
-        used = dict(usage)
-        waiting = [SubmissionTurn(submission) for submission in ready]
-        for submission_turn in waiting:
-            if submission_turn.submission.spec.at_once:
-                submission_turn.allowance = array_allowance(submission_turn.submission)
-        if self._before:
-            self._resume({turn.submission.number: turn for turn in waiting}, used)
-            waiting = [turn for turn in waiting if turn.next < len(turn.submission.ready)]
-        turns = TurnOrder((turn for turn in waiting if turn.allowance), used, self._served)
-        while (turn := turns.next()) is not None:
-            requested = turn.submission.spec.licences
-            if requested and not self._licences.suffice(requested):
-                due = self._waits_long(turn.submission) and turn.submission.number not in self.kept
-                if due and self._nodes.possible(self._profile(turn)):
-                    self._licences.take(requested)  # otherwise small jobs take each released unit
+        """Give the submissions turns until no more jobs fit, and return the placements."""
+        turns = self._line_up(ready, usage)
+        while True:
+            turn = turns.next()
+            if turn is None:
+                break
+            submission = turn.submission
+            licences = submission.spec.licences
+            if licences and not self._licences.suffice(licences):
+                self._reserve_licences_if_due(turn)
                 turns.skip()
                 continue
+
             profile = turn.profile or self._profile(turn)
             if self._place(turn, profile):
-                if requested:
-                    self._licences.take(requested)
-                turns.record_placement(
-                    profile.cost * turn.submission.spec.nodes,
-                    last=not turn.allowance or turn.next >= len(turn.submission.ready),
-                )
+                if licences:
+                    self._licences.take(licences)
+                is_last = turn.allowance == 0 or turn.next >= len(submission.ready)
+                turns.record_placement(profile.cost * submission.spec.nodes, last=is_last)
             elif self._nodes.is_full():
-                for first in turns.next_per_user():
-                    self._reserve_if_due(first)
+                for first_of_user in turns.next_per_user():
+                    self._reserve_if_due(first_of_user)
                 break
+            elif self._reserve_if_due(turn):
+                turns.skip(profile.cost)
             else:
-                turns.skip(profile.cost if self._reserve_if_due(turn) else 0.0)
+                turns.skip()
         return self._placements
 
+    def _line_up(self, ready: Sequence[ReadyJobs], usage: Mapping[str, float]) -> TurnOrder:
+        """Serve the reservations of the previous round, and return the order of the submissions that still wait."""
+        usage = dict(usage)
+        waiting = [SubmissionTurn(submission) for submission in ready]
+        for turn in waiting:
+            if turn.submission.spec.at_once:
+                turn.allowance = array_allowance(turn.submission)
+        if self._kept_before:
+            self._resume({turn.submission.number: turn for turn in waiting}, usage)
+            waiting = [turn for turn in waiting if turn.next < len(turn.submission.ready)]
+        allowed = (turn for turn in waiting if turn.allowance != 0)
+        return TurnOrder(allowed, usage, self._served)
+
+    def _reserve_licences_if_due(self, turn: SubmissionTurn) -> None:
+        """Reserve licences for a submission that has waited long. Otherwise small jobs take each released unit."""
+        submission = turn.submission
+        is_due = self._waits_long(submission) and submission.number not in self.kept
+        if is_due and self._nodes.possible(self._profile(turn)):
+            self._licences.take(submission.spec.licences)
+
     def _profile(self, turn: SubmissionTurn) -> JobProfile:
+        """Return the submission's profile, which is looked up on first use."""
         if turn.profile is None:
             turn.profile = self._nodes.profile(turn.submission.spec, self._inputs.get(turn.submission.number))
         return turn.profile
 
     def _place(self, turn: SubmissionTurn, profile: JobProfile) -> bool:
-        """Place the submission's next job, and return whether it fits."""
-        node_index = self._nodes
+        """Place the submission's next job. Returns False if it has to wait."""
         submission = turn.submission
-        nodes = fitting = node_index.fitting(profile)
+        fitting = self._nodes.fitting(profile)
         if not fitting:
             return False
-        chosen: Sequence[int] = ()
+
         if submission.spec.nodes > 1:
-            avoided = submission.avoid.get(submission.ready[turn.next], ())
-            chosen = node_index.choose_ranks(profile, submission.spec.nodes, avoided)
-            if not chosen:
+            placement = self._take_several_nodes(turn, profile)
+            if placement is None:
                 return False
-        elif submission.avoid or submission.voters:
-            nodes = self._skip(turn, profile, fitting)
-            if not nodes:
-                return False
-        index = submission.ready[turn.next]
+        else:
+            usable = fitting
+            if submission.avoid or submission.voters:
+                usable = self._advance_to_placeable(turn, profile, fitting)
+                if not usable:
+                    return False
+            node = self._nodes.choose_node(profile, fitting, usable)
+            placement = self._take(turn, profile, node)
+
+        self._placements.append(placement)
+        self._served[submission.user] = self._now
         turn.next += 1
         turn.allowance -= 1
-        self._served[submission.user] = self._now
-        id = JobId(submission.number, index)
-        placement = self._take(
-            id, turn, profile, chosen[0] if chosen else node_index.choose_node(profile, fitting, nodes)
-        )
-        if chosen:
-            placement = replace(placement, peers=tuple(self._take(id, turn, profile, node) for node in chosen[1:]))
-        self._placements.append(placement)
         return True
 
-    def _take(self, id: JobId, turn: SubmissionTurn, profile: JobProfile, node: int) -> Placement:
-        level = profile.levels[node]
-        offer = self._nodes.offers[node]
-        assert level is not None
-        limits = offer.limits and offer.limits.for_sandbox(turn.submission.spec.sandbox)
-        return Placement(id, offer.node, level, self._nodes.take(profile, node), limits)
+    def _take_several_nodes(self, turn: SubmissionTurn, profile: JobProfile) -> Placement | None:
+        """Allocate the nodes for the next job, which needs several. Returns None if it has to wait."""
+        submission = turn.submission
+        avoided = submission.avoid.get(submission.ready[turn.next], ())
+        nodes = self._nodes.choose_ranks(profile, submission.spec.nodes, avoided)
+        if not nodes:
+            return None
+        first, *peers = (self._take(turn, profile, node) for node in nodes)
+        return replace(first, peers=tuple(peers))
 
-    def _skip(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:
-        """Advance to the next job that has usable nodes, and return them. A job avoids nodes where it failed, if others exist."""
+    def _take(self, turn: SubmissionTurn, profile: JobProfile, node: int) -> Placement:
+        """Allocate the resources of the submission's next job on a node, and return that placement."""
+        submission = turn.submission
+        job_id = JobId(submission.number, submission.ready[turn.next])
+        offer = self._nodes.offers[node]
+        level = profile.levels[node]
+        assert level is not None
+        limits = offer.limits.for_sandbox(submission.spec.sandbox) if offer.limits else None
+        gpus = self._nodes.take(profile, node)
+        return Placement(job_id, offer.node, level, gpus, limits)
+
+    def _advance_to_placeable(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:
+        """Move `turn.next` to the first job that may use some of the `fitting` nodes. Returns those, or 0 for none.
+
+        A job with `--verify` must not run on the nodes of its voters, the owners who have computed its result. A job
+        avoids the nodes where it has failed, unless no other node could ever run it.
+        """
         node_index = self._nodes
         submission = turn.submission
         while turn.next < len(submission.ready):
             index = submission.ready[turn.next]
-            others = allowed = node_index.of_other_owners(submission.voters.get(index))
-            failed = submission.avoid.get(index)
-            if failed:
-                others &= ~node_index.node_set(failed)
-            nodes = fitting & others
-            if nodes:
-                return nodes
-            if fitting & allowed and not node_index.possible(profile) & others:
-                return fitting & allowed
+            allowed = node_index.of_other_owners(submission.voters.get(index))
+            failed_on = submission.avoid.get(index)
+            preferred = allowed & ~node_index.node_set(failed_on) if failed_on else allowed
+            if fitting & preferred:
+                return fitting & preferred
+            if fitting & allowed:
+                is_worth_waiting = node_index.possible(profile) & preferred
+                if not is_worth_waiting:
+                    return fitting & allowed
             turn.next += 1
         return 0
 
-    def _resume(self, waiting: Mapping[int, SubmissionTurn], used: dict[str, float]) -> None:
-        """Serve the reservations of the previous round first. Those jobs have already had their turn."""
-        for number, name in self._before.items():
+    def _resume(self, waiting: Mapping[int, SubmissionTurn], usage: dict[str, float]) -> None:
+        """Place the jobs that had a reservation in the previous round, or renew it, and add them to `usage`.
+
+        They come before all others, because they have already had their turn.
+        """
+        for number, reserved_node in self._kept_before.items():
             turn = waiting.get(number)
-            if turn is None or (user := turn.submission.user) in self._reserving_users:
+            if turn is None:
                 continue
-            if not turn.allowance or not self._licences.suffice(turn.submission.spec.licences):
+            spec = turn.submission.spec
+            user = turn.submission.user
+            if user in self._reserving_users or turn.allowance == 0 or not self._licences.suffice(spec.licences):
                 continue
+
             profile = self._profile(turn)
             if self._place(turn, profile):
-                self._licences.take(turn.submission.spec.licences)
+                self._licences.take(spec.licences)
             else:
-                nodes = self._possible(turn, profile)
-                if nodes.bit_count() < turn.submission.spec.nodes:
+                nodes = self._reservable_nodes(turn, profile)
+                if nodes.bit_count() < spec.nodes:
                     continue
-                self._reserve(turn, profile, nodes, name)
-            used[user] = used.get(user, 0.0) + profile.cost
+                self._reserve(turn, profile, nodes, stay=reserved_node)
+            usage[user] = usage.get(user, 0.0) + profile.cost
 
-    def _possible(self, turn: SubmissionTurn, profile: JobProfile) -> int:
+    def _reservable_nodes(self, turn: SubmissionTurn, profile: JobProfile) -> int:
         """Return the nodes that are worth reserving for the submission's first job."""
-        return self._nodes.possible(profile) & self._nodes.of_other_owners(
-            turn.submission.voters.get(turn.submission.ready[0])
-        )
+        voters = turn.submission.voters.get(turn.submission.ready[0])
+        return self._nodes.possible(profile) & self._nodes.of_other_owners(voters)
 
     def _waits_long(self, submission: ReadyJobs) -> bool:
-        """A submission from the future is older than the last change of the clock."""
+        """Whether the submission has waited long enough for a reservation.
+
+        A submission time far in the future counts too: the clock has been set back since.
+        """
         return abs(self._now - submission.submitted) > self._reserve_after
 
     def _reserve_if_due(self, turn: SubmissionTurn) -> bool:
-        """Reserve a node if the submission has waited long and could run there later."""
+        """Reserve a node if the submission has waited long and could run there later. Returns whether it did."""
         submission = turn.submission
         if (
             len(self.kept) >= self._max_reservations
@@ -342,17 +405,20 @@ class _PlacementRound:
         ):
             return False
         profile = self._profile(turn)
-        nodes = self._possible(turn, profile)
-        if not self._nodes.fitting(profile).bit_count() < submission.spec.nodes <= nodes.bit_count():
-            return False  # if it fits, it has failed there
+        nodes = self._reservable_nodes(turn, profile)
+        if self._nodes.fitting(profile).bit_count() >= submission.spec.nodes:
+            return False  # there is room, so the job only waits because it has failed there
+        if nodes.bit_count() < submission.spec.nodes:
+            return False
         self._reserve(turn, profile, nodes)
         return True
 
     def _reserve(self, turn: SubmissionTurn, profile: JobProfile, nodes: int, stay: str = "") -> None:
+        """Reserve a job's licences, and its resources on the best of `nodes`. The node named `stay` wins a tie."""
         for _ in range(turn.submission.spec.nodes):
             node = self._nodes.closest_fit(profile, nodes, stay)
             self._nodes.reserve(profile, node)
-            nodes &= ~(1 << node)
+            nodes &= ~(1 << node)  # a job on several nodes needs different ones
         self._licences.take(turn.submission.spec.licences)  # otherwise a small job's licence cancels the reservation
         self._reserving_users.add(turn.submission.user)
         self.kept[turn.submission.number] = self._nodes.offers[node].node

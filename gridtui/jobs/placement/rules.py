@@ -1,6 +1,8 @@
 """The rules for whether one job may start on one node: resources, sandbox, idle conditions, array limits and licences.
 
-`index.py` applies the same rules to many nodes at once.
+An *offer* says what a node has free. An *obstacle* is a text that says why a job cannot start. An *idle job* may only
+run while nobody uses the node. A *card* is a GPU; a job takes whole cards, or a share of one. `index.py` applies the
+same rules to many nodes at once.
 """
 
 from __future__ import annotations
@@ -19,22 +21,30 @@ from ..model import Idle, Needs, ReadyJobs, Sandbox, Spec
 from ..sandbox import choose_level
 from .offers import NodeOffer, OfferedGpu
 
+EPSILON = 1e-9
+"""Tolerance for sums of fractional CPUs."""
+SHARE_TOLERANCE = 0.05
+"""The part of a card's memory that the driver and a desktop may use. Four quarters must still fit on such a card."""
+
 
 def idle_obstacle(idle: Idle, offer: NodeOffer, now: float) -> str:
-    """Return why an idle job cannot start on the node, or "". Unknown activity is no obstacle: the node checks it again."""
+    """Return why an idle job cannot start on the node, or "" if it can.
+
+    It is no obstacle if the activity of users is unknown, because the node checks it again.
+    """
     owner = offer.owner
-    if owner.word:
+    if owner.word:  # the owner's reason for refusing idle jobs
         return owner.word
     reason = hours_obstacle(idle, now)
-    if reason != "":
+    if reason:
         return reason
     if owner.idle is not None and owner.idle < idle.after:
         return f"a user was active {duration(owner.idle)} ago, needs {duration(idle.after)} of inactivity"
     if owner.battery and not idle.battery:
         return "runs on battery"
-    if offer.load > idle.load * offer.cpus + 1e-9:
-        share = offer.load / offer.cpus if offer.cpus else offer.load
-        return f"background load {share:.2f} per cpu, at most {idle.load:g}"
+    if offer.load > idle.load * offer.cpus + EPSILON:
+        load_per_cpu = offer.load / offer.cpus if offer.cpus else offer.load
+        return f"background load {load_per_cpu:.2f} per cpu, at most {idle.load:g}"
     return ""
 
 
@@ -48,16 +58,10 @@ def hours_obstacle(idle: Idle, now: float) -> str:
     return f"outside the idle hours, {_format_minute(idle.hours.begin)} to {_format_minute(idle.hours.end)}"
 
 
-def _format_minute(minute: int) -> str:
-    return f"{minute // 60 % 24:02d}:{minute % 60:02d}"
-
-
-EPSILON = 1e-9
-"""Tolerance for sums of fractional CPUs."""
-
-
-SHARE_TOLERANCE = 0.05
-"""The driver and a desktop use this part of a card, which must not keep out the last quarter."""
+def _format_minute(minute_of_day: int) -> str:
+    """Format the minutes since midnight as a time of day: 90 becomes `01:30`."""
+    hour, minute = divmod(minute_of_day, 60)
+    return f"{hour % 24:02d}:{minute:02d}"
 
 
 def find_candidates(needs: Needs, gpus: Iterable[OfferedGpu]) -> list[OfferedGpu]:
@@ -66,94 +70,132 @@ def find_candidates(needs: Needs, gpus: Iterable[OfferedGpu]) -> list[OfferedGpu
 
 
 def _is_candidate(needs: Needs, gpu: OfferedGpu) -> bool:
-    return name_gpu(gpu.index) in needs.gpu_id.split(",") if needs.gpu_id else not gpu.integrated
+    """Whether the job asks for this card. An integrated card is only for jobs that name it."""
+    if needs.gpu_id:
+        return name_gpu(gpu.index) in needs.gpu_id.split(",")
+    return not gpu.integrated
 
 
 def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
-    """Whether the job can use the GPU. Without a memory request, a card with more than a desktop's memory in use is taken."""
-    if gpu.busy or not _is_candidate(needs, gpu) or (needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory):
+    """Whether the job can use the GPU now."""
+    if gpu.busy or not _is_candidate(needs, gpu):
         return False
-    if gpu.free is not None and gpu.free < (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0):
+    if needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory:
         return False
+    if gpu.free is not None:
+        memory_for_share = (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0)
+        if gpu.free < memory_for_share:
+            return False
     if gpu.taken:
-        return bool(needs.gpu_share and gpu.shared) and gpu.shared + needs.gpu_share <= 1 + EPSILON
-    return bool(needs.gpu_memory) or not is_filled(gpu.memory, gpu.free, gpu.unified or gpu.integrated)
+        can_be_shared = bool(needs.gpu_share and gpu.shared)
+        return can_be_shared and gpu.shared + needs.gpu_share <= 1 + EPSILON
+    if needs.gpu_memory:
+        return True
+    # Without a memory request, a card counts as occupied if more memory is in use than a desktop needs.
+    return not is_filled(gpu.memory, gpu.free, gpu.unified or gpu.integrated)
 
 
 def choose_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> tuple[int, ...] | None:
-    """Return the numbers of suitable GPUs, or None if there are too few.
-
-    Parts fill shared cards first. Then come empty cards, and of these the smallest, which leaves large ones to large jobs.
-    """
+    """Return the numbers of the GPUs that the job should get, or None if too few are suitable."""
     if not needs.gpus:
         return ()
+    fitting = [gpu for gpu in gpus if gpu_fits(needs, gpu)]
+    if len(fitting) < needs.gpus:
+        return None
+    fitting.sort(key=_rank_gpu)
+    return tuple(sorted(gpu.index for gpu in fitting[: needs.gpus]))
 
-    def rank(gpu: OfferedGpu) -> tuple[float, int, int, int]:
-        # In gigabytes, because the driver's own use depends on the model.
-        used = 0 if gpu.memory is None or gpu.free is None else (gpu.memory - gpu.free) >> 30
-        return -gpu.shared, used, gpu.memory or 0, gpu.index
 
-    fitting = sorted(rank(gpu) for gpu in gpus if gpu_fits(needs, gpu))
-    return tuple(sorted(candidate[-1] for candidate in fitting[: needs.gpus])) if len(fitting) >= needs.gpus else None
+def _rank_gpu(gpu: OfferedGpu) -> tuple[float, int, int, int]:
+    """Sort cards by preference: shared ones first, then empty ones, and of these the smallest.
+
+    This fills shared cards with further shares, and leaves large cards to large jobs.
+    """
+    used_gigabytes = 0  # no finer unit, because the driver's own use depends on the model
+    if gpu.memory is not None and gpu.free is not None:
+        used_gigabytes = (gpu.memory - gpu.free) // 2**30
+    return -gpu.shared, used_gigabytes, gpu.memory or 0, gpu.index
 
 
 def take_gpus(gpus: Iterable[OfferedGpu], chosen: Container[int], share: float) -> tuple[OfferedGpu, ...]:
-    """Return the cards after a job has taken a `share` of the chosen ones, or with 0 all of each."""
-    return tuple(
-        replace(gpu, taken=True, shared=share and gpu.shared + share) if gpu.index in chosen else gpu for gpu in gpus
-    )
+    """Return all cards as they are after a job has taken a `share` of the chosen ones. 0 stands for whole cards."""
+    cards = []
+    for gpu in gpus:
+        if gpu.index in chosen:
+            shared = gpu.shared + share if share else 0.0
+            cards.append(replace(gpu, taken=True, shared=shared))
+        else:
+            cards.append(gpu)
+    return tuple(cards)
 
 
 def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> list[str]:
-    """List all reasons why the job cannot start on the node, the most permanent first."""
+    """List all reasons why the job cannot start on the node, the most permanent first.
+
+    `matches` says whether the job's selection of nodes, `spec.where`, includes this node.
+    """
     obstacles = []
     if offer.closed:
         obstacles.append(offer.closed)
     if not matches:
         obstacles.append(f"does not match `{spec.where}`")
-    if choose_level(spec.sandbox, offer.levels) is None and (offer.levels or not offer.closed):
+    are_sandboxes_known = offer.levels or not offer.closed
+    if are_sandboxes_known and choose_level(spec.sandbox, offer.levels) is None:
         obstacles.append(_describe_sandbox(spec.sandbox, offer))
     obstacles += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
-    if (
-        spec.idle is not None
-        and (not offer.closed or offer.owner.word)
-        and (reason := idle_obstacle(spec.idle, offer, now))
-    ):
-        obstacles.append(reason)
+    # For a closed node, the only idle condition worth reporting is its owner's refusal.
+    if spec.idle is not None and (not offer.closed or offer.owner.word):
+        reason = idle_obstacle(spec.idle, offer, now)
+        if reason:
+            obstacles.append(reason)
     return obstacles
 
 
 def is_too_small(needs: Needs, offer: NodeOffer) -> bool:
-    """Whether the job exceeds the node's total resources, as far as they are known. GPUs must be known."""
-    lacks_cpus = (offer.cpus > 0 or offer.slots) and needs.cpus > offer.cpus + EPSILON
-    return lacks_cpus or needs.memory > (offer.memory or math.inf) or needs.gpus > count_gpus(needs, offer)
+    """Whether the job exceeds the node's total resources.
+
+    Unknown CPUs and memory count as enough. GPUs count only once they are known.
+    """
+    are_cpus_known = offer.cpus > 0 or offer.slots
+    if are_cpus_known and needs.cpus > offer.cpus + EPSILON:
+        return True
+    if offer.memory and needs.memory > offer.memory:
+        return True
+    return needs.gpus > count_gpus(needs, offer)
 
 
 def count_gpus(needs: Needs, offer: NodeOffer) -> float:
-    """Count the cards that the job asks for. A broken driver hides how many there are."""
-    return math.inf if any(gpu.index < 0 for gpu in offer.gpus) else len(find_candidates(needs, offer.gpus))
+    """Count the node's cards that the job asks for. The result is infinite if a broken driver hides the number."""
+    has_broken_driver = any(gpu.index < 0 for gpu in offer.gpus)
+    if has_broken_driver:
+        return math.inf
+    return len(find_candidates(needs, offer.gpus))
 
 
 def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:
-    """List the limits of the owner's policy that the job exceeds, together with this queue's jobs on the node."""
+    """Return one obstacle that names the owner's limits which the job exceeds, or an empty list.
+
+    This queue's jobs on the node count towards the limits.
+    """
     policy = offer.policy
     if policy is None:
         return []
     limits = []
     if policy.cpus and needs.cpus and needs.cpus + offer.cpus_placed > policy.cpus + EPSILON:
-        limits.append(
-            f"{format_cpus(policy.cpus)} cpus{f' ({format_cpus(offer.cpus_placed)} in use)' if offer.cpus_placed else ''}"
-        )
+        in_use = f" ({format_cpus(offer.cpus_placed)} in use)" if offer.cpus_placed else ""
+        limits.append(f"{format_cpus(policy.cpus)} cpus{in_use}")
     if policy.memory and needs.memory and needs.memory + offer.memory_placed > policy.memory:
-        limits.append(
-            f"{size(policy.memory)} of memory{f' ({size(offer.memory_placed)} in use)' if offer.memory_placed else ''}"
-        )
+        in_use = f" ({size(offer.memory_placed)} in use)" if offer.memory_placed else ""
+        limits.append(f"{size(policy.memory)} of memory{in_use}")
     if policy.wall and needs.wall and needs.wall > policy.wall:
         limits.append(f"{duration(policy.wall)} per job")
-    return [f"its owner allows only {' and '.join(limits)}"] if limits else []
+    if not limits:
+        return []
+    return ["its owner allows only " + " and ".join(limits)]
 
 
 def without_own_jobs(offer: NodeOffer) -> NodeOffer:
+    """Return the offer as it will be when this queue's jobs on the node have ended."""
     return replace(
         offer,
         cpus_placed=0.0,
@@ -167,18 +209,20 @@ def without_own_jobs(offer: NodeOffer) -> NodeOffer:
 
 def after_reserving(offer: NodeOffer, needs: Needs) -> NodeOffer:
     """Return the offer that remains after reserving `needs`."""
-    gpus = [gpu.index for gpu in offer.gpus if gpu_fits(needs, gpu)] if needs.gpus else []
-    kept = choose_gpus(needs, offer.gpus) or gpus
+    reserved_gpus = choose_gpus(needs, offer.gpus)
+    if reserved_gpus is None:  # too few are free, so reserve all that are
+        reserved_gpus = tuple(gpu.index for gpu in offer.gpus if gpu_fits(needs, gpu))
     return replace(
         offer,
         cpus_placed=offer.cpus_placed + needs.cpus,
         memory_free=None if offer.memory_free is None else offer.memory_free - needs.memory,
         disk_free=None if offer.disk_free is None else offer.disk_free - needs.disk,
-        gpus=take_gpus(offer.gpus, kept, needs.gpu_share),
+        gpus=take_gpus(offer.gpus, reserved_gpus, needs.gpu_share),
     )
 
 
 def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
+    """Describe each resource of which the node has too little free. Unknown amounts count only if the node is open."""
     shortages = []
     if offer.cpus and needs.cpus and needs.cpus > offer.cpus_open + EPSILON:
         shortages.append(_describe_cpus(needs.cpus, offer))
@@ -200,79 +244,116 @@ def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
 
 
 def format_users(reserved: Iterable[Reservation]) -> str:
-    return ", ".join(sorted({reservation.user for reservation in reserved}))
+    """Return the users who hold these reservations, such as `ada, bob`."""
+    users = {reservation.user for reservation in reserved}
+    return ", ".join(sorted(users))
 
 
 def _describe_cpus(requested: float, offer: NodeOffer) -> str:
-    of = "slots" if offer.slots else "total"
-    parts = [f"{format_cpus(offer.cpus)} {of}", f"{format_cpus(offer.cpus_placed)} placed"]
+    """Say that the node has too few free CPUs, and what uses the others."""
+    wanted = format_cpus(requested)
+    total = format_cpus(offer.cpus)
+    if requested > offer.cpus + EPSILON:
+        return f"needs {wanted} cpus, has {total}"
+
+    parts = [f"{total} slots" if offer.slots else f"{total} total", f"{format_cpus(offer.cpus_placed)} placed"]
     if offer.cpus_reserved:
-        by = format_users(reservation for reservation in offer.reserved if reservation.cpus)
-        parts.append(f"{format_cpus(offer.cpus_reserved)} reserved by {by}")
+        users = format_users(reservation for reservation in offer.reserved if reservation.cpus)
+        parts.append(f"{format_cpus(offer.cpus_reserved)} reserved by {users}")
     if not offer.slots:
         parts.append(f"background load {offer.load:.1f}")
-    if requested > offer.cpus + EPSILON:
-        return f"needs {format_cpus(requested)} cpus, has {format_cpus(offer.cpus)}"
-    return f"needs {format_cpus(requested)} cpus, {format_cpus(max(0.0, offer.cpus_free))} free: {', '.join(parts)}"
+    free = format_cpus(max(0.0, offer.cpus_free))
+    return f"needs {wanted} cpus, {free} free: " + ", ".join(parts)
 
 
 def _describe_memory(requested: int, offer: NodeOffer) -> str:
+    """Say that the node has too little free memory, and what uses the rest."""
     if offer.memory is not None and requested > offer.memory:
         return f"needs {size(requested)} of memory, has {size(offer.memory)}"
+
     free = offer.memory_free or 0
     total = offer.memory or 0
     parts = [f"{size(total)} total", f"{size(offer.memory_placed)} placed"]
-    others = sum(reservation.memory for reservation in offer.reserved)
-    if others:
-        parts.append(
-            f"{size(others)} reserved by {format_users(reservation for reservation in offer.reserved if reservation.memory)}"
-        )
-    parts.append(f"{size(max(0, total - free - offer.memory_placed - others))} used by other programs")
-    return f"needs {size(requested)} of memory, {size(max(0, free))} free: {', '.join(parts)}"
+    reserved = sum(reservation.memory for reservation in offer.reserved)
+    if reserved:
+        users = format_users(reservation for reservation in offer.reserved if reservation.memory)
+        parts.append(f"{size(reserved)} reserved by {users}")
+    used_by_programs = max(0, total - free - offer.memory_placed - reserved)
+    parts.append(f"{size(used_by_programs)} used by other programs")
+    shown_free = size(max(0, free))
+    return f"needs {size(requested)} of memory, {shown_free} free: " + ", ".join(parts)
 
 
 def format_gpus(needs: Needs) -> str:
-    """Return `2 GPUs`, `0.25 of a GPU` or `1 GPU (card 3)`."""
-    wanted = f"{needs.gpu_share:g} of a GPU" if needs.gpu_share else f"{needs.gpus} GPU{'s' if needs.gpus > 1 else ''}"
+    """Describe the GPUs that a job asks for: `2 GPUs`, `0.25 of a GPU` or `1 GPU (card 3)`."""
+    if needs.gpu_share:
+        wanted = f"{needs.gpu_share:g} of a GPU"
+    elif needs.gpus > 1:
+        wanted = f"{needs.gpus} GPUs"
+    else:
+        wanted = f"{needs.gpus} GPU"
     return f"{wanted} (card {needs.gpu_id})" if needs.gpu_id else wanted
 
 
 def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
-    wanted = format_gpus(needs) + (f" with {size(needs.gpu_memory)} free" if needs.gpu_memory else "")
+    """Say why the node's GPUs are not enough: `needs 2 GPUs, 1 free: 4 total, 3 busy; in use by ada`."""
+    wanted = format_gpus(needs)
+    if needs.gpu_memory:
+        wanted += f" with {size(needs.gpu_memory)} free"
     cards = find_candidates(needs, offer.gpus)
     problems = [gpu.problem for gpu in offer.gpus if gpu.problem]
     if not cards and not problems:
-        if offer.gpus and not needs.gpu_id:
-            return (
-                f"needs {wanted}, has only an integrated one: ask for it with --gpu-id {name_gpu(offer.gpus[0].index)}"
-            )
-        return f"needs {wanted}, has {'no such card' if offer.gpus else 'none'}"
-    states = Counter(
-        "free"
-        if gpu_fits(needs, gpu)
-        else "broken"
-        if gpu.problem
-        else "placed"
-        if gpu.taken
-        else "busy"
-        if gpu.busy
-        else "with too little memory"
-        for gpu in cards
-    )
-    parts = [
-        f"{states[what]} {what}" for what in ("placed", "busy", "with too little memory", "broken") if states[what]
-    ]
-    text = f"needs {wanted}, {states['free']} free: {', '.join([f'{len(cards)} total', *parts])}"
-    users = ", ".join(dict.fromkeys(user for gpu in cards if gpu.busy for user in gpu.users))
-    return "; ".join([text, *[f"in use by {users}"] * bool(users), *problems[:1]])
+        if not offer.gpus:
+            return f"needs {wanted}, has none"
+        if needs.gpu_id:
+            return f"needs {wanted}, has no such card"
+        integrated = name_gpu(offer.gpus[0].index)
+        return f"needs {wanted}, has only an integrated one: ask for it with --gpu-id {integrated}"
+
+    states = Counter(_describe_gpu_state(needs, gpu) for gpu in cards)
+    unusable_states = ("placed", "busy", "with too little memory", "broken")
+    counts = [f"{len(cards)} total"]
+    counts += [f"{states[state]} {state}" for state in unusable_states if states[state]]
+    text = f"needs {wanted}, {states['free']} free: " + ", ".join(counts)
+
+    users = _format_gpu_users(cards)
+    if users:
+        text += f"; in use by {users}"
+    if problems:
+        text += f"; {problems[0]}"
+    return text
+
+
+def _describe_gpu_state(needs: Needs, gpu: OfferedGpu) -> str:
+    if gpu_fits(needs, gpu):
+        return "free"
+    if gpu.problem:
+        return "broken"
+    if gpu.taken:
+        return "placed"
+    if gpu.busy:
+        return "busy"
+    return "with too little memory"
+
+
+def _format_gpu_users(gpus: Iterable[OfferedGpu]) -> str:
+    """Return the users of the busy cards, each once, such as `ada, bob`."""
+    users: list[str] = []
+    for gpu in gpus:
+        if gpu.busy:
+            users += gpu.users
+    return ", ".join(dict.fromkeys(users))
 
 
 def _describe_sandbox(sandbox: Sandbox, offer: NodeOffer) -> str:
-    has = ", ".join(level.word for level in sorted(offer.levels)) or "none"
+    """Say that the node has none of the sandbox levels that the job accepts."""
+    available = ", ".join(level.word for level in sorted(offer.levels)) or "none"
     if sandbox.image:
-        return f"cannot run containers; available: {has}"
-    span = sandbox.least.word if sandbox.least == sandbox.most else f"{sandbox.least.word} to {sandbox.most.word}"
-    return f"needs sandbox {span}; available: {has}"
+        return f"cannot run containers; available: {available}"
+    accepted = sandbox.least.word
+    if sandbox.most != sandbox.least:
+        accepted += f" to {sandbox.most.word}"
+    return f"needs sandbox {accepted}; available: {available}"
 
 
 def format_cpus(value: float) -> str:
@@ -281,8 +362,9 @@ def format_cpus(value: float) -> str:
 
 
 MIN_WEIGHT = 0.1
-"""So that jobs without CPUs also take turns."""
+"""The CPUs that a job counts as at least, so that jobs without CPUs also take turns."""
 GPU_WEIGHT = 4.0
+"""The CPUs that one GPU counts as."""
 
 
 def job_weight(needs: Needs) -> float:
@@ -302,12 +384,14 @@ Licences = Mapping[str, LicenceUnits]
 
 def array_allowance(submission: ReadyJobs) -> int:
     """Return how many more jobs of a submission may start; -1 for no limit."""
-    return max(0, submission.spec.at_once - submission.running) if submission.spec.at_once else -1
+    if not submission.spec.at_once:
+        return -1
+    return max(0, submission.spec.at_once - submission.running)
 
 
 def limit_obstacle(submission: ReadyJobs, licences: Licences) -> str:
     """Return the array or licence limit that blocks the submission, or "" if there is none."""
-    if not array_allowance(submission):
+    if array_allowance(submission) == 0:
         return f"array limit reached: {submission.running} of {submission.spec.at_once} running"
     for name, needs in submission.spec.licences.items():
         if name not in licences:
@@ -316,7 +400,8 @@ def limit_obstacle(submission: ReadyJobs, licences: Licences) -> str:
         if needs > total:
             return f"licence {name}: needs {needs}, {total} configured"
         if needs > total - used:
-            return f"licence {name}: {used} of {total} in use{f', needs {needs}' if used < total else ''}"
+            in_use = f"licence {name}: {used} of {total} in use"
+            return f"{in_use}, needs {needs}" if used < total else in_use
     return ""
 
 
@@ -328,10 +413,11 @@ class LicencePool:
         self._left = {name: units.total - units.used for name, units in licences.items()}
 
     def suffice(self, requested: Mapping[str, int]) -> bool:
-        return all(self._left.get(name, 0) >= needs for name, needs in requested.items())
+        """Whether enough units of each requested licence are free."""
+        return all(self._left.get(name, 0) >= count for name, count in requested.items())
 
     def take(self, requested: Mapping[str, int]) -> None:
         """Allocate units to a job, or reserve them for one. Requests that exceed the total are ignored."""
-        if all(self._total.get(name, 0) >= needs for name, needs in requested.items()):
-            for name, needs in requested.items():
-                self._left[name] -= needs
+        if all(self._total.get(name, 0) >= count for name, count in requested.items()):
+            for name, count in requested.items():
+                self._left[name] -= count

@@ -53,7 +53,8 @@ GPUS = (
         (
             {"needs": Needs(memory=6 * GB)},
             node(memory_free=2 * GB, reserved=(Reservation("q", "ada", 1, 5 * GB),)),
-            "needs 6.0 GB of memory, 2.0 GB free: 8.0 GB total, 0 B placed, 5.0 GB reserved by ada, 1.0 GB used by other programs",
+            "needs 6.0 GB of memory, 2.0 GB free: 8.0 GB total, 0 B placed, 5.0 GB reserved by ada,"
+            " 1.0 GB used by other programs",
         ),
         ({"needs": Needs(memory=99 * GB)}, node(), "needs 99.0 GB of memory, has 8.0 GB"),
         ({"needs": Needs(memory=GB)}, node(memory_free=None), "free memory unknown"),

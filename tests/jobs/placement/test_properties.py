@@ -117,7 +117,10 @@ def given_to(offer: NodeOffer, mine: Sequence[tuple[Needs, Placement]]) -> NodeO
 def test_every_placement_is_allowed_when_its_turn_comes(
     queued: list[ReadyJobs], there: list[NodeOffer], usage: dict[str, float]
 ) -> None:
-    """Never over a node's capacity, never where it does not match, no GPU twice, no job twice: replayed one by one by the plain rules."""
+    """Never over a node's capacity, never where it does not match, no GPU twice, no job twice.
+
+    The placements are replayed one by one by the plain rules.
+    """
     by_number = {one.number: one for one in queued}
     state = {one.node: one for one in there}
     seen = set()
