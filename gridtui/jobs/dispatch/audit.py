@@ -20,9 +20,15 @@ INTERVAL = 10.0
 """Seconds between batches."""
 BATCH_SIZE = 2000
 _MAX_IDS = 10
+"""An entry about more jobs than this gives their number instead of their ids."""
+
+_Event = tuple[AttemptKey, str, str]
+"""The start or end of an attempt, which is one run of a job: its key, its node and its status."""
 
 
 class AuditStep:
+    """Writes the starts and ends of attempts to the audit log."""
+
     def __init__(self, queue: Queue, fleet: JobView) -> None:
         self._queue = queue
         self._fleet = fleet
@@ -34,30 +40,37 @@ class AuditStep:
             await self.record()
 
     async def record(self) -> None:
+        """Write everything that the audit log lacks, one batch after another."""
         async with self._lock:
             with contextlib.suppress(StateError):  # the dispatcher reports it
                 while await self._record_batch() == BATCH_SIZE:
                     pass
 
     async def _record_batch(self) -> int:
-        by_number: dict[int, list[tuple[AttemptKey, str, str]]] = {}
+        """Write one batch to the audit log. Returns the number of events written, which is 0 if writing failed."""
+        by_submission: dict[int, list[_Event]] = {}
         with self._queue.nonblocking():
-            attempts = self._queue.announcements.list_unaudited(BATCH_SIZE)
-            for attempt in attempts:
-                by_number.setdefault(attempt[0].id.number, []).append(attempt)
-            records = [self._describe(number, own) for number, own in by_number.items()]
-        reached = {node for _, node, status in attempts if status != "lost"}
+            events = self._queue.announcements.list_unaudited(BATCH_SIZE)
+            for event in events:
+                key, _, _ = event
+                by_submission.setdefault(key.id.number, []).append(event)
+            records = [self._describe(number, own_events) for number, own_events in by_submission.items()]
+
+        reached = {node for _, node, status in events if status != "lost"}
         nodes = [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
         if not records or not await self._fleet.audit.add(records, nodes):
             return 0
-        self._queue.announcements.mark_audited(attempts)
-        return len(attempts)
+        self._queue.announcements.mark_audited(events)
+        return len(events)
 
-    def _describe(self, number: int, attempts: list[tuple[AttemptKey, str, str]]) -> AuditRecord:
-        results: dict[str, dict[str, None]] = {}
-        for _, node, status in attempts:
-            results.setdefault(status, {})[node] = None
-        ids = [str(id) for id in dict.fromkeys(key.id for key, _, _ in attempts)]
-        shown = " ".join(ids) if len(ids) <= _MAX_IDS else f"{number} ({len(ids)} elements)"
-        what = f"{shown}: {summarise_command(self._queue.spec(number))}"
-        return AuditRecord("job", what, {status: list(nodes) for status, nodes in results.items()})
+    def _describe(self, number: int, events: list[_Event]) -> AuditRecord:
+        """Return the log entry for one submission: its jobs, its command, and the nodes by status."""
+        nodes_by_status: dict[str, list[str]] = {}
+        for _, node, status in events:
+            nodes_by_status.setdefault(status, []).append(node)
+        distinct_nodes = {status: list(dict.fromkeys(nodes)) for status, nodes in nodes_by_status.items()}
+
+        ids = dict.fromkeys(key.id for key, _, _ in events)
+        jobs = " ".join(map(str, ids)) if len(ids) <= _MAX_IDS else f"{number} ({len(ids)} elements)"
+        command = summarise_command(self._queue.spec(number))
+        return AuditRecord("job", f"{jobs}: {command}", distinct_nodes)

@@ -1,7 +1,11 @@
 """State that the steps for one engine share: tracked attempts, an inbox and background tasks.
 
-All of it can be rebuilt from the queue, which is authoritative.
-Times are event loop times, so a controller that was suspended does not consider its nodes lost.
+An *attempt* is one run of a job. An attempt on several nodes has one *rank* on each. A node's *backlog* has the
+attempts that were *handed over* to it, and that it can start without a dispatcher. A *self-placing* engine is a
+scheduler, such as Slurm, that chooses the nodes itself.
+
+All of this state can be rebuilt from the queue, which is authoritative. Times are event loop times, so a controller
+that was suspended does not consider its nodes lost.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ from ..view import JobView
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
 QUEUED_PHASES = (Phase.WAITING, Phase.HELD)
 LOCK_RETRY = 0.1
+"""Seconds between tries while the queue is locked."""
 _STORED_PHASES = {JobState.STARTING: Phase.UNKNOWN, JobState.QUEUED: Phase.WAITING}
 """The other states of a placed job have the names of their phases."""
 
@@ -36,7 +41,10 @@ _Result = TypeVar("_Result")
 
 
 class RankState(Enum):
-    """The state of an attempt's ranks as a whole. Only `RankStep._advance` changes it, and only downwards in this list."""
+    """The state of an attempt's ranks as a whole.
+
+    Only `RankStep` changes it, and only downwards in this list.
+    """
 
     RUNNING = auto()
     """No rank has failed. A new dispatcher begins here too, and catches up as the nodes report."""
@@ -85,7 +93,7 @@ class TrackedAttempt:
     is_interrupted: bool = False
     """The last request to cancel it asked for SIGINT."""
     placed: float = 0.0
-    """As `time.time()`."""
+    """When the attempt was placed, as `time.time()`."""
     group: RankGroup | None = field(default=None, repr=False)
     last_checkpoint_task: asyncio.Task[None] | None = None
     """Fetches the checkpoint after a crash."""
@@ -104,10 +112,12 @@ class TrackedAttempt:
 
     @property
     def ranks(self) -> Sequence[TrackedAttempt]:
+        """All ranks of the attempt. An attempt on one node is its own only rank."""
         return self.group.ranks if self.group else (self,)
 
     @property
     def started(self) -> bool:
+        """Whether the node has confirmed that it has the attempt."""
         return self.report.phase is not Phase.UNKNOWN
 
     @property
@@ -116,7 +126,9 @@ class TrackedAttempt:
 
     @property
     def holds_resources(self) -> bool:
+        """Whether the attempt may be using its node's resources."""
         if self.handed_over:
+            # An earlier dispatcher has sent it, and the node has not yet said that it still waits.
             return not self.started and self.send_task is None
         return not self.ended or self.is_continued
 
@@ -135,7 +147,7 @@ class TrackedNode:
     """Attempts of backlogs that are about to start here."""
     last_contact: float = 0.0
     unresponsive_for: float = 0.0
-    """Seconds without contact during which other nodes responded. Other time does not count: the controller may be offline."""
+    """Seconds without contact during which other nodes responded. At other times, the controller may be offline."""
     polled_at: float | None = None
     polling: bool = False
     idle_since: float | None = None
@@ -148,7 +160,7 @@ class TrackedNode:
 
 
 class AttemptTracker:
-    """Attempts by key and by node."""
+    """The attempts that the dispatcher follows, by key and by node, and the resources that they hold."""
 
     def __init__(self, licences: Counter[str] | None = None) -> None:
         self.licences = Counter[str]() if licences is None else licences
@@ -173,6 +185,10 @@ class AttemptTracker:
     def get(self, key: AttemptKey) -> TrackedAttempt | None:
         return self._attempts.get(key)
 
+    def get_all(self, keys: Iterable[AttemptKey]) -> list[TrackedAttempt]:
+        """Return those of these attempts that are tracked."""
+        return [self._attempts[key] for key in keys if key in self._attempts]
+
     def node(self, node: str, now: float = 0.0) -> TrackedNode:
         """Return the node's record. A new one has its last contact at `now`."""
         if node not in self._nodes:
@@ -190,10 +206,14 @@ class AttemptTracker:
     def add(
         self, request: StartRequest, user: str, now: float, placed: float, node: str = "", handed_over: bool = False
     ) -> TrackedAttempt:
-        """Track an attempt, and each of its further ranks on its own node. Idempotent."""
-        tracked_attempt = self._attempts.get(request.key)
-        if tracked_attempt:
-            return tracked_attempt
+        """Track an attempt, with each rank on its own node, and return its first rank.
+
+        An attempt that is tracked already is returned unchanged. `now` is event loop time, and `placed` is the time
+        of the placement as `time.time()`. `node` is used if the request names none.
+        """
+        existing = self._attempts.get(request.key)
+        if existing:
+            return existing
         ranks = [
             TrackedAttempt(rank, user, rank.node or node, AttemptReport(rank.key, Phase.UNKNOWN))
             for rank in request.split_ranks()
@@ -204,25 +224,37 @@ class AttemptTracker:
             attempt.group = group
             attempt.placed = placed
             attempt.handed_over = handed_over
+
             key = attempt.key
             record = self.node(attempt.node, now)
             if not record.attempts:  # the timeout starts with the first attempt
                 record.last_contact = max(record.last_contact, now)
                 record.unresponsive_for = 0.0
-            self._attempts[key] = record.attempts[key] = attempt
+            self._attempts[key] = attempt
+            record.attempts[key] = attempt
             if handed_over:
-                self.backlogs.setdefault(key.id.number, {}).setdefault(attempt.node, {})[key] = attempt
+                backlogs_by_node = self.backlogs.setdefault(key.id.number, {})
+                backlogs_by_node.setdefault(attempt.node, {})[key] = attempt
             self._update_usage(attempt, request.spec.needs.cpus, placed)
         return ranks[0]
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
-        """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
+        """Track those of the queue's attempts that are not tracked yet.
+
+        They come from an earlier dispatcher, or from a node that has returned.
+        """
         new = {placed.attempt.key: placed for placed in attempts if placed.attempt.key not in self}
-        for request in queue.dispatch.start_requests(sorted(new, key=lambda key: new[key].attempt.placed)):
+        oldest_first = sorted(new, key=lambda key: new[key].attempt.placed)
+        for request in queue.dispatch.start_requests(oldest_first):
             placed = new[request.key]
             handed_over = bool(request.node) and placed.state is JobState.QUEUED
             first = self.add(request, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
-            phase = Phase.UNKNOWN if handed_over else _STORED_PHASES.get(placed.state) or Phase(placed.state)
+            if handed_over:
+                phase = Phase.UNKNOWN  # the node may have started it since
+            elif placed.state in _STORED_PHASES:
+                phase = _STORED_PHASES[placed.state]
+            else:
+                phase = Phase(placed.state)
             for rank in first.ranks:
                 rank.report = AttemptReport(rank.key, phase)
             if placed.attempt.ended is not None:
@@ -244,11 +276,14 @@ class AttemptTracker:
                 self._update_usage(rank, -rank.request.spec.needs.cpus, time.time())
 
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
+        """Stop tracking an attempt and its ranks. Returns the attempt, or None if it was not tracked."""
         attempt = self._attempts.get(key)
         if attempt:
             self.mark_ended(attempt)
             self._leave_backlog(attempt)
-            self.node(attempt.node).version += attempt.is_continued
+            record = self.node(attempt.node)
+            if attempt.is_continued:  # it has held its resources until now
+                record.version += 1
             for rank in attempt.ranks:
                 del self._attempts[rank.key]
                 self.node(rank.node).attempts.pop(rank.key, None)
@@ -256,18 +291,27 @@ class AttemptTracker:
 
     def shares(self, node: str) -> list[Allocation]:
         """Return the resources that attempts hold on the node."""
-        return [
+        record = self.node(node)
+        held = [
             Allocation(attempt.request.spec.needs, attempt.request.gpus, attempt.placed, queue=attempt.key.queue)
-            for attempt in self.node(node).attempts.values()
+            for attempt in record.attempts.values()
             if attempt.holds_resources
-        ] + list(self.node(node).arriving.values())
+        ]
+        return [*held, *record.arriving.values()]
 
     def _update_usage(self, attempt: TrackedAttempt, cpus: float, when: float) -> None:
-        held = self._usage.get(attempt.user, 0.0) + (0.0 if attempt.handed_over else cpus)
-        if held > 1e-9:
+        """Add `cpus` to the user's usage, and record the node's new load. A negative number releases CPUs.
+
+        An attempt in a backlog uses none.
+        """
+        held = self._usage.get(attempt.user, 0.0)
+        if not attempt.handed_over:
+            held += cpus
+        if held > 1e-9:  # less is a rounding error
             self._usage[attempt.user] = held
         else:
             self._usage.pop(attempt.user, None)
+
         if not attempt.request.node:
             return  # the engine does its own placement
         record = self.node(attempt.node)
@@ -277,19 +321,22 @@ class AttemptTracker:
         record.version += 1
 
     def confirm_handover(self, attempt: TrackedAttempt, elapsed: float) -> None:
-        """Record that a node has started an attempt of its backlog."""
+        """Record that a node has started an attempt of its backlog, `elapsed` seconds ago."""
         self._leave_backlog(attempt)
         self._update_usage(attempt, attempt.request.spec.needs.cpus, time.time() - elapsed)
 
     def _leave_backlog(self, attempt: TrackedAttempt) -> None:
-        if attempt.handed_over:
-            attempt.handed_over, key = False, attempt.key
-            nodes = self.backlogs[key.id.number]
-            del nodes[attempt.node][key]
-            if not nodes[attempt.node]:
-                del nodes[attempt.node]
-            if not nodes:
-                del self.backlogs[key.id.number]
+        """Remove the attempt from `backlogs` if it is there, and leave no empty entries behind."""
+        if not attempt.handed_over:
+            return
+        attempt.handed_over = False
+        number = attempt.key.id.number
+        backlogs_by_node = self.backlogs[number]
+        del backlogs_by_node[attempt.node][attempt.key]
+        if not backlogs_by_node[attempt.node]:
+            del backlogs_by_node[attempt.node]
+        if not backlogs_by_node:
+            del self.backlogs[number]
 
     def record_contact(self, node: str, now: float) -> None:
         record = self.node(node, now)
@@ -312,6 +359,7 @@ class AttemptOutputs(NamedTuple):
     note: str = ""
     remaining: UnfetchedFiles | None = None
     final: bool = False
+    """The job has failed in a way that a retry would not fix."""
     verification: VerificationResult | None = None
 
 
@@ -327,10 +375,12 @@ class DispatchInbox:
         self.outputs: list[AttemptOutputs] = []
 
     def add_reports(self, reports: Iterable[AttemptReport]) -> None:
+        """Store reports, and wake the dispatcher. Each replaces the attempt's earlier one, unless that was final."""
         for report in reports:
-            source = report.key, report.node if self._by_node else ""
-            before = self.reports.get(source)
-            if before is None or before.phase not in FINAL_PHASES:  # the end may arrive before the reply to the start
+            node = report.node if self._by_node else ""
+            source = (report.key, node)
+            earlier = self.reports.get(source)
+            if earlier is None or earlier.phase not in FINAL_PHASES:  # the end may arrive before the reply to the start
                 self.reports[source] = report
         self.has_work.set()
 
@@ -357,11 +407,12 @@ class DispatchContext:
     """Tasks that a stopping dispatcher waits for, briefly."""
 
     def may_repeat(self, key: AttemptKey) -> bool:
-        """Whether the job may run elsewhere if its node stays silent."""
+        """Whether the job may run elsewhere if its node stays silent. It may not after an explicit `job handover`."""
         submission = self.handed_over.get(key.id.number)
         return submission is None or submission.mode != "explicit"
 
     def await_at_stop(self, task: asyncio.Task[None]) -> None:
+        """Make a stopping dispatcher wait briefly for this task before it cancels it."""
         self.finishing.add(task)
         task.add_done_callback(self.finishing.discard)
 
@@ -371,15 +422,15 @@ class DispatchContext:
             await self.copy_queue()
 
     def add_replies(self, reports: Iterable[AttemptReport], asked_at: float) -> None:
-        """Add the result of a call, except outdated phases from a scheduler, which would look like a requeue."""
-        self.inbox.add_reports(
-            report
-            for report in reports
-            if not self.engine.self_placing
-            or report.phase in FINAL_PHASES
-            or (attempt := self.tracker.get(report.key)) is None
-            or attempt.changed_at < asked_at
-        )
+        """Put the engine's replies to a call that began at `asked_at` in the inbox, except outdated ones."""
+        self.inbox.add_reports(report for report in reports if not self._is_outdated(report, asked_at))
+
+    def _is_outdated(self, reply: AttemptReport, asked_at: float) -> bool:
+        """Whether a scheduler has reported a change since it was asked. The older phase would look like a requeue."""
+        if not self.engine.self_placing or reply.phase in FINAL_PHASES:
+            return False
+        attempt = self.tracker.get(reply.key)
+        return attempt is not None and attempt.changed_at >= asked_at
 
     async def retry_locked(self, operation: Callable[[], _Result]) -> _Result:
         """Retry a queue operation until the file is unlocked, without blocking the event loop."""

@@ -1,9 +1,13 @@
-"""The dispatch loop: apply reports, publish results, place jobs. Only the lease holder changes the state of attempts.
+"""The dispatch loop: apply reports, publish results, place jobs.
 
-Each engine that has attempts or ready jobs gets an `EngineLoop`. The loops share only the queue and the licences.
+An *attempt* is one run of a job. Only the process that holds the queue's *lease* dispatches, and so changes the state
+of attempts. It works in *rounds*. Each engine that has attempts or ready jobs gets an `EngineLoop`, and these loops
+share only the queue and the licences. A *visit* is a short dispatch by a command that does not stay. A node's *backlog*
+has the jobs that it can start without a dispatcher.
 
-All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists. Commits precede messages:
-an attempt is stored before its node gets the request, and is removed from the node only after its result and outputs are stored.
+All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists.
+Commits precede messages. An attempt is stored before its node gets the request, and it is removed from the node only
+after its result and outputs are stored.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from ..._base.fanout import Stop
@@ -48,21 +53,62 @@ if TYPE_CHECKING:
     from ..replicas import Replicas
 
 VISIT_TICK = 0.1
+"""Seconds between the rounds of a visit, at most."""
 TICK = 1.0
 """Seconds between checks of unresponsive nodes and of jobs that found no node."""
 IDLE_TICKS = 5
-"""After this many ticks without jobs or wake-ups, only each such tick does any work."""
+"""After this many ticks without jobs or wake-ups, only one in this many ticks does any work."""
 PRUNE_BATCH = 500
 """Submissions deleted per transaction."""
-TIME_SLICE, MAX_YIELD = 0.03, 0.25
-"""Seconds of work after which a round yields, and the longest time for which it yields."""
+TIME_SLICE = 0.03
+"""Seconds of work after which a round lets other tasks run."""
+MAX_YIELD = 0.25
+"""The most seconds for which it then pauses."""
 REMOVAL_TIMEOUT = 4.0
 """Seconds that a finished dispatcher waits for schedulers to remove ended attempts. The next one removes the rest."""
 PRUNE_INTERVAL = 3600.0
 WARN_AFTER = 3.0
 """Seconds until an unusable queue (full disk, locked file) is reported."""
-FAST_RETRY, SLOW_RETRY = 0.1, 2.0
-"""Seconds between retries, before and after that warning."""
+FAST_RETRY = 0.1
+"""Seconds between retries before that warning."""
+SLOW_RETRY = 2.0
+"""Seconds between retries after it."""
+
+_DrainRequests = dict[tuple[bool, str], list[str]]
+"""Nodes, by whether they are to be drained or undrained, and by the reason."""
+
+
+class _Visit:
+    """The progress of one visit. It first starts what fits, and then waits until the queue and the nodes agree."""
+
+    def __init__(self, timeout: float, awaited: Collection[int] | None) -> None:
+        """See `Dispatcher.visit` for the arguments."""
+        self._deadline = time.monotonic() + timeout
+        self._awaited = awaited
+        self.has_begun = False
+        self.is_starting_jobs = True
+
+    def advance(self, loops: Collection[EngineLoop]) -> bool:
+        """Check the engines after a round. Returns whether the visit is over."""
+        is_late = time.monotonic() > self._deadline
+        if is_late and self._awaited is None:
+            return True
+        if self.is_starting_jobs:
+            if all(self._has_finished_starting(loop, is_late) for loop in loops):
+                self.is_starting_jobs = False
+            return False
+        if self._awaited and any(loop.is_fetching(self._awaited) for loop in loops):
+            return False
+        if is_late:
+            return not any(loop.is_sending for loop in loops)
+        return all(loop.is_settled for loop in loops)
+
+    @staticmethod
+    def _has_finished_starting(loop: EngineLoop, is_late: bool) -> bool:
+        """Whether the engine starts no more jobs. After the timeout, only the filling of backlogs is awaited."""
+        if loop.is_paused or loop.has_placed_all:
+            return True
+        return is_late and not loop.is_filling
 
 
 class Dispatcher:
@@ -96,7 +142,8 @@ class Dispatcher:
         self._licences: Counter[str] = Counter()
         self._foreign_licences: Counter[str] = Counter()
         """The part of `_licences` that the jobs of other inventories hold."""
-        self._restored = self._drains_forwarded = False
+        self._restored = False
+        self._drains_forwarded = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
         self._idle_ticks = 0
@@ -108,11 +155,10 @@ class Dispatcher:
     @property
     def reserved_nodes(self) -> Mapping[int, str]:
         """The node that is reserved for each large submission."""
-        return {
-            number: node
-            for loop in self._engine_loops.values()
-            for number, node in loop.place_step.reserved_nodes.items()
-        }
+        nodes: dict[int, str] = {}
+        for engine_loop in self._engine_loops.values():
+            nodes.update(engine_loop.place_step.reserved_nodes)
+        return nodes
 
     @property
     def is_current(self) -> bool:
@@ -121,56 +167,68 @@ class Dispatcher:
         return forwarded and all(engine_loop.is_current for engine_loop in self._engine_loops.values())
 
     async def run(self, stop: Stop | None = None, until: Callable[[], bool] | None = None) -> None:
-        """Dispatch until `stop` is requested or `until` returns true. Attempts keep running. Raises StateError for a damaged queue."""
+        """Dispatch until `stop` is requested or `until` returns true.
+
+        Attempts keep running afterwards. Raises StateError for a damaged queue.
+        """
         stop = stop or Stop()
         stop.listen(self._has_work.set)
         self._loop = asyncio.get_running_loop()
         try:
             async with self._background.task_group:
                 try:
-                    parts = (
-                        self._watch_wakeups,
-                        self._forward_drains,
-                        self._tick,
-                        self._audit_step.run,
-                        self._notify_step.run,
-                        *([self._replicas.run] if self._replicas else ()),
-                    )
-                    for part in parts:
-                        self._background.spawn(part())
-                    while not stop.count:
-                        self._has_work.clear()
-                        try:
-                            with self._queue.nonblocking():
-                                if not self._restored:
-                                    self._restore()
-                                if until and until():
-                                    break
-                            await self._run_round()
-                        except StateError as queue_error:
-                            await self._handle_queue_error(queue_error)
-                        await self._has_work.wait()
-                    await self._audit_step.record()
-                    await self._notify_step.announce(last=True)
-                    if self._replicas:
-                        await self._replicas.copy()
-                    for engine_loop in self._engine_loops.values():
-                        engine_loop.power_step.report_awake()
-                    removals = [task for engine_loop in self._engine_loops.values() for task in engine_loop.finishing]
-                    if removals:
-                        await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
+                    self._start_background_tasks()
+                    await self._run_rounds(stop, until)
+                    await self._finish_pending_work()
                 finally:
                     for task in self._background.tasks:
                         task.cancel()
                     with contextlib.suppress(StateError), self._queue.nonblocking():
                         self._queue.dispatch.clear_wait_reasons()  # they are stale without a dispatcher
         except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
-            if group.split(GridtuiError)[1]:
+            _, unexpected_errors = group.split(GridtuiError)
+            if unexpected_errors:
                 raise
-            error: BaseException = group
-            while isinstance(error, BaseExceptionGroup):
-                error = error.exceptions[0]
-            raise error from None
+            raise _find_first_error(group) from None
+
+    def _start_background_tasks(self) -> None:
+        self._background.spawn(self._watch_wakeups())
+        self._background.spawn(self._forward_drains())
+        self._background.spawn(self._tick())
+        self._background.spawn(self._audit_step.run())
+        self._background.spawn(self._notify_step.run())
+        if self._replicas:
+            self._background.spawn(self._replicas.run())
+
+    async def _run_rounds(self, stop: Stop, until: Callable[[], bool] | None) -> None:
+        """Run a round whenever there is work, until `stop` is requested or `until` returns true."""
+        while not stop.count:
+            self._has_work.clear()
+            try:
+                with self._queue.nonblocking():
+                    if not self._restored:
+                        self._restore()
+                    if until and until():
+                        return
+                await self._run_round()
+            except StateError as error:
+                await self._handle_queue_error(error)
+            await self._has_work.wait()
+
+    async def _finish_pending_work(self) -> None:
+        """Before stopping, complete the audit log, the notifications, the queue's copies and the last requests."""
+        await self._audit_step.record()
+        await self._notify_step.announce(last=True)
+        if self._replicas:
+            await self._replicas.copy()
+        for engine_loop in self._engine_loops.values():
+            engine_loop.power_step.report_awake()
+
+        finishing: list[asyncio.Task[None]] = []
+        for engine_loop in self._engine_loops.values():
+            finishing += engine_loop.finishing
+        if finishing:
+            await asyncio.wait(finishing, timeout=REMOVAL_TIMEOUT)
 
     async def visit(
         self,
@@ -179,86 +237,72 @@ class Dispatcher:
         awaited: Collection[int] | None,
         asked: Collection[str] = (),
     ) -> set[str]:
-        """Dispatch until the queue and the nodes agree, and return the nodes that did not answer. Call it instead of `run`.
+        """Dispatch until the queue and the nodes agree, and return the nodes that did not answer.
 
-        The engines that `starts` accepts first start what fits now. With `awaited`, the `timeout` cuts off neither transfers to nodes nor
-        those of the results of these submissions. The `asked` nodes are polled even if their attempts count as lost.
+        Call it instead of `run`. The engines whose names `starts` accepts first start what fits now. If `awaited` is
+        None, the visit ends at the `timeout`. Otherwise it still completes the transfers to nodes, and the fetches of
+        the results of the `awaited` submissions. The `asked` nodes are polled even if their attempts count as lost.
         """
-        deadline = time.monotonic() + timeout
-        is_starting = True
-        rounds = 0
-        self._is_paused = lambda name: not (is_starting and starts(name))
-
-        async def hurry() -> None:
-            while True:
-                await asyncio.sleep(VISIT_TICK)
-                self._has_work.set()
+        visit = _Visit(timeout, awaited)
+        self._is_paused = lambda engine: not (visit.is_starting_jobs and starts(engine))
 
         def is_done() -> bool:
-            nonlocal is_starting, rounds
-            loops = self._engine_loops.values()
-            is_late = time.monotonic() > deadline
-            rounds = rounds + 1
-            if rounds == 1:
-                self._background.spawn(hurry())
-                if asked:
-                    self._get_engine_loop(SSH_ENGINE).ask(asked)
-                return False
-            if is_late and awaited is None:
-                return True
-            if is_starting:
-                is_starting = not all(
-                    loop.is_paused or loop.has_placed_all or (is_late and not loop.is_filling) for loop in loops
-                )
-                return False
-            if awaited and any(loop.is_fetching(awaited) for loop in loops):
-                return False
-            return all(not loop.is_sending if is_late else loop.is_settled for loop in loops)
+            if visit.has_begun:
+                return visit.advance(self._engine_loops.values())
+            visit.has_begun = True
+            self._background.spawn(self._request_frequent_rounds())
+            if asked:
+                self._get_engine_loop(SSH_ENGINE).ask(asked)
+            return False
 
         await self.run(until=is_done)
-        return {node for loop in self._engine_loops.values() for node in loop.list_silent_nodes()}
+        silent_nodes: set[str] = set()
+        for engine_loop in self._engine_loops.values():
+            silent_nodes |= engine_loop.list_silent_nodes()
+        return silent_nodes
+
+    async def _request_frequent_rounds(self) -> None:
+        while True:
+            await asyncio.sleep(VISIT_TICK)
+            self._has_work.set()
 
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
         self._queue.dispatch.clear_wait_reasons()
         attempts = [placed.attempt for placed in self._queue.placed()]
         default = self.engines.default
-        names = {default, *(attempt.engine for attempt in attempts)}
-        if names | self._route(self._queue.dispatch.ready_jobs(time.time()))[0].keys() == {default}:
-            self.engines.get(default)
-        used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
-        for name in sorted(names.union(used) - {""}):
+        engine_names = {default} | {attempt.engine for attempt in attempts}
+        ready_by_engine, _ = self._route(self._queue.dispatch.ready_jobs(time.time()))
+        if engine_names.union(ready_by_engine) == {default}:
+            self.engines.get(default)  # raises if it cannot be loaded
+
+        recently_used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
+        for name in sorted(engine_names.union(recently_used) - {""}):
             self._get_engine_loop(name)
-        unassigned: dict[str, set[AttemptKey]] = defaultdict(set)
+
+        without_engine: dict[str, set[AttemptKey]] = defaultdict(set)
         for attempt in attempts:
             if not attempt.engine:
-                unassigned[attempt.node].add(attempt.key)
-        candidates = self.engines.earlier_engines() if unassigned else []
-        if len(candidates) == 1:
-            self._get_engine_loop(candidates[0]).adopt(key for keys in unassigned.values() for key in keys)
-        else:
-            for node, keys in unassigned.items():
-                asked = [name for name in candidates if node or is_scheduler(name)]
-                self._background.spawn(self._find_engine(node, keys, asked))
+                without_engine[attempt.node].add(attempt.key)
+        if without_engine:
+            self._assign_engines(without_engine)
         self._restored = True
 
+    def _assign_engines(self, keys_by_node: Mapping[str, set[AttemptKey]]) -> None:
+        """Find the engines of attempts that an old release has stored without one."""
+        candidates = self.engines.earlier_engines()
+        if len(candidates) == 1:
+            self._get_engine_loop(candidates[0]).adopt(chain.from_iterable(keys_by_node.values()))
+            return
+        for node, keys in keys_by_node.items():
+            # Only a scheduler can have an attempt without a node.
+            possible_engines = [name for name in candidates if node or is_scheduler(name)]
+            self._background.spawn(self._find_engine(node, keys, possible_engines))
+
     def _get_engine_loop(self, name: str) -> EngineLoop:
+        """Return an engine's loop, which is created on first use. During a visit, also update whether it is paused."""
         if name not in self._engine_loops:
-            engine = self.engines.get_or_unavailable(name)
-            tracker = AttemptTracker(self._licences)
-            inbox = DispatchInbox(self._has_work, not engine.self_placing)
-            context = DispatchContext(
-                self._queue,
-                engine,
-                self._fleet,
-                self._settings,
-                self._on_warning,
-                tracker,
-                inbox,
-                self._background.spawn,
-                self._replicas.copy if self._replicas else None,
-            )
-            self._engine_loops[name] = EngineLoop(context, self._logs)
+            self._engine_loops[name] = self._create_engine_loop(name)
         engine_loop = self._engine_loops[name]
         if self._is_paused:
             engine_loop.is_paused = self._is_paused(name)
@@ -266,8 +310,27 @@ class Dispatcher:
                 engine_loop.start_step.is_leaving = True
         return engine_loop
 
+    def _create_engine_loop(self, name: str) -> EngineLoop:
+        engine = self.engines.get_or_unavailable(name)
+        context = DispatchContext(
+            queue=self._queue,
+            engine=engine,
+            fleet=self._fleet,
+            settings=self._settings,
+            on_warning=self._on_warning,
+            tracker=AttemptTracker(self._licences),
+            inbox=DispatchInbox(self._has_work, by_node=not engine.self_placing),
+            spawn=self._background.spawn,
+            copy_queue=self._replicas.copy if self._replicas else None,
+        )
+        return EngineLoop(context, self._logs)
+
     def _route(self, ready: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
-        """Return submissions by engine, and why the others have none since the inventory changed."""
+        """Group submissions by the name of their engine.
+
+        The second result says, by submission number, why a submission has no engine. That can happen when the inventory
+        has changed.
+        """
         routed: dict[str, list[ReadyJobs]] = defaultdict(list)
         reasons = {}
         spec = None
@@ -283,30 +346,38 @@ class Dispatcher:
         return routed, reasons
 
     def _explain(self, ready: Sequence[ReadyJobs]) -> dict[int, WaitReason]:
+        """Return why each of these submissions is waiting, by its number."""
         routed, unrouted = self._route(ready)
         reasons = {number: WaitReason(text) for number, text in unrouted.items()}
-        for name, own in routed.items():
-            reasons.update(self._get_engine_loop(name).start_step.explain(own))
+        for name, submissions in routed.items():
+            reasons.update(self._get_engine_loop(name).start_step.explain(submissions))
         return reasons
 
     def _list_steps(self) -> Iterator[Callable[[], None]]:
+        """Yield the steps of one round. Each runs before the next is yielded, so the later ones see its effects."""
         for engine_loop in tuple(self._engine_loops.values()):
-            yield from (engine_loop.receive, engine_loop.publish, engine_loop.send_requests)
+            yield engine_loop.receive
+            yield engine_loop.publish
+            yield engine_loop.send_requests
+
         with self._queue.nonblocking():
             if self._settings.licences:
                 self._count_foreign_licences()
-            routed = self._route(self._queue.dispatch.ready_jobs(time.time()))[0]
+            ready_by_engine, _ = self._route(self._queue.dispatch.ready_jobs(time.time()))
             self.before_placing()
-            engine_loops = [self._get_engine_loop(name) for name in dict.fromkeys([*self._engine_loops, *routed])]
+            engine_names = dict.fromkeys([*self._engine_loops, *ready_by_engine])
+            engine_loops = [self._get_engine_loop(name) for name in engine_names]
+
         for engine_loop in engine_loops:
-            ready = routed[engine_loop.engine.name]
+            ready = ready_by_engine[engine_loop.engine.name]
             if any(other is not engine_loop and other.start_step.has_plan for other in engine_loops):
-                ready = [
-                    submission for submission in ready if not submission.spec.licences
-                ]  # that plan may count on the free units
-            yield from (partial(engine_loop.plan, ready), engine_loop.place)
+                # The plan of that other engine may count on the free licence units.
+                ready = [submission for submission in ready if not submission.spec.licences]
+            yield partial(engine_loop.plan, ready)
+            yield engine_loop.place
 
     def _count_foreign_licences(self) -> None:
+        """Update the licence units in use with those that the jobs of other inventories hold now."""
         held = self._queue.dispatch.count_foreign_licences()
         self._licences.subtract(self._foreign_licences)
         self._licences.update(held)
@@ -323,6 +394,7 @@ class Dispatcher:
                 await asyncio.sleep(min(took, MAX_YIELD))
                 began = self._loop.time()
         await asyncio.sleep(self._loop.time() - began)
+
         self._queue_failed_at = None
         if self._queue_warned:
             self._queue_warned = False
@@ -333,7 +405,8 @@ class Dispatcher:
         if is_damaged(error):
             raise error
         now = self._loop.time()
-        self._queue_failed_at = now if self._queue_failed_at is None else self._queue_failed_at
+        if self._queue_failed_at is None:
+            self._queue_failed_at = now
         persistent = now - self._queue_failed_at >= WARN_AFTER
         if persistent and not self._queue_warned:
             self._queue_warned = True
@@ -344,30 +417,41 @@ class Dispatcher:
     # ---- background tasks ----
 
     async def _find_engine(self, node: str, keys: set[AttemptKey], names: Sequence[str]) -> None:
-        """Ask engines for attempts that were stored without one. Guessing would run a job twice if `jobs.engine` has changed."""
+        """Ask the engines in `names` for a node's attempts that were stored without an engine.
+
+        Guessing would run a job twice if `jobs.engine` has changed. If no engine claims an attempt in time, it goes
+        to the first that has not answered, or else to the first of all.
+        """
         deadline = self._loop.time() + self._settings.lost_after
         unanswered = list(names)
         while keys:
             with contextlib.suppress(StateError, UsageError):
                 for name in tuple(unanswered):
-                    with contextlib.suppress(SshError, EngineError, UsageError):
-                        if keys and (reports := await self.engines.get(name).poll(node, list(keys))):
-                            attempt_keys = keys & {
-                                report.key for report in reports if report.phase is not Phase.UNKNOWN
-                            }
-                            if attempt_keys:
-                                self._get_engine_loop(name).adopt(attempt_keys)
-                                keys -= attempt_keys
-                            unanswered.remove(name)
+                    if keys and await self._ask_engine(name, node, keys):
+                        unanswered.remove(name)
                 if keys and (not unanswered or self._loop.time() > deadline):
-                    engine = self.engines.get((unanswered or names)[0])  # a misspelt name must not get the attempts
+                    likeliest = unanswered[0] if unanswered else names[0]
+                    engine = self.engines.get(likeliest)  # raises for a misspelt name, which must not get the attempts
                     self._get_engine_loop(engine.name).adopt(keys)
                     return
             await asyncio.sleep(poll.POLL_RETRY)
 
+    async def _ask_engine(self, name: str, node: str, keys: set[AttemptKey]) -> bool:
+        """Give an engine the attempts that it knows, and remove them from `keys`. Returns whether it has answered."""
+        with contextlib.suppress(SshError, EngineError, UsageError):
+            reports = await self.engines.get(name).poll(node, list(keys))
+            if not reports:
+                return False
+            known = keys & {report.key for report in reports if report.phase is not Phase.UNKNOWN}
+            if known:
+                self._get_engine_loop(name).adopt(known)
+                keys.difference_update(known)
+            return True
+        return False
+
     async def _forward_drains(self) -> None:
         """Forward the requests of `Jobs.drain` and `Jobs.undrain`, and repeat them while an engine is unavailable."""
-        tried: dict[tuple[bool, str], list[str]] = {}
+        tried: _DrainRequests = {}
         tried_at = 0.0
         while True:
             with contextlib.suppress(StateError):
@@ -375,17 +459,23 @@ class Dispatcher:
                     self._queue.requests.end_abandoned_drains()
                 requests = self._queue.engines.drain_requests()
                 if requests != tried or self._loop.time() - tried_at >= poll.POLL_INTERVAL:
-                    for (drained, why), names in requests.items():
-                        refusals = await forward_drain(self._fleet, self._queue, self.engines, names, drained, why)
-                        for node in sorted(refusals.keys() - tried.get((drained, why), ())):
-                            self._on_warning(
-                                node, f"cannot forward the {'drain' if drained else 'undrain'}: {refusals[node]}"
-                            )
-                    tried, tried_at = requests, self._loop.time()
+                    await self._send_drains(requests, tried)
+                    tried = requests
+                    tried_at = self._loop.time()
             self._drains_forwarded = True
             await wait_for_tick(TICK)
 
+    async def _send_drains(self, requests: _DrainRequests, tried: _DrainRequests) -> None:
+        """Forward drain requests once. Warn of each refusal, unless the same request was `tried` before."""
+        for (drained, why), names in requests.items():
+            refusals = await forward_drain(self._fleet, self._queue, self.engines, names, drained, why)
+            action = "drain" if drained else "undrain"
+            already_warned = tried.get((drained, why), ())
+            for node in sorted(refusals.keys() - already_warned):
+                self._on_warning(node, f"cannot forward the {action}: {refusals[node]}")
+
     async def _watch_wakeups(self) -> None:
+        """Start a round whenever another process signals that it has changed the queue."""
         while True:
             if await self._waker.wait():
                 self._idle_ticks = 0
@@ -394,28 +484,38 @@ class Dispatcher:
                 self._has_work.set()
 
     async def _tick(self) -> None:
-        pruned = -PRUNE_INTERVAL
+        """Do the periodic work: delete old submissions, show that this dispatcher lives, and check the engines."""
+        pruned_at = -PRUNE_INTERVAL
         while True:
-            if self._loop.time() - pruned >= PRUNE_INTERVAL and not await self._prune():
-                pruned = self._loop.time()
-            asleep = self._loop.time()
+            if self._loop.time() - pruned_at >= PRUNE_INTERVAL:
+                may_have_more = await self._prune()
+                if not may_have_more:
+                    pruned_at = self._loop.time()
+
+            asleep_since = self._loop.time()
             await wait_for_tick(TICK)
-            stalled = max(0.0, self._loop.time() - asleep - TICK)
+            stalled = max(0.0, self._loop.time() - asleep_since - TICK)
             self._queue.lease.update_heartbeat()
+
             self._idle_ticks += 1
-            if self._idle_ticks > IDLE_TICKS and self._idle_ticks % IDLE_TICKS:
+            is_idle = self._idle_ticks > IDLE_TICKS
+            if is_idle and self._idle_ticks % IDLE_TICKS != 0:
                 continue
             try:
-                with self._queue.nonblocking():
-                    if self._queue.has_active_jobs():
-                        self._idle_ticks = 0
-                    for engine_loop in self._engine_loops.values():
-                        engine_loop.tick(TICK, stalled)
-                    stored = (submission for loop in self._engine_loops.values() for submission in loop.list_stored())
-                    self._reasons.update(self._loop.time(), stored)
+                self._check_engines(stalled)
             except StateError as error:
                 await self._handle_queue_error(error)
             self._has_work.set()
+
+    def _check_engines(self, stalled: float) -> None:
+        """Let each engine check its nodes, and store why jobs wait. This tick came `stalled` seconds late."""
+        with self._queue.nonblocking():
+            if self._queue.has_active_jobs():
+                self._idle_ticks = 0
+            for engine_loop in self._engine_loops.values():
+                engine_loop.tick(TICK, stalled)
+            in_backlogs = chain.from_iterable(loop.list_stored() for loop in self._engine_loops.values())
+            self._reasons.update(self._loop.time(), in_backlogs)
 
     async def _prune(self) -> bool:
         """Delete one batch of old submissions, and return whether more may be left."""
@@ -431,6 +531,13 @@ class Dispatcher:
         if len(numbers) < PRUNE_BATCH:
             self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.specs.list_snapshots))
         return len(numbers) == PRUNE_BATCH
+
+
+def _find_first_error(error: BaseException) -> BaseException:
+    """Return the first exception in a group of exceptions, however deeply it is nested."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
 
 
 def _remove_logs(inventories: Iterable[str], numbers: Sequence[int]) -> None:

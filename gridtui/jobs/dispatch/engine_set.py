@@ -24,7 +24,7 @@ class EngineSet:
         on_warning: WarningCallback,
         borrowed: Mapping[str, GuardedEngine] = NOTHING,
     ) -> None:
-        """`borrowed` is `loaded` of a running dispatcher's set, whose connections are reused while it is open."""
+        """`borrowed` has the `loaded` engines of a running dispatcher, whose connections are reused while it runs."""
         self._create = create
         self.default = default
         self._on_warning = on_warning
@@ -32,7 +32,10 @@ class EngineSet:
         self.loaded: dict[str, GuardedEngine] = {}
 
     def get(self, name: str) -> GuardedEngine:
-        """Return an engine; for an empty name, the likeliest one of an attempt that was stored without. Raises UsageError."""
+        """Return the engine of this name. Raises UsageError if it cannot be loaded.
+
+        An old release has stored attempts without an engine. For their empty name, the likeliest engine is returned.
+        """
         name = name or self.earlier_engines()[0]
         if name in self._borrowed:
             return self._borrowed[name]
@@ -45,14 +48,15 @@ class EngineSet:
         try:
             return self.get(name)
         except UsageError as error:
-            reason = "; ".join(filter(None, (str(error), error.hint)))
+            reason = "; ".join(part for part in (str(error), error.hint) if part)
             return GuardedEngine(_UnloadableEngine(name, reason), self._on_warning)
 
     def earlier_engines(self) -> list[str]:
         """Return the engines that may have an attempt of a queue before version 4, the likeliest first."""
         plugins = engines.find_plugins()
         is_plugin = self.default in plugins or self.default not in engines.BUILT_IN
-        return list(dict.fromkeys([self.default if is_plugin else SSH_ENGINE, SSH_ENGINE, *plugins]))
+        likeliest = self.default if is_plugin else SSH_ENGINE
+        return list(dict.fromkeys([likeliest, SSH_ENGINE, *plugins]))
 
     async def __aenter__(self) -> Self:
         return self
@@ -81,4 +85,14 @@ class _UnloadableEngine:
     async def _fail(self, *args: object, **kwargs: object) -> NoReturn:
         raise EngineError(self._reason)
 
-    inputs = start = poll = terminate = freeze = read = fetch = remove = close = list_nodes = drain = _fail
+    inputs = _fail
+    start = _fail
+    poll = _fail
+    terminate = _fail
+    freeze = _fail
+    read = _fail
+    fetch = _fail
+    remove = _fail
+    close = _fail
+    list_nodes = _fail
+    drain = _fail

@@ -1,4 +1,7 @@
-"""Announce the end of submissions that have `notify`. The outbox remembers which it has, so any dispatcher can continue."""
+"""Announce the end of submissions that have `notify`.
+
+The *outbox* sends the notifications. It remembers which submissions it has announced, so any dispatcher can continue.
+"""
 
 from __future__ import annotations
 
@@ -13,17 +16,20 @@ from ..model import JobState
 from ..queue import Queue, SubmissionProgress
 
 INTERVAL = 2.0
-"""Seconds."""
+"""Seconds between checks for ended submissions."""
 
 
 class NotifyStep:
+    """Passes ended submissions to the outbox."""
+
     def __init__(self, queue: Queue, settings: NotifySettings, on_warning: WarningCallback) -> None:
         self._queue = queue
         self._settings = settings
         self._on_warning = on_warning
-        self._change = 0
-        self._used = False
-        self._error = ""
+        self._seen_change = 0
+        """The queue's change number at the last check; 0 before the first."""
+        self._has_used_outbox = False
+        self._last_error = ""
 
     async def run(self) -> None:
         while True:
@@ -31,43 +37,60 @@ class NotifyStep:
             await self.announce()
 
     async def announce(self, last: bool = False) -> None:
+        """Announce what has ended, and warn of failures. `last` sends at once, for a dispatcher that is stopping."""
         if not self._settings.path.exists():
             return
         try:
             errors = await asyncio.to_thread(self._announce, last)
         except GridtuiError as error:
-            errors = [f"cannot notify: {error}"] if str(error) != self._error else []
-            self._error = str(error)
+            is_repeated = str(error) == self._last_error
+            self._last_error = str(error)
+            errors = [] if is_repeated else [f"cannot notify: {error}"]
         for text in errors:
             self._on_warning(None, text)
 
     def _announce(self, last: bool) -> list[str]:
+        """Pass newly ended submissions to the outbox, and return its delivery errors. Runs in a thread."""
+        notifications: dict[str, tuple[float, State, str, str]] = {}
         with self._queue.reopen() as queue:
-            change, ended = queue.announcements.ended_with_notify(self._change)
-            lines = {
-                f"{queue.id}.{submission.number}": (submission.ended or 0.0, *_describe(queue, submission))
-                for submission in ended
-            }
+            change, ended = queue.announcements.ended_with_notify(self._seen_change)
+            for submission in ended:
+                state, title, text = _describe(queue, submission)
+                notifications[f"{queue.id}.{submission.number}"] = (submission.ended or 0.0, state, title, text)
+
         errors = []
-        if ended or self._used:
+        if ended or self._has_used_outbox:
             from ...monitor.notify import Outbox
 
-            self._used, outbox = True, Outbox(self._settings)
-            outbox.add_jobs(lines, complete=not self._change, send_now=last)
+            outbox = Outbox(self._settings)
+            self._has_used_outbox = True
+            is_first_check = not self._seen_change
+            outbox.add_jobs(notifications, complete=is_first_check, send_now=last)
             errors = outbox.deliver()
-        self._change = change
+        self._seen_change = change
         return errors
 
 
 def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str, str]:
-    """Return the state, title and text of the notification."""
-    bad = [state for state in submission.counts if state is not JobState.SUCCEEDED]
-    result = ", ".join(f"{count} {state}" if submission.array else state for state, count in submission.counts.items())
-    text = f"job {submission.number}{f' ({submission.name})' if submission.name else ''}: {result}"
+    """Return the state, title and text of a notification. The text adds why the first unsuccessful job ended."""
+    if submission.array:
+        result = ", ".join(f"{count} {state}" for state, count in submission.counts.items())
+    else:
+        result = ", ".join(submission.counts)
+    name = f" ({submission.name})" if submission.name else ""
+    title = f"job {submission.number}{name}: {result}"
     if submission.started and submission.ended:
-        text += f" after {duration(submission.ended - submission.started)}"
-    title = text
-    for job in queue.jobs(numbers=[submission.number], states=bad, limit=1) if bad else ():
-        why = job.why or (f"exit status {job.exit}" if job.exit else "")
-        text += f"; {job.id}{job.node and f' on {job.node}'}: {why}" if why else ""
-    return State.WARNING if bad else State.OK, title, text
+        title += f" after {duration(submission.ended - submission.started)}"
+
+    bad_states = [state for state in submission.counts if state is not JobState.SUCCEEDED]
+    if not bad_states:
+        return State.OK, title, title
+    text = title
+    for job in queue.jobs(numbers=[submission.number], states=bad_states, limit=1):
+        why = job.why
+        if not why and job.exit:
+            why = f"exit status {job.exit}"
+        if why:
+            on_node = f" on {job.node}" if job.node else ""
+            text += f"; {job.id}{on_node}: {why}"
+    return State.WARNING, title, text

@@ -1,4 +1,7 @@
-"""Choose a job's engine: `Spec.engine`, else the `gridtui_engine` of the nodes that it selects, else the setting `jobs.engine`.
+"""Choose a job's engine.
+
+The engine is `Spec.engine` if the job has one. Otherwise it is the variable `gridtui_engine` of the nodes that the job
+selects with `Spec.where`, or else the setting `jobs.engine`.
 
 Facts and metrics play no part, so that a job's engine does not change with the load. This module loads no engine.
 """
@@ -29,8 +32,10 @@ def assigned_engine(node: Node) -> str:
 
 
 def accepts_engine(node: Node | None, engine: str) -> bool:
-    """Whether the node is not assigned to another engine. None is a node outside the inventory."""
-    return node is None or (assigned_engine(node) in ("", engine) and not node.ping_only)
+    """Whether the node may run jobs of this engine. None stands for a node outside the inventory, which may."""
+    if node is None:
+        return True
+    return assigned_engine(node) in ("", engine) and not node.ping_only
 
 
 def find_candidates(fleet: JobView, where: str) -> list[str]:
@@ -46,8 +51,12 @@ def find_owners(fleet: JobView, where: str) -> set[str]:
 
 def engines_in_use(fleet: JobView, queue: Queue | None) -> list[str]:
     """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
-    stored = sorted({*queue.engines.active(), *queue.engines.own_drains()} - {""}) if queue else []
-    return list(dict.fromkeys([*configured_engines(fleet.settings.jobs, fleet.nodes), *stored]))
+    stored: set[str] = set()
+    if queue:
+        stored = {*queue.engines.active(), *queue.engines.own_drains()}
+        stored.discard("")
+    configured = configured_engines(fleet.settings.jobs, fleet.nodes)
+    return list(dict.fromkeys([*configured, *sorted(stored)]))
 
 
 class EngineRouter:
@@ -61,31 +70,40 @@ class EngineRouter:
         """The values of `gridtui_engine` by selection."""
 
     def engine_for(self, spec: Spec) -> str:
-        """Raises UsageError if the selected nodes leave the engine open, or contradict `spec.engine`."""
-        default = self._fleet.settings.jobs.engine
-        if self._nodes is not self._fleet.nodes:
+        """Return the name of the job's engine.
+
+        Raises UsageError if the selected nodes have several engines to choose from, or contradict `spec.engine`.
+        """
+        engine = spec.engine or self._fleet.settings.jobs.engine
+        if self._nodes is not self._fleet.nodes:  # the inventory was reloaded
             self._nodes = self._fleet.nodes
             self._assigned = {}
             self._any_assigned = any(map(assigned_engine, self._nodes.values()))
         if not self._any_assigned:
-            return spec.engine or default
-        if spec.where not in self._assigned:
-            self._assigned[spec.where] = set()
-            with contextlib.suppress(SelectionError):  # the inventory has changed since submission
-                self._assigned[spec.where] = {
-                    assigned_engine(self._nodes[name]) for name in find_candidates(self._fleet, spec.where)
-                }
-        assigned = self._assigned[spec.where]
-        engine = spec.engine or default
+            return engine
+
+        assigned = self._list_assigned(spec.where)
         if not assigned or "" in assigned or engine in assigned:
             return engine
         if not spec.engine and len(assigned) == 1:
-            return min(assigned)
+            (only_engine,) = assigned
+            return only_engine
         if not may_use_runner(spec.engine) and not spec.where.strip():
             return engine  # a scheduler may have nodes outside the inventory
+
         nodes = f"the nodes of `{clean(spec.where, 100)}`" if spec.where.strip() else "the nodes"
         problem = f"cannot use the engine {clean(engine, 60)}" if spec.engine else "cannot choose an engine"
+        choices = " or ".join(sorted(assigned))
         raise UsageError(
-            f"{problem}: {nodes} have gridtui_engine {' or '.join(sorted(assigned))}",
+            f"{problem}: {nodes} have gridtui_engine {choices}",
             hint=f"use --engine {min(assigned)}, or select other nodes",
         )
+
+    def _list_assigned(self, where: str) -> set[str]:
+        """Return the values of `gridtui_engine` on the selected nodes. "" stands for a node that accepts any engine."""
+        if where not in self._assigned:
+            self._assigned[where] = set()
+            with contextlib.suppress(SelectionError):  # the inventory has changed since submission
+                names = find_candidates(self._fleet, where)
+                self._assigned[where] = {assigned_engine(self._nodes[name]) for name in names}
+        return self._assigned[where]

@@ -1,7 +1,7 @@
 """Keep the work of attempts that end without a fetch: their node crashed, or was unreachable for too long.
 
-This applies to projects and jobs with checkpoints, whose next attempt may not write the same files again. The files stay on the node for
-`job fetch`. They do not enter the project, because any of them may be cut short or out of date.
+This applies to projects and jobs with checkpoints, whose next attempt may not write the same files again. The files
+stay on the node for `job fetch`. They do not enter the project, because any of them may be cut short or out of date.
 """
 
 from __future__ import annotations
@@ -19,14 +19,18 @@ def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport)
     has_run = report.files or report.phase in (Phase.LOST, Phase.RUNNING, Phase.FROZEN)
     with contextlib.suppress(UsageError):  # the job has expired
         spec = context.queue.spec(report.key.id.number)
-        if has_run and features_of(context.engine.name).fetches_unfinished and (spec.project or spec.checkpoints):
-            attempts = context.queue.attempts(report.key.id)
-            return any((attempt.key, attempt.node, attempt.fetched) == (report.key, node, "") for attempt in attempts)
+        has_lasting_files = spec.project or spec.checkpoints
+        if has_run and has_lasting_files and features_of(context.engine.name).fetches_unfinished:
+            unfetched = [attempt for attempt in context.queue.attempts(report.key.id) if attempt.fetched == ""]
+            return any(attempt.key == report.key and attempt.node == node for attempt in unfetched)
     return False
 
 
 async def keep_files(context: DispatchContext, node: str, report: AttemptReport) -> None:
-    """After an error, or if the attempt has to be stopped first, the node reports it again."""
+    """Tell the node to keep an attempt's files, and list them in the queue.
+
+    An attempt that still runs is only stopped. The node then reports it again, as it does after an error here.
+    """
     engine = context.engine
     key = report.key
     with contextlib.suppress(GridtuiError):
