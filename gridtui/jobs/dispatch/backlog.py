@@ -1,7 +1,10 @@
 """Start the jobs that wait in the backlogs of nodes, and recall those that must not start there.
 
-A node pauses its backlog while a dispatcher is connected (`runner/feeder.sh`). The dispatcher plans these jobs like all others, but leaves
-each in its backlog until the moment of its start, so that the nodes go on if it dies. `handover.py` fills the backlogs.
+A node's *backlog* has jobs that it can start without a dispatcher. `handover.py` fills it. A job there is *stored*, or
+*handed over*, and has an *attempt* already. To *recall* a job is to take it out of the backlog again.
+
+A node pauses its backlog while a dispatcher is connected (`runner/feeder.sh`). The dispatcher plans these jobs like all
+others. But it leaves each in its backlog until the moment of its start, so that the nodes go on if it dies.
 """
 
 from __future__ import annotations
@@ -26,34 +29,50 @@ from .context import DispatchContext, TrackedAttempt, loop_time
 from .poll import poll_attempts
 
 JOBS_PER_ROUND = 32
-"""Of one submission and node."""
+"""How many stored jobs of one submission and node are planned in a round."""
+_MAX_UNSTORED = 1000
+"""How many jobs of such a submission that are in no backlog are planned with them."""
+_NONE_LEFT = -1
+"""Stands for the end of a list of array indices. None cannot, because it is the index of a single job."""
 RETRY_DELAY = 5.0
 """Seconds before a node that has not started a job is asked to start another of that submission."""
 
 
 def find_closed(fleet: JobView, queue: Queue, names: Iterable[str]) -> set[str]:
-    """Return those of the nodes that must have no backlog."""
+    """Return those of the nodes that must have no backlog: they are drained, in quarantine or in maintenance."""
     restrictions = queue.node_restrictions()
     now = time.time()
-    return {
-        name
-        for name in names
-        if (name in restrictions and restrictions[name].closed(now))
-        or (name in fleet.nodes and (fleet.nodes[name].maintenance or fleet.status(name).verdict.maintenance))
-    }
+
+    def is_closed(name: str) -> bool:
+        if name in restrictions and restrictions[name].closed(now):
+            return True
+        if name not in fleet.nodes:
+            return False
+        return bool(fleet.nodes[name].maintenance or fleet.status(name).verdict.maintenance)
+
+    return {name for name in names if is_closed(name)}
 
 
 @dataclass(slots=True)
 class _Choices:
-    """The jobs of one submission that may start. All but those that have failed somewhere can take each other's place."""
+    """The jobs of one submission that may start in this round.
 
-    here: Iterator[int | None]
+    They can take each other's place in the plan, except for those that have failed somewhere.
+    """
+
+    unstored: Iterator[int | None]
+    """The indices of the jobs that are in no backlog."""
     stored: dict[str, deque[TrackedAttempt]]
+    """The jobs in backlogs, by node."""
     failed: dict[int | None, TrackedAttempt | None]
+    """The jobs that have failed somewhere, by index. The value is None for one that is in no backlog."""
     is_limited: bool
+    """Whether the submission has `--at-once`."""
 
 
 class BacklogStep:
+    """Starts, moves and recalls the jobs in the backlogs of nodes."""
+
     def __init__(self, context: DispatchContext, engine: SshEngine) -> None:
         self._context = context
         self._engine = engine
@@ -63,23 +82,33 @@ class BacklogStep:
         self._stopped: set[AttemptKey] = set()
         """Attempts that are cancelled, held or on a closed node."""
         self._recalled: set[AttemptKey] = set()
+        """Attempts that had left the backlog when they were recalled. They are not recalled again."""
         self._refusals: dict[tuple[int, str], float] = {}
+        """By submission number and node: until when the node is not asked to start such a job."""
         engine.find_entry = self._find_entry
 
     def _find_entry(self, request: StartRequest) -> BacklogEntry | None:
+        """Return what a node needs to start and retry a job by itself, or None if it must not do that."""
         key = request.key
-        submission = self._context.handed_over.get(request.key.id.number)
+        submission = self._context.handed_over.get(key.id.number)
         if submission is None or find_central_option(request.spec):
             return None
-        failures = self._queue.handovers.read_failures(key.id)[0] if key.attempt > 1 else 0
+        failures, _, _ = self._read_failures(key)
+        retries_left = max(0, request.spec.retries - failures)
         attempt = self._tracker.get(key)
         is_stored = attempt is not None and attempt.handed_over
-        return BacklogEntry(submission.priority, max(0, request.spec.retries - failures), is_stored)
+        return BacklogEntry(submission.priority, retries_left, is_stored)
+
+    def _read_failures(self, key: AttemptKey) -> tuple[int, float, frozenset[str]]:
+        """Return how many retries a job has used, when it may start, and the nodes where it has failed."""
+        if key.attempt > 1:
+            return self._queue.handovers.read_failures(key.id)
+        return 0, 0.0, frozenset()
 
     # ---- starting ----
 
     def add_stored(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
-        """Return the jobs to plan: those that are `ready` here, and the first of each backlog. Raises StateError."""
+        """Return the jobs to plan: the `ready` ones of the queue, and the first of each backlog. Raises StateError."""
         self._choices = {}
         if not self._tracker.backlogs:
             return ready
@@ -87,72 +116,106 @@ class BacklogStep:
         by_number = {submission.number: submission for submission in ready}
         for number in self._tracker.backlogs.keys() & self._context.handed_over.keys():
             handed = self._context.handed_over[number]
-            here = by_number.get(number) or ReadyJobs(
-                number, handed.user, handed.priority, self._queue.spec(number), handed.submitted, ()
-            )
-            merged = self._merge(here, handed.active)
+            unstored = by_number.get(number)
+            if unstored is None:
+                spec = self._queue.spec(number)
+                unstored = ReadyJobs(number, handed.user, handed.priority, spec, handed.submitted, ready=())
+            merged = self._merge(unstored, handed.active)
             if merged.ready:
                 by_number[number] = merged
         return list(by_number.values())
 
-    def _merge(self, here: ReadyJobs, running: int) -> ReadyJobs:
-        avoid = dict(here.avoid)
-        indices = []
-        unfailed = (index for index in here.ready if index not in here.avoid)
-        self._choices[here.number] = choices = _Choices(unfailed, {}, dict.fromkeys(avoid), bool(here.spec.at_once))
-        for node, attempts in self._tracker.backlogs[here.number].items():
+    def _merge(self, unstored: ReadyJobs, on_nodes: int) -> ReadyJobs:
+        """Add a submission's stored jobs to those that are in no backlog, and note them all as choices for `start`.
+
+        `on_nodes` is the number of its jobs that nodes have, running or stored.
+        """
+        number = unstored.number
+        avoid = dict(unstored.avoid)
+        choices = _Choices(
+            unstored=(index for index in unstored.ready if index not in unstored.avoid),
+            stored={},
+            failed=dict.fromkeys(avoid),
+            is_limited=bool(unstored.spec.at_once),
+        )
+        self._choices[number] = choices
+
+        startable, waiting_count = self._list_startable(number)
+        stored_indices = []
+        for attempt in startable:
+            _, not_before, failed_on = self._read_failures(attempt.key)
+            if not is_due(not_before, time.time()):
+                continue
+            index = attempt.key.id.index
+            stored_indices.append(index)
+            if failed_on:
+                avoid[index] = failed_on
+                choices.failed[index] = attempt
+            else:
+                choices.stored.setdefault(attempt.node, deque()).append(attempt)
+
+        refusing_nodes = frozenset(node for refused_number, node in self._refusals if refused_number == number)
+        if refusing_nodes:
+            for index in stored_indices:
+                avoid[index] = refusing_nodes.union(avoid.get(index, ()))
+        ready = sorted(chain(stored_indices, unstored.ready[:_MAX_UNSTORED]), key=lambda index: index or 0)
+        return replace(unstored, ready=ready, running=on_nodes - waiting_count, avoid=avoid)
+
+    def _list_startable(self, number: int) -> tuple[list[TrackedAttempt], int]:
+        """Return a submission's first stored jobs on each connected node, and how many jobs wait there in all.
+
+        Jobs that are being sent, are not confirmed or are being stopped are left out of both: they may be running.
+        """
+        startable = []
+        waiting_count = 0
+        for node, attempts in self._tracker.backlogs[number].items():
             if self._engine.capabilities(node) is None:
                 continue
-            running -= len(attempts)
+            waiting_count += len(attempts)
             for key, attempt in islice(attempts.items(), JOBS_PER_ROUND):
                 if attempt.in_flight or not attempt.started or key in self._stopped:
-                    running += 1
-                    continue
-                _, not_before, nodes = (
-                    self._queue.handovers.read_failures(key.id) if key.attempt > 1 else (0, 0.0, None)
-                )
-                if not is_due(not_before, time.time()):
-                    continue
-                indices.append(key.id.index)
-                if nodes:
-                    avoid[key.id.index] = nodes
-                    choices.failed[key.id.index] = attempt
+                    waiting_count -= 1
                 else:
-                    choices.stored.setdefault(node, deque()).append(attempt)
-        refusing = frozenset(node for number, node in self._refusals if number == here.number)
-        if refusing:
-            avoid |= {index: avoid.get(index, refusing) | refusing for index in indices}
-        ready = sorted(chain(indices, here.ready[:1000]), key=lambda index: index or 0)
-        return replace(here, ready=ready, running=running, avoid=avoid)
+                    startable.append(attempt)
+        return startable, waiting_count
 
     def start(self, placement: Placement) -> Placement | None:
-        """Start a job of a backlog in this place, preferably one that need not move. Else return the placement of a job that waits here."""
+        """Use a planned placement for the most suitable job of its submission.
+
+        If that job is in a backlog, it is started from here and None is returned, as it is if no job may start.
+        Otherwise the result is the placement of a job that is in no backlog, which the caller has to start.
+        """
         number = placement.id.number
-        index = placement.id.index
         choices = self._choices.get(number)
         if choices is None:
             return placement
         if (number, placement.node) in self._refusals:
             return None
-        donors = [node for node, attempts in choices.stored.items() if attempts]
-        if index in choices.failed:
-            attempt = choices.failed[index]
+
+        nodes_with_jobs = [node for node, attempts in choices.stored.items() if attempts]
+        if placement.id.index in choices.failed:  # the node was chosen for this very job
+            attempt = choices.failed[placement.id.index]
             if attempt is None:
                 return placement
-        elif placement.node in donors:
+        elif placement.node in nodes_with_jobs:  # a job that need not move
             attempt = choices.stored[placement.node].popleft()
-        # With --at-once, running and stored jobs together must stay within the limit.
-        elif not (donors and choices.is_limited) and (index := next(choices.here, -1)) != -1:
-            return replace(placement, id=JobId(number, index))
-        elif donors:
-            attempt = choices.stored[max(donors, key=lambda node: len(self._tracker.node(node).attempts))].pop()
         else:
-            return None
+            # With --at-once, running and stored jobs together must stay within the limit.
+            must_use_stored = nodes_with_jobs and choices.is_limited
+            index = _NONE_LEFT if must_use_stored else next(choices.unstored, _NONE_LEFT)
+            if index != _NONE_LEFT:
+                return replace(placement, id=JobId(number, index))
+            if not nodes_with_jobs:
+                return None
+            busiest_node = max(nodes_with_jobs, key=lambda node: len(self._tracker.node(node).attempts))
+            attempt = choices.stored[busiest_node].pop()
+
         if attempt.handed_over and not attempt.in_flight:
             self._spawn_start(attempt, placement)
         return None
 
     def _spawn_start(self, attempt: TrackedAttempt, placement: Placement) -> None:
+        """Start a stored job in the background. Meanwhile, its resources are set aside on the placement's node."""
         key = attempt.key
         record = self._tracker.node(placement.node)
         allocation = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
@@ -163,7 +226,7 @@ class BacklogStep:
             if record.arriving.get(key) is allocation:  # a round may have started it again before this callback
                 del record.arriving[key]
             record.version += 1
-            if attempt.handed_over:
+            if attempt.handed_over:  # it has not started
                 self._refusals[key.id.number, placement.node] = loop_time() + RETRY_DELAY
             self._context.inbox.has_work.set()
 
@@ -173,12 +236,14 @@ class BacklogStep:
         self._context.await_at_stop(attempt.send_task)
 
     async def _start(self, attempt: TrackedAttempt, placement: Placement) -> None:
+        """Send a stored job's files to the placement's node, and start it there, moving it if necessary."""
         spec = self._queue.spec(attempt.key.id.number)  # its snapshot may be newer than the attempt
         request = replace(attempt.request, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
         scripts = None
         with contextlib.suppress(StagingError):  # an ordinary start reports it
             scripts = await self._engine.send_files(request)
-        if scripts and attempt.node == request.node and await self._engine.has_current_login(attempt.node, request.key):
+        is_on_same_node = attempt.node == request.node
+        if scripts and is_on_same_node and await self._engine.has_current_login(attempt.node, request.key):
             await self._start_in_place(attempt, placement, request, scripts)
         else:
             await self._move(attempt, placement, request, scripts)
@@ -186,11 +251,14 @@ class BacklogStep:
     async def _start_in_place(
         self, attempt: TrackedAttempt, placement: Placement, request: StartRequest, scripts: tuple[str, str]
     ) -> None:
-        if not await self._reassign(request.key, placement, is_recalled=False) or not attempt.handed_over:
+        """Start a job on the node whose backlog has it. The queue gets the placement first."""
+        may_start = await self._reassign(request.key, placement, is_recalled=False)
+        if not may_start or not attempt.handed_over:
             return
         attempt.report = AttemptReport(request.key, Phase.UNKNOWN)  # without a reply, it has to be polled
         report = await self._engine.launch(request, *scripts)
-        if report.phase is Phase.WAITING or report.elapsed:  # the entry's own GPUs apply
+        if report.phase is Phase.WAITING or report.elapsed:
+            # The job still waits, or the node had started it already. So it has the GPUs that were stored with it.
             await self._reassign(request.key, replace(placement, gpus=attempt.request.gpus), is_recalled=False)
         elif report.phase is Phase.RUNNING and attempt.handed_over:
             attempt.request = request
@@ -201,27 +269,35 @@ class BacklogStep:
     async def _move(
         self, attempt: TrackedAttempt, placement: Placement, request: StartRequest, scripts: tuple[str, str] | None
     ) -> None:
-        """No node has the job between the recall and the start. So all slow steps come before."""
+        """Recall a job from its backlog, and start it on the placement's node.
+
+        No node has the job between the recall and the start, so all slow steps come before. `scripts` is None if the
+        files could not be sent. The job is then moved, but left to an ordinary start.
+        """
         if self._context.copy_queue:
             await self._context.retry_locked(lambda: self._queue.dispatch.announce_move(request.key, request.node))
             await self._context.replicate()
         if find_closed(self._context.fleet, self._queue, [request.node]) or not attempt.handed_over:
             return
+
         attempt.report = AttemptReport(request.key, Phase.UNKNOWN)
         reports = await self._engine.recall(attempt.node, [request.key])
-        is_recalled = [report.phase for report in reports] == [Phase.UNKNOWN]
+        is_recalled = len(reports) == 1 and reports[0].phase is Phase.UNKNOWN  # the node no longer knows the job
         if not is_recalled or not await self._reassign(request.key, placement, is_recalled=True):
             self._context.inbox.add_reports(reports)
             return
+
         self._tracker.remove(request.key)
         moved = self._tracker.add(request, attempt.user, loop_time(), time.time())
         moved.send_task = attempt.send_task
         moved.batch = attempt.batch
         self._engine.assign_login(request)
         if scripts:
-            self._context.inbox.add_reports([await self._engine.launch(request, *scripts)])
+            report = await self._engine.launch(request, *scripts)
+            self._context.inbox.add_reports([report])
 
     async def _reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
+        """Store in the queue where an attempt will start. Returns False if it must not start."""
         return await self._context.retry_locked(
             lambda: self._queue.dispatch.reassign(key, placement, is_recalled=is_recalled)
         )
@@ -233,30 +309,39 @@ class BacklogStep:
         self._stopped = set()
         if not self._context.handed_over:
             return
-        closed = find_closed(
-            self._context.fleet, self._queue, (node for node, record in self._tracker.nodes() if record.attempts)
-        )
+        nodes_in_use = (node for node, record in self._tracker.nodes() if record.attempts)
+        closed = find_closed(self._context.fleet, self._queue, nodes_in_use)
         requested = {*self._queue.requests.list_cancels(), *self._queue.requests.list_holds()}
         self._recalled = {key for key in self._recalled if key in self._tracker}
-        for node, record in self._tracker.nodes() if closed or requested else ():
-            attempts = {
-                key: attempt
-                for key, attempt in record.attempts.items()
-                if key.id.number in self._context.handed_over
-                and not attempt.group
-                and (node in closed or (attempt.handed_over and key in requested))
-            }
-            self._stopped.update(attempts)
-            due = [
-                key
-                for key, attempt in attempts.items()
-                if attempt.started and not attempt.in_flight and key not in self._recalled
-            ]
-            if due and self._engine.capabilities(node):
-                task = self._context.spawn(self._recall(node, due))
-                self._context.await_at_stop(task)
-                for key in due:
-                    attempts[key].send_task, attempts[key].batch = task, tuple(due)
+        if not closed and not requested:
+            return
+
+        for node, record in self._tracker.nodes():
+            to_recall = []
+            for key, attempt in record.attempts.items():
+                if key.id.number not in self._context.handed_over or attempt.group:
+                    continue
+                if node in closed or (attempt.handed_over and key in requested):
+                    self._stopped.add(key)
+                    to_recall.append(attempt)
+            self._spawn_recall(node, to_recall)
+
+    def _spawn_recall(self, node: str, attempts: Iterable[TrackedAttempt]) -> None:
+        """Recall those of the attempts that the node has confirmed, in the background, if it is connected."""
+        due = [
+            attempt
+            for attempt in attempts
+            if attempt.started and not attempt.in_flight and attempt.key not in self._recalled
+        ]
+        if not due or not self._engine.capabilities(node):
+            return
+        keys = [attempt.key for attempt in due]
+        task = self._context.spawn(self._recall(node, keys))
+        self._context.await_at_stop(task)
+        batch = tuple(keys)
+        for attempt in due:
+            attempt.send_task = task
+            attempt.batch = batch
 
     async def _recall(self, node: str, keys: Sequence[AttemptKey]) -> None:
         reports = await self._engine.recall(node, keys)
@@ -265,7 +350,8 @@ class BacklogStep:
 
     @property
     def is_recalling(self) -> bool:
-        attempts = filter(None, map(self._tracker.get, self._stopped))
+        """Whether a connected node still has a job in its backlog that must not start there."""
+        attempts = self._tracker.get_all(self._stopped)
         return any(attempt.handed_over and self._engine.capabilities(attempt.node) for attempt in attempts)
 
     def drop(self, reports: Iterable[AttemptReport]) -> None:
@@ -273,18 +359,29 @@ class BacklogStep:
         by_node: dict[str, list[AttemptKey]] = {}
         for report in reports:
             tracked = self._tracker.node(report.node).attempts
+            # After an attempt's end, the node has stored the next one. That stays if the queue expects the job there.
             if report.phase is Phase.WAITING or all(key.id != report.key.id for key in tracked):
                 by_node.setdefault(report.node, []).append(report.key)
         for node, keys in by_node.items():
-            self._context.await_at_stop(self._context.spawn(self._engine.recall(node, keys)))
+            task = self._context.spawn(self._engine.recall(node, keys))
+            self._context.await_at_stop(task)
 
     # ---- attempts that a node has added ----
 
     def follow(self, ended: Iterable[TrackedAttempt]) -> None:
-        """Track the attempts that follow these, and ask for their states. Raises StateError."""
-        users = {replace(attempt.key, attempt=attempt.key.attempt + 1): attempt.user for attempt in ended}
+        """Track the next attempts that nodes have stored after these ended, and ask for their states.
+
+        Raises StateError.
+        """
+        users: dict[AttemptKey, str] = {}
+        for previous in ended:
+            next_key = replace(previous.key, attempt=previous.key.attempt + 1)
+            users[next_key] = previous.user
+        if not users:
+            return
+
         by_node: dict[str, list[TrackedAttempt]] = {}
-        for request in self._queue.dispatch.start_requests(list(users)) if users else ():
+        for request in self._queue.dispatch.start_requests(list(users)):
             attempt = self._tracker.add(request, users[request.key], loop_time(), time.time(), handed_over=True)
             by_node.setdefault(attempt.node, []).append(attempt)
         for node, attempts in by_node.items():

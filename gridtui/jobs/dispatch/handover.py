@@ -1,4 +1,8 @@
-"""Keep the ready jobs of handed-over submissions in the backlogs of nodes. Such a job has an attempt, and stays `queued`."""
+"""Keep the ready jobs of handed-over submissions in the backlogs of nodes.
+
+A node's *backlog* has jobs that it can start without a dispatcher. A submission is *handed over* if its jobs are to
+wait there. Such a job has an attempt, and stays `queued`. An *offer* says what a node has free.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +10,13 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from ...errors import GridtuiError, StateError
 from ..engines.ssh import SshEngine
-from ..model import Closure, Phase, ReadyJobs, StartRequest
+from ..model import AttemptReport, Closure, Phase, Placement, ReadyJobs, StartRequest
 from ..placement import NodeOffer, explain_wait
 from ..placement.backlog import plan_backlog
 from ..placement.rules import is_too_small
@@ -23,14 +28,28 @@ from .start import StartSender
 
 INTERVAL = 2.0
 """Seconds between tries for jobs that no node has taken."""
-LOGIN_TIMEOUT, PROBE_TIMEOUT = 10.0, 60.0
-"""Seconds that jobs wait for further nodes, so that the first to answer does not get all."""
+LOGIN_TIMEOUT = 10.0
+"""Seconds that jobs wait for further nodes to answer at all, so that the first to answer does not get all jobs."""
+PROBE_TIMEOUT = 60.0
+"""Seconds that jobs wait for further nodes to complete their first check."""
 RETRY_DELAY = 60.0
 """Seconds before a node that could not store a submission's jobs is tried again."""
 BATCH_SIZE = 50
+"""Jobs that are sent to a node together."""
+_MAX_EXPLAINED = 20
+"""How many submissions without a suitable node get a detailed reason."""
+
+
+class _StoreError(NamedTuple):
+    """A node's failure to store the jobs of a submission."""
+
+    retry_at: float
+    text: str
 
 
 class HandoverStep:
+    """Sends the jobs of handed-over submissions to the backlogs of nodes."""
+
     def __init__(
         self,
         context: DispatchContext,
@@ -48,29 +67,35 @@ class HandoverStep:
         self._sender = sender
         self._first_seen: dict[int, float] = {}
         self._tried_at = -INTERVAL
-        self._errors: dict[tuple[int, str], tuple[float, str]] = {}
+        self._errors: dict[tuple[int, str], _StoreError] = {}
+        """By submission number and node."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_waiting = False
         self._volatile = set[str]()
+        """Nodes whose backlogs would not survive a reboot."""
         self._silent = set[str]()
+        """Nodes that do not answer, and that have jobs which must not run elsewhere."""
 
     @property
     def is_busy(self) -> bool:
+        """Whether jobs are being sent to backlogs, or are waiting for nodes to become ready for that."""
         return self._is_waiting or bool(self._tasks)
 
     def report_problems(self) -> None:
-        """Tell other processes which backlogs would not survive a reboot, and which are out of reach. Raises StateError."""
-        handed = self._context.handed_over
+        """Tell other processes which backlogs would not survive a reboot, and which are out of reach.
+
+        Raises StateError.
+        """
         deadline = loop_time() - self._context.settings.lost_after
-        records = {name: record for name, record in self._tracker.nodes() if record.attempts} if handed else {}
+        records = {}
+        if self._context.handed_over:
+            records = {name: record for name, record in self._tracker.nodes() if record.attempts}
         volatile = {name for name in self._volatile.union(records) if self._engine.forgets_at_boot(name)}
-        silent = {
-            name
-            for name, record in records.items()
-            if record.last_contact < deadline and not all(map(self._context.may_repeat, record.attempts))
-        }
-        if (volatile, silent) != (self._volatile, self._silent):
+        overdue = [name for name, record in records.items() if record.last_contact < deadline]
+        silent = {name for name in overdue if not all(map(self._context.may_repeat, records[name].attempts))}
+
+        if volatile != self._volatile or silent != self._silent:
             self._queue.lease.set_backlog_problems(volatile, silent)
             for name in sorted(silent - self._silent):
                 self._context.on_warning(name, f"no answer; {WAITS_FOR_NODE}")
@@ -78,29 +103,36 @@ class HandoverStep:
             self._silent = silent
 
     def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
-        """Send jobs that are handed over to these nodes, and store why others remain. Raises StateError."""
+        """Send handed-over jobs to the backlogs of these nodes, and store why others remain. Raises StateError."""
         handed = self._context.handed_over
         clock = loop_time()
         now = time.time()
         self._first_seen = {submission.number: self._first_seen.get(submission.number, clock) for submission in ready}
-        self._errors = {pair: error for pair, error in self._errors.items() if clock < error[0]}
-        is_new = self._is_waiting or any(not handed[submission.number].unsent for submission in ready)
+        self._errors = {pair: error for pair, error in self._errors.items() if clock < error.retry_at}
+
+        # `unsent` is the reason why a submission's jobs remain. Without one, they have not been tried yet.
+        is_urgent = self._is_waiting or any(not handed[submission.number].unsent for submission in ready)
         self._is_waiting = False
-        if not ready or not (is_new or clock - self._tried_at >= INTERVAL):
+        is_time_to_retry = clock - self._tried_at >= INTERVAL
+        if not ready or not (is_urgent or is_time_to_retry):
             return
         self._tried_at = clock
+
         offers = self._place_step.offers(sorted(nodes), self._queue.node_restrictions(), now)
         due = [submission for submission in ready if not self._awaits_nodes(submission, offers)]
         self._is_waiting = len(due) < len(ready)
+
+        # A submission that some node could not store is planned by itself, without that node.
         failing = {number for number, _ in self._errors}
-        for group in (
-            [submission for submission in due if submission.number not in failing],
-            *([submission] for submission in due if submission.number in failing),
-        ):
-            if group:
-                self._fill(group, offers)
+        without_errors = [submission for submission in due if submission.number not in failing]
+        if without_errors:
+            self._fill(without_errors, offers)
+        for submission in due:
+            if submission.number in failing:
+                self._fill([submission], offers)
 
     def _awaits_nodes(self, jobs: ReadyJobs, offers: Sequence[NodeOffer]) -> bool:
+        """Whether the jobs should wait for further nodes, which are still being checked or woken."""
         waited = loop_time() - self._first_seen[jobs.number]
         candidates = list(offers)
         if jobs.spec.needs.gpus and waited < PROBE_TIMEOUT:
@@ -112,46 +144,72 @@ class HandoverStep:
                 if offer.closure is Closure.UNCHECKED or not is_too_small(jobs.spec.needs, offer)
             ]
         elif waited > LOGIN_TIMEOUT and any(not offer.closed for offer in offers):
+            # Some nodes are ready, so stop waiting for those that have not answered at all.
             candidates = [offer for offer in offers if offer.closure is not Closure.UNCHECKED]
-        is_pending = any(offer.is_pending or offer.closure is Closure.PROBING for offer in candidates)
-        return (is_pending and waited < PROBE_TIMEOUT) or self._power_step.may_add_nodes(jobs)
+
+        is_checking = any(offer.is_pending or offer.closure is Closure.PROBING for offer in candidates)
+        if is_checking and waited < PROBE_TIMEOUT:
+            return True
+        return self._power_step.may_add_nodes(jobs)
 
     def _fill(self, ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer]) -> None:
-        obstacles = {
-            node: f"cannot send them to {node}: {text}"
-            for (number, node), (_, text) in self._errors.items()
-            if number == ready[0].number
-        }
+        """Divide the jobs among the nodes, send them, and store why some remain.
+
+        `ready` has either submissions that no node has failed to store, or just one submission.
+        """
         handed = self._context.handed_over
         match = self._place_step.match()
         now = time.time()
-        for offer in offers:
-            capabilities = self._engine.capabilities(offer.node)
-            if capabilities and capabilities.fleeting:
-                obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
+        obstacles = self._find_obstacles(ready[0].number, offers)
         usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
         stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
         placements, reasons = plan_backlog(ready, usable, match, now, stored)
-        by_node: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
-        for request in self._queue.dispatch.hand_over(placements, now) if placements else ():
-            by_node[request.node, request.key.id.number].append(request)
-        for requests in by_node.values():
+        if placements:
+            self._commit_and_send(placements, now)
+
+        without_node = {number for number, reason in reasons.items() if reason is None}
+        stuck = [submission for submission in ready if submission.number in without_node]
+        if stuck:
+            reasons.update(self._explain_stuck(stuck[:_MAX_EXPLAINED], obstacles, now))
+        texts = {submission.number: "" for submission in ready}
+        for number, reason in reasons.items():
+            texts[number] = reason or "no reachable node can run them alone"
+        changed = {number: text for number, text in texts.items() if text != handed[number].unsent}
+        self._queue.handovers.set_reasons(changed)
+
+    def _find_obstacles(self, number: int, offers: Sequence[NodeOffer]) -> dict[str, str]:
+        """Return, by node, why it cannot store the jobs of a submission."""
+        obstacles = {}
+        for (failed_number, node), error in self._errors.items():
+            if failed_number == number:
+                obstacles[node] = f"cannot send them to {node}: {error.text}"
+        for offer in offers:
+            capabilities = self._engine.capabilities(offer.node)
+            if capabilities and capabilities.fleeting:  # why its jobs would end with the dispatcher's connection
+                obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
+        return obstacles
+
+    def _commit_and_send(self, placements: Sequence[Placement], now: float) -> None:
+        """Store attempts for the placements in the queue, and then send them in batches per node and submission."""
+        groups: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
+        for request in self._queue.dispatch.hand_over(placements, now):
+            groups[request.node, request.key.id.number].append(request)
+        for requests in groups.values():
             for start in range(0, len(requests), BATCH_SIZE):
                 self._spawn_store(requests[start : start + BATCH_SIZE])
-        without_node = {number for number, reason in reasons.items() if reason is None}
-        stuck = [submission for submission in ready if submission.number in without_node][:20]
-        if stuck:
-            offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+
+    def _explain_stuck(self, stuck: Sequence[ReadyJobs], obstacles: Mapping[str, str], now: float) -> dict[int, str]:
+        """Return, by submission number, why no node can take its jobs. `obstacles` has known reasons by node."""
+        match = self._place_step.match()
+        offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
+        reasons = {}
         for submission in stuck:
-            texts = [text for node, text in obstacles.items() if node in match(submission.spec.where)]
-            reasons[submission.number] = texts[0] if texts else explain_wait(submission, offers, match, now)
-        current = {submission.number: "" for submission in ready}
-        current |= {number: reason or "no reachable node can run them alone" for number, reason in reasons.items()}
-        self._queue.handovers.set_reasons(
-            {number: text for number, text in current.items() if text != handed[number].unsent}
-        )
+            relevant = [text for node, text in obstacles.items() if node in match(submission.spec.where)]
+            reasons[submission.number] = relevant[0] if relevant else explain_wait(submission, offers, match, now)
+        return reasons
 
     def _spawn_store(self, requests: Sequence[StartRequest]) -> None:
+        """Track the attempts of one submission and node, and send them to its backlog in the background."""
         task = self._context.spawn(self._store(requests))
         keys = tuple(request.key for request in requests)
         self._tasks.add(task)
@@ -159,13 +217,14 @@ class HandoverStep:
         self._context.await_at_stop(task)
         user = self._context.handed_over[keys[0].id.number].user
         for request in requests:
-            self._context.inbox.reports.pop((request.key, request.node), None)  # of an attempt that was taken back
+            # An earlier attempt that was taken back had the same key. Its report must not count for this one.
+            self._context.inbox.reports.pop((request.key, request.node), None)
             attempt = self._tracker.add(request, user, loop_time(), time.time(), handed_over=True)
             attempt.send_task = task
             attempt.batch = keys
 
     async def _store(self, requests: Sequence[StartRequest]) -> None:
-        """The requests belong to one submission and node."""
+        """Send attempts of one submission to one node's backlog. Those that were certainly not sent are taken back."""
         number = requests[0].key.id.number
         node = requests[0].node
         unsent = [request.key for request in requests]
@@ -178,18 +237,29 @@ class HandoverStep:
                 scripts = [await self._engine.prepare(request) for request in requests]
                 await self._context.replicate()
                 unsent = []  # without a reply, the node may have them
-                replies = await asyncio.gather(
-                    *(self._engine.store(request, *own) for request, own in zip(requests, scripts, strict=True))
-                )
-            self._context.inbox.add_reports(reports := [report for reply in replies for report in reply])
-            error = next((report.why for report in reports if report.phase is Phase.UNKNOWN), "")
-            if error:
-                self._errors[number, node] = loop_time() + RETRY_DELAY, error
-        except GridtuiError as failure:
-            self._errors[number, node] = loop_time() + RETRY_DELAY, str(failure)
+                reports = await self._send_all(requests, scripts)
+            self._context.inbox.add_reports(reports)
+            refused = [report for report in reports if report.phase is Phase.UNKNOWN]
+            if refused and refused[0].why:
+                self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, refused[0].why)
+        except GridtuiError as error:
+            self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, str(error))
         finally:
             self._is_waiting = True  # until the next round has seen what came back
             with contextlib.suppress(StateError), self._queue.nonblocking():  # else the next poll does it
                 self._queue.dispatch.take_back(unsent, time.time())
                 for key in unsent:
                     self._tracker.remove(key)
+
+    async def _send_all(
+        self, requests: Sequence[StartRequest], scripts: Sequence[tuple[str, str]]
+    ) -> list[AttemptReport]:
+        """Send all requests at once, each with its prepared scripts, and return the node's replies."""
+        calls = [
+            self._engine.store(request, launcher, inputs)
+            for request, (launcher, inputs) in zip(requests, scripts, strict=True)
+        ]
+        reports = []
+        for reply in await asyncio.gather(*calls):
+            reports += reply
+        return reports

@@ -1,19 +1,25 @@
-"""Apply the rules of `placement` to live node data, and record why jobs are waiting."""
+"""Apply the rules of `placement` to live node data, and record why jobs are waiting.
+
+An *offer* says what a node has free for jobs. A node's *restriction* is what the queue has stored about it, such as a
+drain or a quarantine. A *selection* is a job's `where`: the text that chooses its nodes.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
 from ...errors import SelectionError
 from ...model import NOTHING
 from ...monitor.network import MachineStore
-from ..engines.protocol import Engine, Reservation
+from ..engines.protocol import Engine, NodeCapabilities, Reservation
 from ..model import Closure, JobId, Needs, Placement, ReadyJobs
 from ..placement import (
     MAX_SAMPLE_AGE,
+    Allocation,
     Licences,
     LicenceUnits,
     LoadTrace,
@@ -31,6 +37,7 @@ from .context import AttemptTracker
 from .routing import accepts_engine
 
 _EXHAUSTED = -1
+"""Stands for the end of a list of array indices. None cannot, because it is the index of a single job."""
 _LOAD_SETTLED = 600.0
 """Seconds after which the load average fully reflects a job."""
 
@@ -73,36 +80,35 @@ class PlaceStep:
             if name in known and accepts_engine(known[name], engine)
         ]
 
-    def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
+    def _offer(self, name: str, restriction: NodeRestriction | None, now: float) -> NodeOffer:
+        """Return a node's offer. It comes from the cache if nothing has changed that it depends on."""
         status = self._fleet.status(name)
         capabilities = self._engine.capabilities(name)
         record = self._tracker.node(name)
-        lacks_runner = capabilities is None and status.reach.up
-        barred_as, barred = self._find_bar(name, restrictions, lacks_runner, now)
-        machine = self.machines.get(status.node)
-        shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
-        suspect = restrictions is not None and restrictions.wrong_results > 0
         reach = status.reach
+        lacks_runner = capabilities is None and reach.up
+        barred_as, barred = self._find_bar(name, restriction, lacks_runner, now)
+        machine = self.machines.get(status.node)
+        shunned = restriction is not None and bool(restriction.quarantines or restriction.broken)
+        suspect = restriction is not None and restriction.wrong_results > 0
+
         sample = status.sample
         if sample is None or now - sample.time > MAX_SAMPLE_AGE:
             cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
         else:
-            cache_key = (
-                *(status.node, sample, status.facts, status.verdict.maintenance, status.verdict.asleep, machine),
-                *(reach.failed, reach.error, reach.pending, capabilities, barred, shunned, suspect, record.version),
-            )
-            if name in self._cache and self._cache[name][0] == cache_key:
-                return self._cache[name][1]
+            verdict = status.verdict
+            measured = (status.node, sample, status.facts, verdict.maintenance, verdict.asleep, machine)
+            connection = (reach.failed, reach.error, reach.pending, capabilities)
+            cache_key = (measured, connection, barred, shunned, suspect, record.version)
+            if name in self._cache:
+                cached_key, cached_offer = self._cache[name]
+                if cached_key == cache_key:
+                    return cached_offer
+
         shares = self._tracker.shares(name)
-        for trace in filter(None, (record.trace, self._other_traces.get(name))):
-            trace.follow_clock(now)
-        if capabilities is not None:
-            cpus = running_cpus(other_reservations(capabilities, shares))
-            if name not in self._other_traces:
-                self._other_traces[name] = LoadTrace()
-                self._other_traces[name].record(cpus, now - _LOAD_SETTLED)  # assume long-running jobs
-            self._other_traces[name].record(cpus, now)
-        result = build_offer(
+        record.trace.follow_clock(now)
+        self._trace_other_queues(name, capabilities, shares, now)
+        offer = build_offer(
             status,
             shares,
             capabilities=capabilities,
@@ -115,34 +121,61 @@ class PlaceStep:
             machine=machine,
             now=now,
         )
-        self._cache[name] = cache_key, result
-        return result
+        self._cache[name] = cache_key, offer
+        return offer
+
+    def _trace_other_queues(
+        self, name: str, capabilities: NodeCapabilities | None, own_shares: Sequence[Allocation], now: float
+    ) -> None:
+        """Record how many CPUs the jobs of other queues use on a node, so that their load can be estimated."""
+        trace = self._other_traces.get(name)
+        if trace is not None:
+            trace.follow_clock(now)
+        if capabilities is None:
+            return
+        cpus = running_cpus(other_reservations(capabilities, own_shares))
+        if trace is None:
+            trace = LoadTrace()
+            trace.record(cpus, now - _LOAD_SETTLED)  # assume long-running jobs
+            self._other_traces[name] = trace
+        trace.record(cpus, now)
 
     def _find_bar(
-        self, name: str, restrictions: NodeRestriction | None, lacks_runner: bool, now: float
+        self, name: str, restriction: NodeRestriction | None, lacks_runner: bool, now: float
     ) -> tuple[Closure, str]:
-        """Return why this queue gives a node no jobs, as a kind and as text. The text is empty if it does."""
+        """Return why this queue gives a node no jobs, as a kind and as text. The text is empty if it does give some.
+
+        `lacks_runner` means that the node is up, but the engine has no working connection to it.
+        """
         if name in self.falling_asleep:
             return Closure.ASLEEP, "asleep"
-        if restrictions and (reason := restrictions.closed(now)):
-            return Closure.DRAINED if restrictions.drained else Closure.QUARANTINE, reason
-        if lacks_runner and (error := self._node_error(name)):
-            return Closure.PROBING if self._is_probing(name) else Closure.OTHER, f"cannot start jobs: {error}"
+        if restriction:
+            reason = restriction.closed(now)
+            if reason:
+                kind = Closure.DRAINED if restriction.drained else Closure.QUARANTINE
+                return kind, reason
+        if lacks_runner:
+            error = self._node_error(name)
+            if error:
+                kind = Closure.PROBING if self._is_probing(name) else Closure.OTHER
+                return kind, f"cannot start jobs: {error}"
         return Closure.OTHER, ""
 
     def find_candidates(
         self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
     ) -> set[str]:
-        """Return the nodes where a job with one of these selections and needs may go, judged without contacting them."""
+        """Return the nodes where a waiting job may go, judged without contacting them.
+
+        Each of the `demands` is the selection and the needs of a job.
+        """
         now = time.time()
         match = cache(self.match())
+        names = self._fleet.nodes if demands else ()
+        drained = {name for name, restriction in restrictions.items() if restriction.drained}
+        offers = self.offers(names, restrictions, now)
+        offers = [offer for offer in offers if offer.closure is not Closure.MAINTENANCE and offer.node not in drained]
+
         candidates = set[str]()
-        offers = [
-            offer
-            for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
-            if offer.closure is not Closure.MAINTENANCE
-            and not (offer.node in restrictions and restrictions[offer.node].drained)
-        ]
         for where, needs in demands:
             candidates.update(
                 offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
@@ -159,9 +192,11 @@ class PlaceStep:
         now: float,
     ) -> Sequence[Placement]:
         """Plan one round. `inputs` has the known input sizes by submission and digest."""
-        self._last_offers = offers = self.offers(names, restrictions, now)
+        offers = self.offers(names, restrictions, now)
+        self._last_offers = offers
         placements = self._planner.plan(ready, offers, self.match(), self._tracker.usage, now, inputs, self.licences())
-        self._last_placed_at = now if placements else self._last_placed_at
+        if placements:
+            self._last_placed_at = now
         return placements
 
     def reserve_ahead(
@@ -172,7 +207,6 @@ class PlaceStep:
         An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
         before = self._reservations
-        busy = {rank.node for first in placed for rank in (first, *first.peers)}
         reservations = reserve_ahead(
             ready,
             self._last_offers,
@@ -183,11 +217,20 @@ class PlaceStep:
             before=before,
             licences=self.licences(),
         )
+
         # Leave nodes with new placements alone: those jobs need the reservation's place in line until they start.
-        self._reservations = reservations | {node: reservation for node, reservation in before.items() if node in busy}
-        shared = [offer.node for offer in self._last_offers if offer.reserved][:MAX_RESERVED_NODES] if ready else []
-        to_contact = {*before, *reservations, *shared} - busy
-        return {node: reservations.get(node, Reservation("", "")) for node in to_contact}
+        busy = {placement.node for placement in placed}
+        for placement in placed:
+            busy.update(peer.node for peer in placement.peers)
+        unchanged = {node: reservation for node, reservation in before.items() if node in busy}
+        self._reservations = reservations | unchanged
+
+        to_contact = {*before, *reservations}
+        if ready:
+            shared_nodes = [offer.node for offer in self._last_offers if offer.reserved]
+            to_contact.update(shared_nodes[:MAX_RESERVED_NODES])
+        empty = Reservation(queue="", user="")
+        return {node: reservations.get(node, empty) for node in to_contact - busy}
 
     def licences(self) -> Licences:
         """Return the total and used units of each licence."""
@@ -199,7 +242,7 @@ class PlaceStep:
         return self._planner.kept
 
     def match(self) -> Callable[[str], Collection[str]]:
-        """Return a function that resolves a selection with current values."""
+        """Return a function that gives the names of the nodes that match a selection at the time of its call."""
 
         def names(where: str) -> Collection[str]:
             try:
@@ -211,27 +254,30 @@ class PlaceStep:
 
 
 def plan_round_robin(ready: Sequence[ReadyJobs], limit: int, licences: Licences = NOTHING) -> list[Placement]:
-    """Choose up to `limit` jobs for a self-placing engine, round robin over the submissions."""
+    """Choose up to `limit` jobs for an engine that picks the nodes itself, one of each submission in turn."""
     placements: list[Placement] = []
-    units = LicencePool(licences)
-    left = [
-        (
-            submission,
-            iter(submission.ready if (allowed := array_allowance(submission)) < 0 else submission.ready[:allowed]),
-        )
-        for submission in ready
-    ]
-    while left and len(placements) < limit:
-        for pair in tuple(left):
-            submission, indices = pair
-            if not units.suffice(submission.spec.licences) or (index := next(indices, _EXHAUSTED)) == _EXHAUSTED:
-                left.remove(pair)
-                continue
-            units.take(submission.spec.licences)
-            placements.append(Placement(JobId(submission.number, index), "", submission.spec.sandbox.least))
-            if len(placements) >= limit:
-                break
+    pool = LicencePool(licences)
+    turns = deque((submission, _iterate_allowed(submission)) for submission in ready)
+    while turns and len(placements) < limit:
+        submission, indices = turns.popleft()
+        spec = submission.spec
+        if not pool.suffice(spec.licences):
+            continue
+        index = next(indices, _EXHAUSTED)
+        if index == _EXHAUSTED:
+            continue
+        pool.take(spec.licences)
+        placements.append(Placement(JobId(submission.number, index), node="", level=spec.sandbox.least))
+        turns.append((submission, indices))
     return placements
+
+
+def _iterate_allowed(submission: ReadyJobs) -> Iterator[int | None]:
+    """Iterate over the indices of as many ready jobs as `--at-once` allows."""
+    allowance = array_allowance(submission)
+    if allowance < 0:  # no limit
+        return iter(submission.ready)
+    return iter(submission.ready[:allowance])
 
 
 REASON_DELAY = 2.0
@@ -239,7 +285,7 @@ REASON_DELAY = 2.0
 REASON_MAX_AGE = 10.0
 """Seconds after which a reason is refreshed."""
 SUBMISSIONS_PER_SECOND = 2000.0
-"""More submissions make updates less frequent."""
+"""An update is followed by a pause of one second for this many ready submissions."""
 MAX_CHECKS = 10_000
 """Submission-node pairs per update: about 50 ms."""
 
@@ -250,6 +296,13 @@ class WaitReason(NamedTuple):
     text: str
     is_brief: bool = False
     """It ends soon, as the first check of a node does, so it is refreshed more often."""
+
+
+class _StoredReason(NamedTuple):
+    """The reason that the queue has for a submission."""
+
+    checked_at: float
+    reason: WaitReason
 
 
 class WaitReasons:
@@ -263,42 +316,53 @@ class WaitReasons:
         self._explain = explain
         self._ready_since: dict[int, float] = {}
         """When each submission was first seen ready."""
-        self._stored: dict[int, tuple[float, WaitReason]] = {}
+        self._stored: dict[int, _StoredReason] = {}
         self._next_update = 0.0
 
     def update(self, clock: float, stored: Iterable[ReadyJobs] = ()) -> None:
-        """Refresh some reasons. `clock` is monotonic, and `stored` has the jobs that wait in backlogs. Raises StateError."""
+        """Refresh some reasons, and clear those of submissions that no longer wait. Raises StateError.
+
+        `clock` is a monotonic time. `stored` has the jobs that wait on nodes, which the queue does not list as ready.
+        """
         if clock < self._next_update:
             return
-        now = time.time()
-        ready = [*self._queue.dispatch.ready_jobs(now), *stored]
+        ready = [*self._queue.dispatch.ready_jobs(time.time()), *stored]
         self._next_update = clock + len(ready) / SUBMISSIONS_PER_SECOND
         by_number = {submission.number: submission for submission in ready}
         for number in self._ready_since.keys() - by_number.keys():
             del self._ready_since[number]
         for number in by_number:
             self._ready_since.setdefault(number, clock)
+
         changes = {
-            number: "" for number, (_, reason) in self._stored.items() if reason.text and number not in by_number
+            number: "" for number, entry in self._stored.items() if entry.reason.text and number not in by_number
         }
+        chosen = [by_number[number] for number in self._choose_due(clock)]
+        if chosen:
+            for number, reason in self._explain(chosen).items():
+                previous = self._stored.get(number)
+                if previous is None or previous.reason.text != reason.text:
+                    changes[number] = reason.text
+                self._stored[number] = _StoredReason(clock, reason)
+        self._queue.dispatch.set_wait_reasons(changes)
+        self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
+
+    def _choose_due(self, clock: float) -> list[int]:
+        """Return the numbers of the submissions to explain now: first those without a reason, then the oldest."""
         due = [
             number
             for number, since in self._ready_since.items()
             if clock - since >= REASON_DELAY and self._is_due(number, clock)
         ]
-        names = self._fleet.nodes
-        due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
-        chosen = due[: max(1, MAX_CHECKS // max(1, len(names)))]
-        if chosen:
-            for number, reason in self._explain([by_number[number] for number in chosen]).items():
-                if number not in self._stored or self._stored[number][1].text != reason.text:
-                    changes[number] = reason.text
-                self._stored[number] = clock, reason
-        self._queue.dispatch.set_wait_reasons(changes)
-        self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
+        due.sort(key=lambda number: self._stored[number].checked_at if number in self._stored else -1.0)
+        node_count = max(1, len(self._fleet.nodes))
+        limit = max(1, MAX_CHECKS // node_count)
+        return due[:limit]
 
     def _is_due(self, number: int, clock: float) -> bool:
+        """Whether a submission has no reason yet, or one that is too old."""
         if number not in self._stored:
             return True
-        then, reason = self._stored[number]
-        return clock - then >= (REASON_DELAY if reason.is_brief else REASON_MAX_AGE)
+        checked_at, reason = self._stored[number]
+        max_age = REASON_DELAY if reason.is_brief else REASON_MAX_AGE
+        return clock - checked_at >= max_age

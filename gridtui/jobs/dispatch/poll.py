@@ -1,15 +1,18 @@
 """Poll nodes that have not reported recently, and detect lost attempts.
 
-Contact is measured by job reports, not by probes. Time without contact counts only while another node responds. If none does, the
-controller is probably offline and the jobs are still running.
+An *attempt* is one run of a job. The *runner* is the program that runs jobs on a node; the engine has a node's
+*capabilities* while it is connected to that runner.
 
-A poll installs the runner. So only nodes are polled that have attempts, or where a waiting job may go.
+Contact is measured by job reports, not by probes. Time without contact counts only while another node responds. If none
+does, the controller is probably offline and the jobs are still running.
+
+A poll installs the runner. So a node is only polled if it has attempts, or if a waiting job may go there. A *sweep*
+looks for leftover attempts on a node that was used earlier.
 """
 
 from __future__ import annotations
 
 import contextlib
-import math
 import socket
 from collections.abc import Collection, Iterable
 
@@ -17,7 +20,7 @@ from ...errors import EngineError, SshError, StateError
 from ...events import StatusUpdated
 from ...model import Node, PingMethod, Status
 from ..model import AttemptKey, AttemptReport, Phase
-from .context import DispatchContext, TrackedAttempt, loop_time
+from .context import DispatchContext, TrackedAttempt, TrackedNode, loop_time
 from .routing import accepts_engine
 
 POLL_INTERVAL = 30.0
@@ -26,6 +29,8 @@ POLL_RETRY = 3.0
 """Seconds before a node is polled again if it did not respond or confirm a start."""
 IDLE_AFTER = 10.0
 """Seconds after which the engine disconnects from a node that no job needs."""
+_MAX_DOUBLINGS = 10
+"""How often the delay doubles after failed polls."""
 
 
 class PollStep:
@@ -92,11 +97,16 @@ class PollStep:
                 self._update_reachability(event.status)
 
     def _update_reachability(self, status: Status) -> None:
+        """Record whether a node is up. Poll it if it has just come up, and is needed."""
         name = status.node.name
         self._indirect = status.reach.method is PingMethod.NONE
         if name not in self._fleet.nodes:
             self._removed.add(name)
-        (self._locked_out.add if status.reach.needs_login else self._locked_out.discard)(name)
+        if status.reach.needs_login:
+            self._locked_out.add(name)
+        else:
+            self._locked_out.discard(name)
+
         if not status.reach.up:
             self.up.discard(name)
         elif name not in self.up:
@@ -105,100 +115,152 @@ class PollStep:
                 self._start_poll(name)
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
-        """Poll quiet nodes, and return the lost attempts by node. `elapsed` is seconds since the last check, without stalls."""
+        """Poll quiet nodes, and return the lost attempts by node.
+
+        `elapsed` is the seconds since the last check, without the time for which this process was stalled.
+        """
         now = loop_time()
         interval = min(POLL_INTERVAL, self._lost_after / 4)
         responsive = self._take_responsive()
-        remote = responsive - self._local
-        self._report_outage(remote, elapsed, interval)
-        lost: dict[str, list[AttemptKey]] = {}
+        remote_responsive = responsive - self._local
+        self._report_outage(remote_responsive, elapsed, interval)
         # Without SSH samples, only other runners can show that a silent node is at fault, and not the network.
         needs_witnesses = self._indirect and any(
             record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes()
         )
+
+        lost_by_node: dict[str, list[AttemptKey]] = {}
         for node, record in self._tracker.nodes():
-            since_contact = now - record.last_contact
-            if node in self._removed and not record.attempts and since_contact > POLL_RETRY:
+            if node in self._removed and not record.attempts and now - record.last_contact > POLL_RETRY:
                 self._removed.discard(node)
                 self._context.spawn(self._poll(node))
-            others = responsive if node in self._local else remote
-            if others and others != {node} and node not in self._locked_out:
+
+            witnesses = responsive if node in self._local else remote_responsive
+            has_other_responded = witnesses and witnesses != {node}
+            if has_other_responded and node not in self._locked_out:
                 record.unresponsive_for += elapsed
-            remaining = []
-            for key, attempt in record.attempts.items():
-                # A cancelled job will not run elsewhere, so waiting gains nothing.
-                if (record.unresponsive_for > self._lost_after and self._context.may_repeat(key)) or (
-                    attempt.cancel_sent_at is not None and since_contact > self._lost_after
-                ):
-                    lost.setdefault(node, []).append(key)
-                    self.abandoned.add(node)
-                else:
-                    remaining.append(attempt)
-            unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
-            is_needed = bool(record.attempts) or node in self.wanted or needs_witnesses
-            is_connected = self._engine.capabilities(node) is not None
-            # Back off: a node that cannot run jobs fails every poll.
-            is_due = node in self.up and now - (record.polled_at or -math.inf) >= min(
-                POLL_INTERVAL, POLL_RETRY * 2 ** min(record.failed_polls, 10)
-            )
-            if is_needed or self._engine.surveys or not is_connected:
-                record.idle_since = None
-            elif record.idle_since is None:
-                record.idle_since = now
-            if is_needed:
-                self._used.add(node)
-                if (is_due and not is_connected) or (remaining and (unconfirmed or since_contact > interval)):
-                    self._start_poll(node)
-            elif record.polling or (is_connected and now - (record.idle_since or now) < IDLE_AFTER):
-                pass
-            elif node in self._used:
-                # A dashboard that uses the background monitor opens no connections without a reason.
-                has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
-                if is_due and (has_reason or not self._fleet.live.attached):
-                    record.polling = True
-                    record.polled_at = now
-                    self._context.spawn(self._sweep(node))
-            elif is_connected:
-                record.idle_since = now
-                self._context.spawn(self._engine.disconnect(node))
-        return lost
+
+            lost, remaining = self._split_lost(record, now)
+            if lost:
+                lost_by_node[node] = lost
+                self.abandoned.add(node)
+
+            if record.attempts or node in self.wanted or needs_witnesses:
+                self._check_needed_node(node, record, remaining, now, interval)
+            else:
+                self._check_unneeded_node(node, record, now)
+        return lost_by_node
+
+    def _split_lost(self, record: TrackedNode, now: float) -> tuple[list[AttemptKey], list[TrackedAttempt]]:
+        """Return the keys of a node's attempts that count as lost by now, and its other attempts."""
+        is_node_at_fault = record.unresponsive_for > self._lost_after
+        is_silent = now - record.last_contact > self._lost_after
+        lost = []
+        remaining = []
+        for key, attempt in record.attempts.items():
+            can_be_replaced = is_node_at_fault and self._context.may_repeat(key)
+            # A cancelled job will not run elsewhere, so it does not matter who is at fault.
+            is_cancel_overdue = is_silent and attempt.cancel_sent_at is not None
+            if can_be_replaced or is_cancel_overdue:
+                lost.append(key)
+            else:
+                remaining.append(attempt)
+        return lost, remaining
+
+    def _check_needed_node(
+        self, node: str, record: TrackedNode, attempts: Collection[TrackedAttempt], now: float, interval: float
+    ) -> None:
+        """Poll a node that jobs need if it is not connected, has been quiet, or has not confirmed an attempt."""
+        record.idle_since = None
+        self._used.add(node)
+        is_connected = self._engine.capabilities(node) is not None
+        should_connect = not is_connected and self._is_retry_due(node, record, now)
+        is_quiet = bool(attempts) and now - record.last_contact > interval
+        has_unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in attempts)
+        if should_connect or is_quiet or has_unconfirmed:
+            self._start_poll(node)
+
+    def _check_unneeded_node(self, node: str, record: TrackedNode, now: float) -> None:
+        """Once a node has not been needed for a while, look for leftover attempts there, and then disconnect."""
+        is_connected = self._engine.capabilities(node) is not None
+        if self._engine.surveys or not is_connected:
+            record.idle_since = None
+        elif record.idle_since is None:
+            record.idle_since = now
+        idle_for = now - record.idle_since if record.idle_since else 0.0
+        if record.polling or (is_connected and idle_for < IDLE_AFTER):
+            return
+
+        if node in self._used:
+            # A dashboard that uses the background monitor (it is `attached`) opens no connections without a reason.
+            has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
+            if self._is_retry_due(node, record, now) and (has_reason or not self._fleet.live.attached):
+                record.polling = True
+                record.polled_at = now
+                self._context.spawn(self._sweep(node))
+        elif is_connected:
+            record.idle_since = now
+            self._context.spawn(self._engine.disconnect(node))
+
+    def _is_retry_due(self, node: str, record: TrackedNode, now: float) -> bool:
+        """Whether a node is up and may be tried again.
+
+        The delay doubles with each failure, because a node that cannot run jobs fails every poll.
+        """
+        if node not in self.up:
+            return False
+        if not record.polled_at:
+            return True
+        doublings = min(record.failed_polls, _MAX_DOUBLINGS)
+        delay: float = min(POLL_INTERVAL, POLL_RETRY * 2**doublings)
+        return now - record.polled_at >= delay
 
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         responded = self._tracker.responded
         self._tracker.responded = set()
-        return responded.union(filter(self._engine.capabilities, self.up) if self._indirect else self.up)
+        if self._indirect:  # being up says nothing then, but being connected does
+            return responded | {name for name in self.up if self._engine.capabilities(name)}
+        return responded | self.up
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
         """Warn when no node responds while jobs are running, and when that ends."""
-        self._offline_for = 0.0 if responsive else self._offline_for + elapsed
-        if responsive and self._outage_reported:
-            self._outage_reported = False
-            self._context.on_warning(None, "nodes are reachable again")
-        elif (
-            self._offline_for > 2 * interval
-            and not self._outage_reported
-            and any(attempt.node not in self._local for attempt in self._tracker)
-        ):
+        if responsive:
+            self._offline_for = 0.0
+            if self._outage_reported:
+                self._outage_reported = False
+                self._context.on_warning(None, "nodes are reachable again")
+            return
+
+        self._offline_for += elapsed
+        if self._outage_reported or self._offline_for <= 2 * interval:
+            return
+        has_remote_jobs = any(attempt.node not in self._local for attempt in self._tracker)
+        if has_remote_jobs:
             self._outage_reported = True
             self._context.on_warning(
                 None, "all nodes are unreachable; running jobs continue, and their results will be fetched later"
             )
 
     def _start_poll(self, node: str) -> None:
+        """Poll a node in the background, unless it is being polled, was polled just now, or is not for this engine."""
         now = loop_time()
         record = self._tracker.node(node, now)
         if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
             return
-        if not record.polling and (record.polled_at is None or now - record.polled_at >= POLL_RETRY):
+        was_just_polled = record.polled_at is not None and now - record.polled_at < POLL_RETRY
+        if not record.polling and not was_just_polled:
             record.polling = True
             record.polled_at = now
             self._used.add(node)
             self._context.spawn(self._poll(node))
 
     async def _sweep(self, node: str) -> None:
-        """Look for attempts that are not tracked. The driver removes those that a poll reports."""
+        """Look for attempts on a node that are not tracked, and forget the node if it has none.
+
+        The `EngineLoop` removes those that the poll reports.
+        """
         record = self._tracker.node(node)
         try:
             has_attempts = await self._engine.has_attempts(node)
@@ -210,11 +272,10 @@ class PollStep:
         if has_attempts:
             record.polling = True
             reports = await self._poll(node)
-            queue = self._context.queue
             with contextlib.suppress(StateError):  # the next sweep tries again
-                has_attempts = self._engine.capabilities(node) is None or any(
-                    report.key.queue == queue.id and not queue.controllers.is_orphan(report.key) for report in reports
-                )
+                has_answered = self._engine.capabilities(node) is not None
+                has_attempts = not has_answered or any(self._is_own(report.key) for report in reports)
+
         if not has_attempts and not record.attempts:
             self._used.discard(node)
             self.abandoned.discard(node)
@@ -222,9 +283,19 @@ class PollStep:
             if node in self.wanted and self._engine.capabilities(node) is None:
                 self._start_poll(node)
 
+    def _is_own(self, key: AttemptKey) -> bool:
+        """Whether this queue is responsible for an attempt. Raises StateError.
+
+        It is not for an *orphan*, which was missing when this controller adopted the queue.
+        """
+        queue = self._context.queue
+        return key.queue == queue.id and not queue.controllers.is_orphan(key)
+
     async def _poll(self, node: str) -> list[AttemptReport]:
+        """Ask a node for its attempts. The reports are put in the inbox, and also returned."""
         record = self._tracker.node(node)
         reports: list[AttemptReport] = []
+        has_answered = False
         try:
             reports = await poll_attempts(self._context, node, record.attempts.values())
             capabilities = self._engine.capabilities(node)
@@ -234,36 +305,41 @@ class PollStep:
                     self._degraded.add(node)
                     self._context.on_warning(node, capabilities.degraded)
                 self._tracker.record_contact(node, loop_time())
-                record.failed_polls = -1
+                has_answered = True
         finally:
-            record.failed_polls += 1
+            record.failed_polls = 0 if has_answered else record.failed_polls + 1
             record.polling = False
             self._context.inbox.add_reports(reports)
         return reports
 
-    def _record_session_bound(self, node: str, current: str) -> None:
-        """Publish the nodes whose jobs end with the dispatcher's connection."""
-        if current != self._session_bound.get(node, ""):
-            self._session_bound[node] = current
-            with contextlib.suppress(StateError):  # informational only
-                self._context.queue.lease.set_session_bound(
-                    {name: reason for name, reason in self._session_bound.items() if reason}
-                )
+    def _record_session_bound(self, node: str, reason: str) -> None:
+        """Tell other processes why a node's jobs end with the dispatcher's connection. "" means that they do not."""
+        if reason == self._session_bound.get(node, ""):
+            return
+        self._session_bound[node] = reason
+        bound_nodes = {name: text for name, text in self._session_bound.items() if text}
+        with contextlib.suppress(StateError):  # informational only
+            self._context.queue.lease.set_session_bound(bound_nodes)
 
 
 async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[TrackedAttempt]) -> list[AttemptReport]:
-    """Poll the engine, omitting UNKNOWN for a start request that was sent after the poll began."""
-    polled = {attempt.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
+    """Ask the engine for the state of a node's attempts.
 
-    def is_current(key: AttemptKey) -> bool:
-        attempt = context.tracker.get(key)
-        return attempt is None or (key in polled and attempt.send_task is polled[key])
+    A start request may be sent while the poll is under way. The answer UNKNOWN for that attempt is then out of date,
+    so it is left out.
+    """
+    send_tasks = {attempt.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
 
-    return [
-        report
-        for report in await context.engine.poll(node, list(polled))
-        if report.phase is not Phase.UNKNOWN or is_current(report.key)
-    ]
+    def is_outdated(report: AttemptReport) -> bool:
+        if report.phase is not Phase.UNKNOWN:
+            return False
+        attempt = context.tracker.get(report.key)
+        if attempt is None:
+            return False
+        return report.key not in send_tasks or attempt.send_task is not send_tasks[report.key]
+
+    reports = await context.engine.poll(node, list(send_tasks))
+    return [report for report in reports if not is_outdated(report)]
 
 
 def _is_local(node: Node) -> bool:

@@ -1,6 +1,9 @@
 """Wake the nodes with `gridtui_power: auto` that waiting jobs need, and put them back to sleep when they are unused.
 
-A node that `gridtui sleep` has suspended is woken too if it has a backlog or may have a result.
+A node that `gridtui sleep` has suspended is woken too if it has a backlog of waiting jobs, or may have a result.
+
+A node's *period* is a text that changes with each boot and each suspend. After waking a node, gridtui stores its period
+as `Machine.woken`. It only puts the node back to sleep if the period is still the same.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from ..._base.ticks import wait_for_tick
 from ...errors import Cause, GridtuiError, SshError, UnknownNodeError
@@ -19,9 +22,9 @@ from ...monitor.network import Machine
 from ...ops.network.power import Sleep, Wake, read_period
 from ...ops.outcome import Status
 from ..model import Needs, ReadyJobs
-from ..placement import limit_obstacle
+from ..placement import NodeOffer, limit_obstacle
 from ..placement.offers import configured_slots
-from ..placement.rules import array_allowance, find_obstacles, hours_obstacle
+from ..placement.rules import EPSILON, array_allowance, find_obstacles, hours_obstacle
 from .context import DispatchContext, loop_time
 from .place import PlaceStep
 from .routing import accepts_engine, find_candidates
@@ -30,10 +33,15 @@ INTERVAL = 2.0
 """Seconds between checks. A job must have waited at the previous one too."""
 RETRY_AFTER = 1800.0
 """Seconds before a node that did not wake is tried again."""
+_WAKE_AGAIN_AFTER = 30
+"""Seconds before a node that did wake may be woken again."""
 _MAX_SUBMISSIONS = 100
+"""How many waiting submissions are considered in one check."""
 
 
 class PowerStep:
+    """Wakes nodes for waiting jobs, and puts them back to sleep."""
+
     def __init__(self, context: DispatchContext, place_step: PlaceStep) -> None:
         self._context = context
         self._place_step = place_step
@@ -41,12 +49,14 @@ class PowerStep:
         self._fleet = context.fleet
         self.ready: Sequence[ReadyJobs] = ()
         self._waited: set[int] = set()
+        """The numbers of the submissions that were waiting at the last check."""
         self._considered: set[int | str] = set()
         """The submissions and the sleeping nodes that the last decision knew."""
         self.is_paused = False
         self._waking: set[str] = set()
         self._woken: set[str] = set()
         self._not_before: dict[str, float] = {}
+        """By node: when it may be woken again."""
         self._used: dict[str, tuple[int, float]] = {}
         """By node: the tracker's version, and since when that has not changed."""
         self._useless: dict[str, set[int]] = {}
@@ -60,9 +70,7 @@ class PowerStep:
             if self.is_paused:
                 continue
             self._wake_holders()
-            nodes = [
-                node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, SSH_ENGINE)
-            ]
+            nodes = self._list_automatic_nodes()
             if nodes:
                 self._machines.refresh()
                 with contextlib.suppress(GridtuiError), self._context.queue.nonblocking():
@@ -70,99 +78,133 @@ class PowerStep:
                 self._sleep_unused(nodes)
 
     def report_awake(self) -> None:
+        """Warn of the nodes that this dispatcher has woken and leaves awake as it stops."""
         after = duration(self._context.settings.sleep_after)
         for name in sorted(self._woken):
             self._context.on_warning(name, f"stays awake until a dispatcher has seen it unused for {after}")
 
     def may_add_nodes(self, submission: ReadyJobs) -> bool:
         """Whether a node for these jobs is being woken, or that is not decided yet."""
-        names = self._waking | {
-            name
-            for name, node in self._fleet.nodes.items()
-            if node.auto_power
-            and not self.is_paused
-            and not {name, submission.number} <= self._considered
-            and accepts_engine(node, SSH_ENGINE)
-            and self._is_off(node)
-        }
-        return bool(names) and not names.isdisjoint(find_candidates(self._fleet, submission.spec.where))
+        names = set(self._waking)
+        if not self.is_paused:
+            for node in self._list_automatic_nodes():
+                is_decided = node.name in self._considered and submission.number in self._considered
+                if not is_decided and self._is_off(node):
+                    names.add(node.name)
+        if not names:
+            return False
+        return not names.isdisjoint(find_candidates(self._fleet, submission.spec.where))
+
+    def _list_automatic_nodes(self) -> list[Node]:
+        """Return the nodes with `gridtui_power: auto` on which gridtui places jobs."""
+        return [node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, SSH_ENGINE)]
 
     def _may_wake(self, name: str) -> bool:
         """Whether a node is being woken, or will be for the attempts that it has."""
         node = self._fleet.nodes.get(name)
         attempts = self._context.tracker.node(name).attempts.values()
-        return name in self._waking or bool(
-            node
-            and attempts
-            and self._is_off(node)
-            and (node.auto_power or self._fleet.status(name).verdict.asleep)
-            and any(attempt.handed_over or attempt.ended or not attempt.is_reported for attempt in attempts)
-        )
+        if name in self._waking:
+            return True
+        if node is None or not attempts or not self._is_off(node):
+            return False
+        if not node.auto_power and not self._fleet.status(name).verdict.asleep:
+            return False
+        # It is worth waking for a job that waits there, or for one that has a result or may have one.
+        return any(attempt.handed_over or attempt.ended or not attempt.is_reported for attempt in attempts)
 
     def _wake_holders(self) -> None:
+        """Wake the sleeping nodes that have waiting jobs or results. Meanwhile, their silence does not count."""
         for name, record in self._context.tracker.nodes():
             if self._may_wake(name):
                 record.unresponsive_for = 0.0
                 if name not in self._waking:
-                    self._waking.add(name)
-                    self._context.spawn(self._wake(self._fleet.nodes[name]))
+                    self._start_waking(self._fleet.nodes[name])
             elif record.attempts and name in self._fleet.nodes:
                 status = self._fleet.status(name)
                 if status.verdict.asleep and status.reach.pending:  # it is woken as soon as it is known to be off
                     record.unresponsive_for = 0.0
 
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
+        """Wake as many of these nodes as the jobs need that were already waiting at the previous check."""
         now = time.time()
         restrictions = self._context.queue.node_restrictions()
-        waited = self._waited
+        waited_before = self._waited
         self._waited = {submission.number for submission in self.ready}
-        self._considered = {*waited, *(node.name for node in nodes if self._is_off(node))}
-        waiting = [submission for submission in self.ready if submission.number in waited]
+        sleeping = {node.name for node in nodes if self._is_off(node)}
+        self._considered = {*waited_before, *sleeping}
+        waiting = [submission for submission in self.ready if submission.number in waited_before]
         if not waiting:
             return
+
         offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
-        available = {
-            node.name: node
-            for node in nodes
-            if self._is_off(node) and not (node.name in restrictions and restrictions[node.name].closed(now))
-        }
+        wakeable = {name for name in sleeping if not (name in restrictions and restrictions[name].closed(now))}
         # A node that is about to offer its resources counts like one that is being woken.
         coming = {name for name, offer in offers.items() if offer.is_pending} | self._waking
-        for submission in sorted(waiting, key=lambda other: (-other.priority, other.submitted))[:_MAX_SUBMISSIONS]:
-            spec, allowed = submission.spec, array_allowance(submission)
-            if limit_obstacle(submission, self._place_step.licences()) or (
-                spec.idle and hours_obstacle(spec.idle, now)
-            ):
+        waiting.sort(key=lambda submission: (-submission.priority, submission.submitted))
+        for submission in waiting[:_MAX_SUBMISSIONS]:
+            idle = submission.spec.idle
+            if limit_obstacle(submission, self._place_step.licences()) or (idle and hours_obstacle(idle, now)):
+                continue  # more nodes would not help
+            self._wake_for(submission, offers, wakeable, coming, now)
+
+    def _wake_for(
+        self,
+        submission: ReadyJobs,
+        offers: Mapping[str, NodeOffer],
+        wakeable: Collection[str],
+        coming: set[str],
+        now: float,
+    ) -> None:
+        """Wake nodes until there will be room for all jobs of a submission.
+
+        The `coming` nodes will soon accept jobs, so their room is counted first. Each woken node is added to them.
+        """
+        spec = submission.spec
+        job_count = len(submission.ready)
+        allowance = array_allowance(submission)  # -1 means no limit
+        if allowance >= 0:
+            job_count = min(allowance, job_count)
+        missing_places = spec.nodes * job_count
+        names = [name for name in find_candidates(self._fleet, spec.where) if name in offers]
+        if spec.nodes > 1:  # free nodes that are only too few to start the job
+            missing_places -= sum(not find_obstacles(spec, offers[name], matches=True, now=now) for name in names)
+
+        coming_first = sorted(names, key=lambda name: name not in coming)
+        for name in coming_first:
+            if missing_places <= 0:
+                break
+            is_worth_waking = name in wakeable and submission.number not in self._useless.get(name, ())
+            if name not in coming and not is_worth_waking:
                 continue
-            missing = spec.nodes * (len(submission.ready) if allowed < 0 else min(allowed, len(submission.ready)))
-            names = [name for name in find_candidates(self._fleet, spec.where) if name in offers]
-            if spec.nodes > 1:
-                missing -= sum(not find_obstacles(spec, offers[name], True, now) for name in names)
-            for name in sorted(names, key=lambda name: name not in coming):
-                is_usable = name in available and submission.number not in self._useless.get(name, ())
-                if missing <= 0 or not (name in coming or is_usable):
-                    continue
-                node = self._fleet.nodes[name]
-                fitting = _count_fitting(spec.needs, node, self._machines.get(node))
-                if not fitting:
-                    continue
-                missing -= 1 if spec.nodes > 1 else fitting
-                if name not in coming:
-                    coming.add(name)
-                    self._waking.add(name)
-                    self._context.spawn(self._wake(node))
+            node = self._fleet.nodes[name]
+            fitting = _count_fitting(spec.needs, node, self._machines.get(node))
+            if not fitting:
+                continue
+            missing_places -= 1 if spec.nodes > 1 else fitting
+            if name not in coming:
+                coming.add(name)
+                self._start_waking(node)
+
+    def _start_waking(self, node: Node) -> None:
+        self._waking.add(node.name)
+        self._context.spawn(self._wake(node))
 
     def _is_off(self, node: Node) -> bool:
+        """Whether a node is off the network, and may be woken now."""
         status = self._fleet.status(node.name)
-        is_due = loop_time() >= self._not_before.get(node.name, 0) and node.name not in self._place_step.falling_asleep
-        return is_due and status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
+        if loop_time() < self._not_before.get(node.name, 0) or node.name in self._place_step.falling_asleep:
+            return False
+        return status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
 
     async def _wake(self, node: Node) -> None:
+        """Wake a node. If it may be put back to sleep later, store its period."""
         try:
             async with self._fleet.hold_connections() as pool:
                 wake = Wake()
-                outcome = (await self._fleet.operations.run(wake, [node.name]))[node.name]
-                self._not_before[node.name] = loop_time() + (30 if outcome.ok else RETRY_AFTER)
+                outcomes = await self._fleet.operations.run(wake, [node.name])
+                outcome = outcomes[node.name]
+                pause = _WAKE_AGAIN_AFTER if outcome.ok else RETRY_AFTER
+                self._not_before[node.name] = loop_time() + pause
                 if not outcome.ok:
                     self._context.on_warning(node.name, wake.describe(outcome))
                     return
@@ -179,33 +221,31 @@ class PowerStep:
             self._waking.discard(node.name)
 
     def _sleep_unused(self, nodes: Sequence[Node]) -> None:
+        """Put those of the nodes to sleep that gridtui has woken, and that no job has used for long enough."""
         for node in nodes:
             name = node.name
-            record = self._context.tracker.node(node.name)
-            status = self._fleet.status(node.name)
-            if record.attempts or not status.reach.up or self._used.get(name, (-1,))[0] != record.version:
-                self._used[name] = record.version, loop_time()
-            elif loop_time() - self._used[name][1] >= self._context.settings.sleep_after:
+            record = self._context.tracker.node(name)
+            status = self._fleet.status(name)
+            seen_version, unused_since = self._used.get(name, (None, 0.0))
+            if record.attempts or not status.reach.up or seen_version != record.version:
+                self._used[name] = record.version, loop_time()  # the unused time starts again
+            elif loop_time() - unused_since >= self._context.settings.sleep_after:
                 is_busy = name in self._waking or name in self._place_step.falling_asleep or status.verdict.maintenance
                 if self._machines.get(node).woken and not is_busy:
                     self._place_step.falling_asleep.add(name)
                     self._context.spawn(self._sleep(node))
 
     async def _sleep(self, node: Node) -> None:
+        """Put a node back to sleep, unless someone else has woken it since gridtui did."""
         try:
             async with self._fleet.hold_connections() as pool:
-                woken = self._machines.get(node).woken
-                if await read_period(await pool.connect(node)) == woken:  # otherwise someone else has woken it since
-                    others = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
-                    # A node that has never been suspended was off.
-                    sleep = Sleep(off=woken.endswith(":0"), others=others, unattended=True)
-                    outcome = (await self._fleet.operations.run(sleep, [node.name]))[node.name]
-                    if not outcome.ok:
-                        if self._reported.get(node.name) is not outcome.cause:
-                            self._reported[node.name] = outcome.cause
-                            self._context.on_warning(node.name, sleep.describe(outcome))
+                woken_period = self._machines.get(node).woken
+                current_period = await read_period(await pool.connect(node))
+                if current_period == woken_period:
+                    is_asleep = await self._run_sleep(node, woken_period)
+                    if not is_asleep:
                         return
-                    self._useless[node.name] = {other.number for other in self.ready if not other.spec.idle}
+                    self._useless[node.name] = {waiting.number for waiting in self.ready if not waiting.spec.idle}
                 self._woken.discard(node.name)
                 await asyncio.to_thread(self._machines.update, [(node, {"woken": ""})])
                 await asyncio.sleep(3 * INTERVAL)  # until the monitor has noticed
@@ -215,13 +255,29 @@ class PowerStep:
             self._used.pop(node.name, None)
             self._place_step.falling_asleep.discard(node.name)
 
+    async def _run_sleep(self, node: Node, period: str) -> bool:
+        """Suspend a node, or switch it off if that is how it was. Returns whether that worked, and warns if not."""
+        woken_nodes = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
+        was_off = period.endswith(":0")  # a period ends with the number of suspends since the boot
+        sleep = Sleep(off=was_off, others=woken_nodes, unattended=True)
+        outcomes = await self._fleet.operations.run(sleep, [node.name])
+        outcome = outcomes[node.name]
+        if not outcome.ok and self._reported.get(node.name) is not outcome.cause:
+            self._reported[node.name] = outcome.cause
+            self._context.on_warning(node.name, sleep.describe(outcome))
+        return outcome.ok
+
 
 def _count_fitting(needs: Needs, node: Node, machine: Machine) -> int:
     """Estimate how many such jobs the node can run at once; one if it has never been seen."""
     slots = configured_slots(node)
     cpus = machine.cpus if slots is None else slots
-    ratios = [cpus / needs.cpus] if needs.cpus and (cpus or slots is not None) else []
-    if machine.cpus:
-        pairs = (machine.memory, needs.memory), (machine.gpus, needs.gpu_amount)
-        ratios += [total / wanted for total, wanted in pairs if wanted]
-    return math.floor(min(ratios, default=1) + 1e-9)
+    has_been_seen = bool(machine.cpus)
+    counts = []
+    if needs.cpus and (has_been_seen or slots is not None):
+        counts.append(cpus / needs.cpus)
+    if needs.memory and has_been_seen:
+        counts.append(machine.memory / needs.memory)
+    if needs.gpu_amount and has_been_seen:
+        counts.append(machine.gpus / needs.gpu_amount)
+    return math.floor(min(counts, default=1) + EPSILON)

@@ -1,7 +1,10 @@
 """Start attempts on nodes, and send them cancel, hold and release requests.
 
-An attempt is committed to the queue before its start request is sent. None is sent before the submission has a snapshot of its inputs, so
-that all of its jobs get the same files.
+An *attempt* is one run of a job; on several nodes, it has one *rank* on each. An *offer* says what a node has free. A
+*snapshot* is a fixed copy of a submission's inputs.
+
+An attempt is committed to the queue before its start request is sent. None is sent before the submission has a
+snapshot, so that all of its jobs get the same files.
 """
 
 from __future__ import annotations
@@ -16,7 +19,18 @@ from dataclasses import replace
 from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ...model import clean
 from ..engines.ssh import SshEngine
-from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec, uses_workspace
+from ..model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    JobId,
+    JobLimits,
+    Phase,
+    Placement,
+    ReadyJobs,
+    Spec,
+    uses_workspace,
+)
 from ..placement import explain_wait, limit_obstacle
 from ..placement.explanations import awaits_first_check
 from ..placement.rules import is_too_small
@@ -28,7 +42,7 @@ from .place import PlaceStep, WaitReason
 RESERVE_INTERVAL = 2.0
 """Seconds between renewals of reservations, which expire on the node after 10 s."""
 CHECK_PATIENCE = 4.0
-"""Seconds."""
+"""Seconds that a job waits for the first check of nodes that may suit it better."""
 SNAPSHOT_RETRY = 10.0
 """Seconds before a failed snapshot is retried. Until then, all elements get the same error."""
 
@@ -54,13 +68,14 @@ class StartStep:
         self.sender = StartSender(context)
         self._reserved_at = 0.0
         self._first_seen: dict[int, float] = {}
+        """Since when each submission that waits for node checks has been ready."""
         self._reported_limits: set[JobLimits] = set()
         self.start_stored: Callable[[Placement], Placement | None] = lambda placement: placement
         """Starts a job from a backlog, or returns the placement of one that waits here."""
         self.has_considered_all = False
         """Whether the last plan has left out no submission for lack of information."""
         self.is_leaving = False
-        """Avoid nodes whose jobs end with the connection."""
+        """Whether the dispatcher will stop soon. It then avoids nodes whose jobs end with the connection."""
 
     @property
     def has_plan(self) -> bool:
@@ -68,109 +83,138 @@ class StartStep:
         return bool(self._planned)
 
     def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, WaitReason]]:
-        """Yield why each submission is waiting. Raises StateError."""
+        """Yield each submission's number, and why it is waiting. Raises StateError."""
         now = time.time()
         place_step = self._place_step
         offers = place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
         for submission in ready:
-            reading = self._inputs.get(submission.number, {}) is None
-            reason = "inputs are being read" if reading else limit_obstacle(submission, place_step.licences())
+            is_reading = submission.number in self._inputs and self._inputs[submission.number] is None
             if self._lacks_secret(submission):
                 reason = describe_wait(submission.number, submission.spec)
+            elif is_reading:
+                reason = "inputs are being read"
+            else:
+                reason = limit_obstacle(submission, place_step.licences())
             reason = reason or explain_wait(submission, offers, place_step.match(), now)
-            node = place_step.reserved_nodes.get(submission.number)
-            if node:
-                reason = f"resources reserved on {node}; {reason}"
-            is_brief = reading or awaits_first_check(submission.spec, offers, place_step.match())
+
+            reserved_node = place_step.reserved_nodes.get(submission.number)
+            if reserved_node:
+                reason = f"resources reserved on {reserved_node}; {reason}"
+            is_brief = is_reading or awaits_first_check(submission.spec, offers, place_step.match())
             yield submission.number, WaitReason(reason, is_brief)
 
     def _lacks_secret(self, submission: ReadyJobs) -> bool:
         return self._ssh is not None and self._ssh.secrets.lacks(submission.number, submission.spec)
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
-        """Plan new placements once the previous plan is used up. Raises StateError."""
+        """Plan new placements once the previous plan is used up, and renew the reservations. Raises StateError."""
         if self._planned:
             return
         now = time.time()
         ready = [submission for submission in ready if not self._lacks_secret(submission)]
-        known = self._with_known_nodes(self._with_known_inputs(ready), now)
-        self.has_considered_all = len(known) == len(ready)
-        if known:
+        plannable = self._with_known_inputs(ready)
+        plannable = self._with_known_nodes(plannable, now)
+        self.has_considered_all = len(plannable) == len(ready)
+        if plannable:
             nodes = self._reachable
             if self.is_leaving:
-                nodes = [
-                    name for name in nodes if (offered := self._engine.capabilities(name)) and not offered.fleeting
-                ]
+                nodes = [name for name in nodes if self._keeps_jobs_running(name)]
             inputs = {number: sizes for number, sizes in self._inputs.items() if sizes}
-            self._planned = list(self._place_step.plan(known, nodes, self._queue.node_restrictions(), inputs, now))
+            self._planned = list(self._place_step.plan(plannable, nodes, self._queue.node_restrictions(), inputs, now))
         if self._planned:
             self._users = {submission.number: submission.user for submission in ready}
+
         clock = loop_time()
         if clock - self._reserved_at >= RESERVE_INTERVAL:
             self._reserved_at = clock
-            for node, ahead in self._place_step.reserve_ahead(known, self._planned, now).items():
-                self._context.spawn(self._engine.reserve(node, ahead))
+            for node, reservation in self._place_step.reserve_ahead(plannable, self._planned, now).items():
+                self._context.spawn(self._engine.reserve(node, reservation))
+
+    def _keeps_jobs_running(self, node: str) -> bool:
+        """Whether a node is known to keep its jobs running after the dispatcher disconnects."""
+        capabilities = self._engine.capabilities(node)
+        return capabilities is not None and not capabilities.fleeting
 
     def place(self, limit: int) -> None:
-        """Commit and send up to `limit` placements. Rejected ones are planned again in the next round. Raises StateError."""
+        """Commit up to `limit` placements of the plan, and then send them. Raises StateError.
+
+        Those that the queue rejects are planned again in the next round.
+        """
         if not self._planned:
             return
         now = time.time()
-        planned = self._planned
-        self._planned = []
-        restrictions = self._queue.node_restrictions()
-        closed = {
-            node for node, restriction in restrictions.items() if restriction.closed(now)
-        }  # may be drained since planning
+        batch = self._planned[:limit]
+        rest = self._planned[limit:]
+        self._planned = []  # after an error, everything is planned again
+        placements = self._choose_to_commit(batch, now)
+
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        placements = {
-            placement.id: placement
-            for chosen in planned[:limit]
-            if closed.isdisjoint(rank.node for rank in (chosen, *chosen.peers))
-            and (placement := self.start_stored(chosen))
-        }
         for request in self._queue.dispatch.place(list(placements.values()), now, self._engine.name):
-            attempt = self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)
+            user = self._users[request.key.id.number]
+            attempt = self._tracker.add(request, user, loop_time(), now)
             by_node[attempt.node].append(attempt)
             if request.spec.needs.memory:
                 self._warn_if_unlimited(request.node, placements[request.key.id].limits)
         for attempts in by_node.values():
             self.send(attempts)
-        if planned[limit:]:
-            self._planned = planned[limit:]
+
+        if rest:
+            self._planned = rest
             self._context.inbox.has_work.set()
 
+    def _choose_to_commit(self, planned: Sequence[Placement], now: float) -> dict[JobId, Placement]:
+        """Return the placements that need a new attempt, by job. Jobs that wait on a node are started from there.
+
+        A placement is dropped if one of its nodes has been closed since planning, for example by a drain.
+        """
+        restrictions = self._queue.node_restrictions()
+        closed = {node for node, restriction in restrictions.items() if restriction.closed(now)}
+        placements = {}
+        for placement in planned:
+            if any(rank.node in closed for rank in (placement, *placement.peers)):
+                continue
+            to_commit = self.start_stored(placement)
+            if to_commit:
+                placements[to_commit.id] = to_commit
+        return placements
+
     def _warn_if_unlimited(self, node: str, limits: JobLimits | None) -> None:
+        """Warn that a node cannot enforce a job's memory limit, once for all nodes with the same `limits`."""
         if limits and "memory" not in limits.enforced and limits not in self._reported_limits:
             self._reported_limits.add(limits)
-            self._context.on_warning(
-                node,
-                f"memory is only measured, so a job can exceed its limit for some seconds: {limits.why or 'no cgroup'}",
-            )
+            why = limits.why or "no cgroup"
+            text = f"memory is only measured, so a job can exceed its limit for some seconds: {why}"
+            self._context.on_warning(node, text)
 
     def _with_known_nodes(self, ready: Sequence[ReadyJobs], now: float) -> Sequence[ReadyJobs]:
-        """A job on several nodes waits briefly until all are checked. The first to answer need not be close to each other.
+        """Return the submissions that need not wait for the first check of further nodes.
 
-        Likewise, a project waits for the node with its newest workspace.
+        A job on several nodes waits briefly until all are checked, because the first to answer need not be close to
+        each other. Likewise, a project waits for the node with its newest workspace.
         """
         self._first_seen = {
             submission.number: self._first_seen.get(submission.number, loop_time())
             for submission in ready
             if submission.spec.nodes > 1 or uses_workspace(submission.spec)
         }
-        new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
-        offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()
+        patient = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
+        if not patient:
+            return ready
+        offers = self._place_step.offers(self._context.fleet.nodes, restrictions={}, now=now)
         unchecked = [offer for offer in offers if offer.is_pending]
         if not unchecked:
             return ready
 
-        def is_waiting(spec: Spec) -> bool:
+        def should_wait(submission: ReadyJobs) -> bool:
+            if submission.number not in patient:
+                return False
+            spec = submission.spec
             names = self._place_step.match()(spec.where)
             if spec.nodes == 1 and self._ssh:
                 names = [name for name in self._ssh.workspaces.find_preferred(spec) if name in names]
             return any(offer.node in names and not is_too_small(spec.needs, offer) for offer in unchecked)
 
-        return [submission for submission in ready if submission.number not in new or not is_waiting(submission.spec)]
+        return [submission for submission in ready if not should_wait(submission)]
 
     def _with_known_inputs(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the submissions whose inputs are known, and start reading the inputs of the others."""
@@ -187,15 +231,20 @@ class StartStep:
         ]
 
     async def _read_inputs(self, submission: ReadyJobs) -> None:
+        """Find the sizes of a submission's inputs, and start a round to plan it."""
         sizes: Mapping[str, int] = {}
         with contextlib.suppress(GridtuiError):  # reported when a job starts
-            sizes = await self._engine.inputs(await self.sender.ensure_snapshot(submission.number, submission.spec))
+            spec = await self.sender.ensure_snapshot(submission.number, submission.spec)
+            sizes = await self._engine.inputs(spec)
         if submission.number in self._inputs:
             self._inputs[submission.number] = sizes
             self._context.inbox.has_work.set()
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        """Send attempts without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
+        """Send the start requests of attempts on one node.
+
+        Attempts without inputs go as one batch. The others go separately, so that a transfer delays only its own job.
+        """
         without_inputs = []
         for attempt in attempts:
             spec = attempt.request.spec
@@ -219,29 +268,39 @@ class StartSender:
         """The time and error of each submission's last failed snapshot."""
 
     async def ensure_snapshot(self, number: int, spec: Spec) -> Spec:
-        """Return the specification with its input snapshot, taking one if necessary. Raises InputError or StateError."""
+        """Return the specification of submission `number` with its input snapshot, taking one if necessary.
+
+        Raises InputError or StateError.
+        """
         if not spec.inputs or spec.late_inputs or spec.snapshot:
             return spec
         async with self._snapshot_lock:
-            self._snapshot_errors = {
-                key: error for key, error in self._snapshot_errors.items() if loop_time() - error[0] < SNAPSHOT_RETRY
-            }
-            if number in self._snapshot_errors:
-                raise self._snapshot_errors[number][1]
-            spec = await self._context.retry_locked(
-                lambda: self._queue.spec(number)
-            )  # another element may have taken the snapshot
-            if not spec.snapshot:
-                try:
-                    async with snapshots.take_snapshots([source := snapshots.find_source(spec)]) as snapshot_by_source:
-                        snapshot = snapshot_by_source[source]
-                        spec = await self._context.retry_locked(
-                            lambda: self._queue.specs.pin_snapshot(number, snapshot)
-                        )
-                except GridtuiError as error:
-                    self._snapshot_errors[number] = loop_time(), error
-                    raise
-        return spec
+            self._raise_recent_error(number)
+            # Read it again, because another element may have taken the snapshot.
+            spec = await self._context.retry_locked(lambda: self._queue.spec(number))
+            if spec.snapshot:
+                return spec
+            try:
+                return await self._take_snapshot(number, spec)
+            except GridtuiError as error:
+                self._snapshot_errors[number] = loop_time(), error
+                raise
+
+    def _raise_recent_error(self, number: int) -> None:
+        """Forget old errors. If the submission's snapshot has failed recently, raise that error again."""
+        for failed_number, (failed_at, _) in list(self._snapshot_errors.items()):
+            if loop_time() - failed_at >= SNAPSHOT_RETRY:
+                del self._snapshot_errors[failed_number]
+        if number in self._snapshot_errors:
+            _, error = self._snapshot_errors[number]
+            raise error
+
+    async def _take_snapshot(self, number: int, spec: Spec) -> Spec:
+        """Take a snapshot of a submission's inputs, store it in the queue, and return the new specification."""
+        source = snapshots.find_source(spec)
+        async with snapshots.take_snapshots([source]) as snapshot_by_source:
+            snapshot = snapshot_by_source[source]
+            return await self._context.retry_locked(lambda: self._queue.specs.pin_snapshot(number, snapshot))
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
         """Start attempts with one call. If they have inputs, they must belong to one submission."""
@@ -255,23 +314,22 @@ class StartSender:
         return task
 
     async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
+        """Send the requests, once their snapshot exists and the queue's copies have them. Sets `start_error`."""
         requests = [attempt.request for attempt in attempts]
+        first = requests[0]
         try:
-            if requests[0].spec.inputs:
-                spec = await self.ensure_snapshot(requests[0].key.id.number, requests[0].spec)
+            if first.spec.inputs:
+                spec = await self.ensure_snapshot(first.key.id.number, first.spec)
                 requests = [replace(request, spec=spec) for request in requests]
         except GridtuiError as error:
-            cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
-            self._context.inbox.add_reports(
-                AttemptReport(rank.key, Phase.ENDED, rank.node, cause=cause, why=clean(str(error)))
-                for attempt in attempts
-                for rank in attempt.ranks
-            )
+            self._end_unsent(attempts, error)
             return
+
         await self._context.replicate()
         asked_at = loop_time()
         try:
-            self._context.add_replies(await self._engine.start(requests), asked_at)
+            replies = await self._engine.start(requests)
+            self._context.add_replies(replies, asked_at)
             problem = self._engine.last_error("") if self._engine.self_placing else ""
         except SshError as error:
             problem = str(error) if self._engine.self_placing else ""  # an unreachable node has refused nothing
@@ -279,6 +337,15 @@ class StartSender:
             problem = str(error)
         for attempt in attempts:
             attempt.start_error = problem
+
+    def _end_unsent(self, attempts: Sequence[TrackedAttempt], error: GridtuiError) -> None:
+        """Report that attempts have ended because their snapshot has failed. An InputError is the job's own failure."""
+        cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
+        why = clean(str(error))
+        for attempt in attempts:
+            self._context.inbox.add_reports(
+                AttemptReport(rank.key, Phase.ENDED, rank.node, cause=cause, why=why) for rank in attempt.ranks
+            )
 
 
 RESEND_AFTER = 30.0
@@ -295,60 +362,69 @@ class RequestStep:
         self._tracker = context.tracker
 
     def send(self, now: float) -> None:
-        """`now` is event loop time. Raises StateError."""
+        """Send the requests that are new or have had no effect. `now` is event loop time. Raises StateError."""
         self._send_cancels(now)
         self._send_holds(now)
 
     def _send_cancels(self, now: float) -> None:
+        """Tell the nodes to stop the cancelled attempts. An *interrupt* is a cancel that asks for SIGINT."""
         to_terminate: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
-        requests = self._queue.requests.list_cancels()
-        interrupts = set(self._queue.requests.list_interrupts() if requests else ())
-        for key in requests:
-            attempt = self._tracker.get(key)
-            if attempt is None:
+        cancelled = self._queue.requests.list_cancels()
+        interrupted = set(self._queue.requests.list_interrupts()) if cancelled else set()
+        for attempt in self._tracker.get_all(cancelled):
+            is_interrupt = attempt.key in interrupted
+            was_just_sent = attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER
+            if was_just_sent and attempt.is_interrupted == is_interrupt:
                 continue
-            is_recent = attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER
-            if is_recent and attempt.is_interrupted == (key in interrupts):
-                continue
-            attempt.cancel_sent_at, attempt.is_interrupted = now, key in interrupts
+            attempt.cancel_sent_at = now
+            attempt.is_interrupted = is_interrupt
             if attempt.ended:
                 continue
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
             for rank in attempt.ranks:
-                to_terminate[self._engine.address(rank.node), attempt.is_interrupted].append(rank.key)
+                to_terminate[self._engine.address(rank.node), is_interrupt].append(rank.key)
+
         for (node, is_interrupt), keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys, is_interrupt))
 
     def _send_holds(self, now: float) -> None:
-        to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
+        """Tell the nodes to freeze the attempts of held jobs, and to resume the others.
+
+        That includes attempts that a node has frozen by itself. Only the node reliably knows whether a hold or its
+        owner is the cause.
+        """
+        to_send: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         held = set(self._queue.requests.list_holds())
         for attempt in self._tracker:
+            if not attempt.started or attempt.ended or attempt.handed_over:
+                continue
             hold = attempt.key.of_rank(0) in held
-            # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.
-            ignored = attempt.frozen != hold and (
-                attempt.hold_sent_at is None or now - attempt.hold_sent_at >= RESEND_AFTER
-            )
-            if (
-                attempt.started
-                and not (attempt.ended or attempt.handed_over)
-                and (attempt.hold_requested != hold or ignored)
-            ):
+            is_new_request = attempt.hold_requested != hold
+            was_just_sent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < RESEND_AFTER
+            was_ignored = attempt.frozen != hold and not was_just_sent
+            if is_new_request or was_ignored:
                 attempt.hold_requested = hold
                 attempt.hold_sent_at = now
-                to_freeze[attempt.node, hold].append(attempt.key)
-        for (node, frozen), keys in to_freeze.items():
-            self._context.spawn(self._freeze(node, keys, frozen))
+                to_send[attempt.node, hold].append(attempt.key)
+
+        for (node, hold), keys in to_send.items():
+            self._context.spawn(self._freeze(node, keys, hold))
 
     async def _freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        """Freeze attempts, or resume them if `frozen` is false. A refusal is shown as a note on their jobs."""
         try:
             await self._engine.freeze(node, keys, frozen)
         except EngineError as error:
             await self._context.show_note(keys, describe_refusal(frozen, error))
 
     async def _terminate(self, node: str, keys: Sequence[AttemptKey], is_interrupt: bool) -> None:
-        """Wait for starts in flight first: a termination that overtakes its start would be lost."""
-        attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
+        """Stop attempts on one node.
+
+        Start requests that are still being sent are awaited first: a termination that overtakes its start would be
+        lost.
+        """
+        attempts = self._tracker.get_all(keys)
         sending = {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}
         if sending:
             await asyncio.wait(sending)
@@ -357,4 +433,5 @@ class RequestStep:
 
 
 def describe_refusal(hold: bool, error: EngineError) -> str:
-    return f"cannot {'hold' if hold else 'release'} the job: {error}"
+    action = "hold" if hold else "release"
+    return f"cannot {action} the job: {error}"

@@ -1,4 +1,8 @@
-"""Ask nodes and schedulers what they have free, and explain where a job can run. Works with and without a dispatcher."""
+"""Ask nodes and schedulers what they have free, and explain where a job can run.
+
+This works with and without a dispatcher. An *offer* says what a node has free. A *self-placing* engine is a scheduler,
+such as Slurm, that chooses the nodes itself.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ NODE_TIMEOUT = 15.0
 
 
 class NodeSurvey:
-    """Implements the methods of `Jobs` with the same names."""
+    """Answers questions about free resources. It implements the methods of `Jobs` with the same names."""
 
     def __init__(self, fleet: JobView, queue: Queue, engines: EngineSet, reserved: Mapping[int, str]) -> None:
         """`reserved` has the node that this process's dispatcher reserves for each large submission."""
@@ -34,66 +38,70 @@ class NodeSurvey:
         self._reserved = reserved
 
     async def offers(self, contact: bool) -> list[placement.NodeOffer]:
-        node_offers: dict[str, placement.NodeOffer] = {}
-        for engine in map(self._engines.get_or_unavailable, engines_in_use(self._fleet, self._queue)):
-            if not engine.self_placing:
-                async with self._fleet.monitoring():
-                    self._fleet.sample_for([""] if contact else [])
-                    for offer in await self._read_offers(
-                        engine, self._build_scheduler(engine), self._fleet.nodes if contact else ()
-                    ):
-                        node_offers.setdefault(offer.node, replace(offer, engine=engine.name))
-        return [node_offers[name] for name in self._fleet.nodes if name in node_offers]
+        """Return the offers of the nodes on which gridtui places jobs. With `contact`, the nodes are asked first."""
+        offers_by_node: dict[str, placement.NodeOffer] = {}
+        for engine_name in engines_in_use(self._fleet, self._queue):
+            engine = self._engines.get_or_unavailable(engine_name)
+            if engine.self_placing:
+                continue
+            async with self._fleet.monitoring():
+                self._fleet.sample_for([""] if contact else [])  # the empty selection stands for all nodes
+                place_step = self._build_place_step(engine)
+                to_contact = self._fleet.nodes if contact else ()
+                for offer in await self._read_offers(engine, place_step, to_contact):
+                    offers_by_node.setdefault(offer.node, replace(offer, engine=engine.name))
+        return [offers_by_node[name] for name in self._fleet.nodes if name in offers_by_node]
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
+        """Explain for each node whether it can run a job of the queue."""
         job = self._queue.job(id)
         spec = self._queue.spec(id.number)
-        active = {
-            placed.attempt.key.id
-            for placed in self._queue.placed()
-            if placed.attempt.key.id.number == id.number and not placed.is_in_backlog
-        }
+        placed_ids = {placed.attempt.key.id for placed in self._queue.placed() if not placed.is_in_backlog}
+        running = {placed_id for placed_id in placed_ids if placed_id.number == id.number}
+        others_running = len(running - {job.id})
         submission = ReadyJobs(
-            id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id})
+            id.number, job.user, job.priority, spec, job.submitted, ready=(job.id.index,), running=others_running
         )
-        ready = next(
-            (
-                submission
-                for submission in self._queue.dispatch.ready_jobs(time.time())
-                if submission.number == id.number
-            ),
-            None,
-        )
-        if ready:
-            submission = replace(submission, avoid=ready.avoid, voters=ready.voters)
-        if job.id in active:
+        for ready in self._queue.dispatch.ready_jobs(time.time()):
+            if ready.number == id.number:
+                submission = replace(submission, avoid=ready.avoid, voters=ready.voters)
+                break
+
+        if job.id in running:
             return await self._explain(submission, job.engine, job.node)
         return await self._explain(submission, EngineRouter(self._fleet).engine_for(spec))
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
-        submission = ReadyJobs(0, "", spec.priority, spec, time.time(), (None,))
+        """Explain for each node whether it could run a job that has not been submitted."""
+        submission = ReadyJobs(
+            number=0, user="", priority=spec.priority, spec=spec, submitted=time.time(), ready=(None,)
+        )
         return await self._explain(submission, EngineRouter(self._fleet).engine_for(spec))
 
     async def _explain(
-        self, submission: ReadyJobs, name: str, current: str = ""
+        self, submission: ReadyJobs, engine_name: str, current_node: str = ""
     ) -> Sequence[placement.NodeExplanation]:
-        engine = self._engines.get(name)
-        place_step = self._build_scheduler(engine, JobId(submission.number, submission.ready[0]))
+        """Explain each node for the one job in `submission`. `current_node` is where it runs, if it does."""
+        spec = submission.spec
+        index = submission.ready[0]
+        engine = self._engines.get(engine_name)
+        place_step = self._build_place_step(engine, exclude=JobId(submission.number, index))
         limit = placement.limit_obstacle(submission, place_step.licences())
         async with self._fleet.monitoring():
-            self._fleet.sample_for([submission.spec.where])
+            self._fleet.sample_for([spec.where])
             if engine.self_placing:
                 nodes = await list_nodes(engine)
-                if is_live(submission.spec.where):
-                    await self._check_nodes(engine, find_candidates(self._fleet, submission.spec.where))
-                return NodeConstraints(engine.name, self._fleet, self._queue).explain(
-                    submission.spec, nodes, current, limit
-                )
-            offers = await self._read_offers(engine, place_step, find_candidates(self._fleet, submission.spec.where))
+                if is_live(spec.where):
+                    await self._check_nodes(engine, find_candidates(self._fleet, spec.where))
+                constraints = NodeConstraints(engine.name, self._fleet, self._queue)
+                return constraints.explain(spec, nodes, current_node, limit)
+
+            offers = await self._read_offers(engine, place_step, find_candidates(self._fleet, spec.where))
             if limit:
                 return [placement.NodeExplanation(offer.node, "no", 0.0, limit) for offer in offers]
-            inputs = await engine.inputs(submission.spec) if submission.number and submission.spec.inputs else {}
-            kept = {
+            is_submitted = submission.number != 0
+            inputs = await engine.inputs(spec) if is_submitted and spec.inputs else {}
+            reservations = {
                 node: placement.NodeReservation(number, self._queue.spec(number).needs)
                 for number, node in self._reserved.items()
             }
@@ -102,23 +110,24 @@ class NodeSurvey:
                 offers,
                 place_step.match(),
                 time.time(),
-                submission.ready[0],
+                index,
                 inputs,
-                kept,
-                self._is_dispatching(engine),
+                kept=reservations,
+                knows_caches=self._is_dispatching(engine),  # only the dispatcher knows which inputs are cached
                 is_read_only=self._fleet.settings.guard.read_only,
             )
 
     def _is_dispatching(self, engine: GuardedEngine) -> bool:
-        """Only the dispatcher knows which inputs are cached."""
+        """Whether the engine is borrowed from a dispatcher that runs in this process."""
         return engine.name not in self._engines.loaded
 
-    def _build_scheduler(self, engine: GuardedEngine, exclude: JobId | None = None) -> PlaceStep:
-        """The resources of job `exclude` count as free."""
+    def _build_place_step(self, engine: GuardedEngine, exclude: JobId | None = None) -> PlaceStep:
+        """Return a `PlaceStep` that knows the running jobs. The resources of the job `exclude` count as free."""
         tracker = AttemptTracker()
-        tracker.restore(self._queue, [placed for placed in self._queue.placed() if placed.attempt.ended is None], 0.0)
+        unfinished = [placed for placed in self._queue.placed() if placed.attempt.ended is None]
+        tracker.restore(self._queue, unfinished, now=0.0)
         for attempt in tracker:
-            if attempt.handed_over:
+            if attempt.handed_over:  # it only waits on its node
                 tracker.remove(attempt.key)
             elif attempt.key.id == exclude:
                 tracker.mark_ended(attempt)  # its load is still attributed to this queue
@@ -128,7 +137,7 @@ class NodeSurvey:
         self, engine: GuardedEngine, place_step: PlaceStep, names: Iterable[str]
     ) -> list[placement.NodeOffer]:
         """Return the offers of all nodes, after contacting those in `names`."""
-        engine.surveys += 1
+        engine.surveys += 1  # keeps a dispatcher from disconnecting from idle nodes
         try:
             await self._check_nodes(engine, [name for name in names if engine.capabilities(name) is None])
         finally:
@@ -142,15 +151,16 @@ class NodeSurvey:
         """
         asks_runners = not (engine.self_placing or self._fleet.settings.guard.read_only)
 
-        async def one(name: str) -> None:
-            while not is_checked(status := self._fleet.status(name)):  # noqa: ASYNC110 - there is no event for one node
+        async def check_node(name: str) -> None:
+            status = self._fleet.status(name)
+            while not is_checked(status):  # there is no event for one node
                 await asyncio.sleep(0.05)
+                status = self._fleet.status(name)
             if asks_runners and status.reach.up:
                 await engine.poll(name, ())
 
-        tasks = [
-            asyncio.create_task(one(name)) for name in names if accepts_engine(self._fleet.nodes[name], engine.name)
-        ]
+        own_nodes = (name for name in names if accepts_engine(self._fleet.nodes[name], engine.name))
+        tasks = [asyncio.create_task(check_node(name)) for name in own_nodes]
         try:
             if tasks:
                 await asyncio.wait(tasks, timeout=NODE_TIMEOUT)
@@ -163,7 +173,7 @@ class NodeSurvey:
 async def list_all_nodes(
     engines: EngineSet, names: Iterable[str], on_warning: Callable[[str], None]
 ) -> list[EngineNode]:
-    """Implement `Jobs.engine_nodes`."""
+    """Return the nodes of the named engines, for `Jobs.engine_nodes`. An engine that fails only causes a warning."""
 
     async def ask(name: str) -> Sequence[EngineNode]:
         try:
@@ -172,7 +182,10 @@ async def list_all_nodes(
             on_warning(str(error))
             return ()
 
-    return [node for nodes in await asyncio.gather(*map(ask, names)) for node in nodes]
+    all_nodes: list[EngineNode] = []
+    for nodes in await asyncio.gather(*map(ask, names)):
+        all_nodes += nodes
+    return all_nodes
 
 
 async def list_nodes(engine: GuardedEngine) -> Sequence[EngineNode]:
@@ -180,4 +193,5 @@ async def list_nodes(engine: GuardedEngine) -> Sequence[EngineNode]:
     try:
         return await asyncio.wait_for(engine.list_nodes(), NODE_TIMEOUT) or ()
     except (SshError, EngineError, TimeoutError) as error:
-        raise EngineError(f"cannot list the nodes of {engine.name}: {str(error) or 'timed out'}") from error
+        reason = str(error) or "timed out"
+        raise EngineError(f"cannot list the nodes of {engine.name}: {reason}") from error

@@ -1,9 +1,12 @@
-"""Translate `where`, drains, quarantines and maintenance into node names for a scheduler, and explain the result."""
+"""Translate `where`, drains, quarantines and maintenance into node names for a scheduler, and explain the result.
+
+A job's `where` is its *selection*: the text that chooses its nodes. An empty selection allows all nodes.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from .... import inventory
 from ....errors import SelectionError
@@ -44,16 +47,17 @@ class NodeConstraints:
             if node.maintenance or fleet.status(name).verdict.maintenance:
                 closed[name] = "in maintenance"
         self.excluded = {name: reason for name, reason in sorted(closed.items()) if reason and self._accepts(name)}
-        """Reasons by node."""
+        """The nodes that must get no jobs, each with the reason."""
 
     def _accepts(self, name: str) -> bool:
         return accepts_engine(self._fleet.nodes.get(name), self._engine)
 
     def allowed(self, where: str) -> tuple[str, ...]:
-        """Return the nodes that match; none for an empty selection."""
+        """Return this engine's nodes that match a selection. The result is empty for an empty selection."""
         if where not in self._allowed:
             try:
-                self._allowed[where] = tuple(filter(self._accepts, self._fleet.select(where) if where.strip() else ()))
+                selected = self._fleet.select(where) if where.strip() else ()
+                self._allowed[where] = tuple(name for name in selected if self._accepts(name))
             except SelectionError:
                 self._allowed[where] = ()  # the inventory has changed since submission
         return self._allowed[where]
@@ -61,16 +65,16 @@ class NodeConstraints:
     def awaits_samples(self, where: str) -> bool:
         """Whether a node that may match has not been checked yet."""
         try:
-            return not all(
-                is_checked(self._fleet.status(name))
-                for name in find_candidates(self._fleet, where)
-                if self._accepts(name)
-            )
+            candidates = (name for name in find_candidates(self._fleet, where) if self._accepts(name))
+            return any(not is_checked(self._fleet.status(name)) for name in candidates)
         except SelectionError:
             return False
 
     def find_obstacle(self, where: str, known: Collection[str]) -> str:
-        """Return why no node is left for a job, or "". `known` has the scheduler's nodes, or is empty if they are unknown."""
+        """Return why no node is left for a job, or "" if one is.
+
+        `known` has the scheduler's nodes. It is empty if they are unknown.
+        """
         names = known
         if where.strip():
             names = [name for name in self.allowed(where) if not known or name in known]
@@ -78,34 +82,60 @@ class NodeConstraints:
                 return f"no node of {self._engine} matches `{where}`"
         if not names or any(name not in self.excluded for name in names):
             return ""
-        first = f"{min(names)} is {self.excluded[min(names)]}"
-        return first if len(names) == 1 else f"all {len(names)} nodes are excluded; {first}"
+        first_node = min(names)
+        example = f"{first_node} is {self.excluded[first_node]}"
+        return example if len(names) == 1 else f"all {len(names)} nodes are excluded; {example}"
 
     def explain(self, spec: Spec, nodes: Sequence[EngineNode], current: str, limit: str) -> list[NodeExplanation]:
-        """Explain each node of the scheduler. The job is on the node `current`, or blocked by `limit`, if these are given."""
+        """Explain for each node of the scheduler whether it can run a job, the best first.
+
+        `current` is the node that runs the job, and `limit` an array or licence limit that blocks it. Both may be "".
+        """
         allowed = set(self.allowed(spec.where))
         explanations = []
         for node in nodes:
-            unmatched = f"does not match `{spec.where}`" if spec.where.strip() and node.name not in allowed else ""
-            obstacles = self.excluded.get(node.name) or node.closed, unmatched, *_find_shortages(spec.needs, node)
+            is_selected = not spec.where.strip() or node.name in allowed
+            reason = limit or self._describe_obstacles(spec, node, is_selected)
             if node.name == current:
-                explanations.append(NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}"))
-            elif reason := limit or "; ".join(filter(None, obstacles)):
-                explanations.append(NodeExplanation(node.name, "no", 0.0, reason, _is_selected=not unmatched))
+                explanation = NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}")
+            elif reason:
+                explanation = NodeExplanation(node.name, "no", 0.0, reason, _is_selected=is_selected)
             else:
-                explanations.append(
-                    NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")
-                )
+                explanation = NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")
+            explanations.append(explanation)
         return sorted(explanations, key=lambda explanation: (-explanation.score, explanation.node))
 
+    def _describe_obstacles(self, spec: Spec, node: EngineNode, is_selected: bool) -> str:
+        """Return all reasons why the job cannot run on a node, or "" if it can."""
+        obstacles = []
+        closed = self.excluded.get(node.name) or node.closed
+        if closed:
+            obstacles.append(closed)
+        if not is_selected:
+            obstacles.append(f"does not match `{spec.where}`")
+        obstacles += _find_shortages(spec.needs, node)
+        return "; ".join(obstacles)
 
-def _find_shortages(needs: Needs, node: EngineNode) -> Iterator[str]:
-    for wanted, total, free, show, unit in (
-        (needs.cpus, node.cpus, node.free_cpus, format_cpus, "cpus"),
-        (needs.memory, node.memory, node.free_memory, size, "of memory"),
-        (needs.gpus, node.gpus, node.free_gpus, format_cpus, "GPU" if needs.gpus == 1 else "GPUs"),
-    ):
+
+def _find_shortages(needs: Needs, node: EngineNode) -> list[str]:
+    """Describe each resource of which the node has too little, as far as the scheduler reports it."""
+
+    def check(
+        wanted: float, total: float | None, free: float | None, format_amount: Callable[[float], str], unit: str
+    ) -> str:
         if total is not None and wanted > total:
-            yield f"needs {show(wanted)} {unit}, has {show(total)}"
-        elif free is not None and wanted > max(0, free) and not node.closed:
-            yield f"needs {show(wanted)} {unit}, {show(max(0, free))} free"
+            return f"needs {format_amount(wanted)} {unit}, has {format_amount(total)}"
+        if free is None or node.closed:
+            return ""
+        free = max(0, free)
+        if wanted > free:
+            return f"needs {format_amount(wanted)} {unit}, {format_amount(free)} free"
+        return ""
+
+    gpu_unit = "GPU" if needs.gpus == 1 else "GPUs"
+    shortages = [
+        check(needs.cpus, node.cpus, node.free_cpus, format_cpus, "cpus"),
+        check(needs.memory, node.memory, node.free_memory, size, "of memory"),
+        check(needs.gpus, node.gpus, node.free_gpus, format_cpus, gpu_unit),
+    ]
+    return [shortage for shortage in shortages if shortage]

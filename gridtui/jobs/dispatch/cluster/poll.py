@@ -1,4 +1,9 @@
-"""Poll a self-placing engine for all attempts at once, and report its outages. Silence ends only cancelled attempts."""
+"""Poll a self-placing engine for all attempts at once, and report its outages.
+
+A *self-placing* engine is a scheduler, such as Slurm, that chooses the nodes itself. An *attempt* is one run of a job,
+and a *handover* is the submission of attempts to the scheduler. If the scheduler stays silent, only cancelled attempts
+are given up.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +34,9 @@ class ClusterPollStep:
         self.outage = ""
         """Why the scheduler is unavailable, as of the last poll."""
         self.jobs_waiting = False
-        """The launcher has jobs for this engine."""
-        self._reported = ""
+        """Jobs are waiting to be handed to this engine."""
+        self._reported_outage = ""
+        """The outage that was last published."""
         self._retries = 0
         self._unavailable_for = 0.0
         self._polled_at = -math.inf
@@ -45,6 +51,7 @@ class ClusterPollStep:
 
     @property
     def has_attempts(self) -> bool:
+        """Whether the engine may have attempts of this queue, tracked or not."""
         return bool(self._tracker) or self._leftovers
 
     def record_handover(self) -> None:
@@ -57,11 +64,11 @@ class ClusterPollStep:
     async def watch(self) -> None:
         """Poll now, and then whenever `check` finds it due."""
         while True:
-            done = self._next_poll
+            awaited_poll = self._next_poll
             self._next_poll = None
             await self._poll()
-            if done:
-                done.set()
+            if awaited_poll:
+                awaited_poll.set()
             self._due.clear()
             await self._due.wait()
 
@@ -72,71 +79,114 @@ class ClusterPollStep:
         return not self.outage
 
     def check(self, elapsed: float) -> dict[str, list[AttemptKey]]:
-        """Start a poll if one is due, and publish an outage. Returns the cancelled attempts to give up. Raises StateError."""
-        needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
-        lost_after = self._context.settings.lost_after
+        """Start a poll if one is due, and publish an outage. `elapsed` is the seconds since the last check.
+
+        Returns the cancelled attempts to give up after a long outage, under the node "". Raises StateError.
+        """
+        is_needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
         if self._leftovers and self._empty and not self._tracker:
             self._context.queue.engines.drop_use(self._engine.name)
             self._leftovers = False
-        unsure = any(
-            not attempt.in_flight and (not attempt.started or attempt.cancel_sent_at is not None)
-            for attempt in self._tracker
-        )
-        if needed and (self.outage or self._next_poll or unsure or self._engine.last_error("")):
-            delay = poll.POLL_RETRY * min(max(1, self._retries), MAX_BACKOFF)
-        else:
-            self._retries = 0
-            delay = min(poll.POLL_INTERVAL, lost_after / 4) if needed or self._leftovers else math.inf
-        if loop_time() - self._polled_at >= delay:
-            self._due.set()
-        if self.outage != self._reported and (needed or self._reported):
-            self._context.queue.engines.set_outage(self._engine.name, self.outage)
-            if not (self.outage and self._reported):
-                self._context.on_warning(None, self.outage or f"the engine {self._engine.name} is available again")
-            self._reported = self.outage
+        self._request_poll_if_due(is_needed)
+        if self.outage != self._reported_outage and (is_needed or self._reported_outage):
+            self._publish_outage()
+
         self._unavailable_for = self._unavailable_for + elapsed if self.outage else 0.0
-        if self._unavailable_for <= lost_after:
+        if self._unavailable_for <= self._context.settings.lost_after:
             return {}
         cancelled = [attempt.key for attempt in self._tracker if attempt.cancel_sent_at is not None]
         return {"": cancelled} if cancelled else {}
 
+    def _request_poll_if_due(self, is_needed: bool) -> None:
+        """Make `watch` poll: soon while an answer is outstanding, rarely otherwise, and never for an unused engine."""
+        if is_needed and self._awaits_answer():
+            backoff = min(max(1, self._retries), MAX_BACKOFF)
+            delay = poll.POLL_RETRY * backoff
+        else:
+            self._retries = 0
+            delay = math.inf
+            if is_needed or self._leftovers:
+                delay = min(poll.POLL_INTERVAL, self._context.settings.lost_after / 4)
+        if loop_time() - self._polled_at >= delay:
+            self._due.set()
+
+    def _awaits_answer(self) -> bool:
+        """Whether the scheduler has failed, a caller waits for a poll, or a start or cancel is not confirmed yet."""
+        if self.outage or self._next_poll:
+            return True
+        for attempt in self._tracker:
+            is_unconfirmed = not attempt.started or attempt.cancel_sent_at is not None
+            if is_unconfirmed and not attempt.in_flight:
+                return True
+        return bool(self._engine.last_error(""))
+
+    def _publish_outage(self) -> None:
+        """Store the current outage in the queue. Warn when it begins and ends, but not when only its text changes."""
+        self._context.queue.engines.set_outage(self._engine.name, self.outage)
+        if not self.outage:
+            self._context.on_warning(None, f"the engine {self._engine.name} is available again")
+        elif not self._reported_outage:
+            self._context.on_warning(None, self.outage)
+        self._reported_outage = self.outage
+
     async def _poll(self) -> None:
+        """Ask the scheduler for all attempts, put its reports in the inbox, and update `outage`."""
         asked_at = loop_time()
         asked = {attempt: attempt.send_task for attempt in self._tracker if not attempt.in_flight}
-        handovers = self._handovers
-        idle = not self._tracker
+        handovers_before = self._handovers
+        was_idle = not self._tracker
         try:
             reports = await self._query(list(asked))
-            expected = any(
-                attempt.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
-            )
-            unanswered = expected and not self._engine.ignores_nodes  # others always explain an outage
-            reason = "" if reports else self._engine.last_error("") or ("no response" if unanswered else "")
+            problem = "" if reports else self._explain_empty_answer(asked)
         except GridtuiError as error:
-            reports, reason = [], clean(str(error), 300)
-        if self.outage and not reason:
+            reports = []
+            problem = clean(str(error), 300)
+
+        if self.outage and not problem:  # the outage is over
             self._retries = 0
             for attempt in self._tracker:
                 if attempt.cancel_sent_at is not None:
                     attempt.cancel_sent_at = -math.inf  # send it again at once
-        self.outage = reason and f"the engine {self._engine.name} is unavailable: {reason}"
+        self.outage = f"the engine {self._engine.name} is unavailable: {problem}" if problem else ""
         self._retries += 1
-        self._leftovers = self._leftovers or bool(reports)
-        self._empty = idle and handovers == self._handovers and not (reason or reports)
-        self.checked, self._polled_at = True, loop_time()
+        if reports:
+            self._leftovers = True
+        self._empty = was_idle and handovers_before == self._handovers and not problem and not reports
+        self.checked = True
+        self._polled_at = loop_time()
         self._context.add_replies(reports, asked_at)
 
+    def _explain_empty_answer(self, asked: dict[TrackedAttempt, asyncio.Task[None] | None]) -> str:
+        """Return why a poll has brought no reports, or "" if none were to be expected.
+
+        `asked` has the polled attempts, each with the task that had last sent it when the poll began.
+        """
+        error = self._engine.last_error("")
+        if error or self._engine.ignores_nodes:  # such an engine always explains an outage
+            return error
+        expects_reports = any(
+            attempt.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
+        )
+        return "no response" if expects_reports else ""
+
     async def _query(self, attempts: list[TrackedAttempt]) -> list[AttemptReport]:
-        reports = {report.key: report for report in await poll.poll_attempts(self._context, "", attempts)}
+        """Return the engine's reports. It is asked once for all nodes, and again per node for missing attempts."""
+        reports = await self._query_node("", attempts)
         if self._engine.ignores_nodes or (not reports and self._engine.last_error("")):
             return list(reports.values())
+
         # Engines for the released protocol may report an attempt only when they are asked about its node.
         missing: dict[str, list[TrackedAttempt]] = defaultdict(list)
         for attempt in attempts:
             key = attempt.key
-            if attempt.node and key in self._tracker and (key not in reports or reports[key].phase is Phase.UNKNOWN):
+            is_known = key in reports and reports[key].phase is not Phase.UNKNOWN
+            if attempt.node and key in self._tracker and not is_known:
                 reports.pop(key, None)
                 missing[attempt.node].append(attempt)
-        for node, there in missing.items():
-            reports |= {report.key: report for report in await poll.poll_attempts(self._context, node, there)}
+        for node, node_attempts in missing.items():
+            reports |= await self._query_node(node, node_attempts)
         return list(reports.values())
+
+    async def _query_node(self, node: str, attempts: list[TrackedAttempt]) -> dict[AttemptKey, AttemptReport]:
+        reports = await poll.poll_attempts(self._context, node, attempts)
+        return {report.key: report for report in reports}

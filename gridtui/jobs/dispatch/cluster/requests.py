@@ -1,4 +1,7 @@
-"""Send requests to a scheduler. Its administrators hold jobs too, so only an explicit request releases one."""
+"""Send cancel, hold and release requests to a scheduler, such as Slurm.
+
+The scheduler's administrators hold jobs too, so a job is only released on an explicit request.
+"""
 
 from __future__ import annotations
 
@@ -22,23 +25,34 @@ class ClusterRequestStep(start.RequestStep):
         """Each attempt has one request at a time, so that a release cannot overtake its hold."""
 
     def _send_holds(self, now: float) -> None:
+        """Send the holds that have not taken effect yet, and all requested releases."""
         if self._poll_step.outage:
             return
+        holds = self._queue.requests.list_holds()
+        releases = self._queue.requests.list_releases()
         # Waiting and running attempts go separately: a user may be permitted to hold, but not to suspend.
         groups: dict[tuple[str, bool, bool], list[TrackedAttempt]] = defaultdict(list)
-        for hold, keys in ((True, self._queue.requests.list_holds()), (False, self._queue.requests.list_releases())):
-            for attempt in filter(None, map(self._tracker.get, keys)):
-                if attempt in self._busy or not attempt.started or attempt.ended:
-                    continue
-                recent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < start.RESEND_AFTER
-                if not (hold and (attempt.frozen or recent)):
+        for hold, keys in ((True, holds), (False, releases)):
+            for attempt in self._tracker.get_all(keys):
+                if self._needs_request(attempt, hold, now):
                     is_queued = attempt.report.phase in QUEUED_PHASES
                     groups[self._engine.address(attempt.node), is_queued, hold].append(attempt)
+
         for (node, _, hold), attempts in groups.items():
             self._busy.update(attempts)
             self._context.spawn(self._request(node, attempts, hold))
 
+    def _needs_request(self, attempt: TrackedAttempt, hold: bool, now: float) -> bool:
+        """Whether to send a requested hold now, or a requested release if `hold` is false."""
+        if attempt in self._busy or not attempt.started or attempt.ended:
+            return False
+        if not hold:
+            return True
+        was_just_sent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < start.RESEND_AFTER
+        return not attempt.frozen and not was_just_sent
+
     async def _request(self, node: str, attempts: Sequence[TrackedAttempt], hold: bool) -> None:
+        """Send a hold or a release, and wait for a poll that shows its effect. After an outage, it is sent again."""
         keys = [attempt.key for attempt in attempts]
         refusal = ""
         try:
@@ -48,16 +62,25 @@ class ClusterRequestStep(start.RequestStep):
                 refusal = start.describe_refusal(hold, error)
             if self._engine.last_error("") or not await self._poll_step.refresh():
                 return
-            while any((key, "") in self._context.inbox.reports for key in keys):  # noqa: ASYNC110 - until they are applied
+            # Wait until the reports of that poll have been applied. There is no event for this.
+            while any((key, "") in self._context.inbox.reports for key in keys):  # noqa: ASYNC110
                 await asyncio.sleep(LOCK_RETRY)
-            refused = [attempt.key for attempt in attempts if refusal and attempt.frozen != hold]
-            for attempt in attempts:
-                attempt.hold_sent_at = loop_time() if hold and not refusal else None
-            answered = (refused, "hold") if hold else (keys, "release")
-            await self._context.retry_locked(lambda: self._queue.engines.drop_requests(*answered))
-            await self._context.show_note(refused, refusal)
-            if refused:
-                more = f" and {len(refused) - 1:,} more" if refused[1:] else ""
-                self._context.on_warning(None, f"job {refused[0].id}{more}: {refusal}")
+            await self._record_answer(attempts, hold, refusal)
         finally:
             self._busy.difference_update(attempts)
+
+    async def _record_answer(self, attempts: Sequence[TrackedAttempt], hold: bool, refusal: str) -> None:
+        """Delete the requests that must not be repeated, and show the scheduler's `refusal`, if there is one."""
+        refused = [attempt.key for attempt in attempts if refusal and attempt.frozen != hold]
+        for attempt in attempts:
+            attempt.hold_sent_at = loop_time() if hold and not refusal else None
+        if hold:  # an accepted hold stays in the queue until the job is released
+            await self._context.retry_locked(lambda: self._queue.engines.drop_requests(refused, "hold"))
+        else:
+            keys = [attempt.key for attempt in attempts]
+            await self._context.retry_locked(lambda: self._queue.engines.drop_requests(keys, "release"))
+
+        await self._context.show_note(refused, refusal)
+        if refused:
+            more = f" and {len(refused) - 1:,} more" if len(refused) > 1 else ""
+            self._context.on_warning(None, f"job {refused[0].id}{more}: {refusal}")

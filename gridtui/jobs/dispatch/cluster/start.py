@@ -1,5 +1,8 @@
 """Hand jobs to a self-placing engine, each submission as few and large arrays.
 
+A *self-placing* engine is a scheduler, such as Slurm, that chooses the nodes itself. An *attempt* is one run of a job.
+A *selection* is a job's `where`: the text that chooses its nodes.
+
 Every submission has its own share of the scheduler's queue, so one that cannot start does not keep the others out.
 """
 
@@ -15,7 +18,7 @@ from dataclasses import dataclass, replace
 
 from ....errors import GridtuiError
 from ...model import Placement, ReadyJobs
-from ...placement import limit_obstacle
+from ...placement import Licences, limit_obstacle
 from ..context import QUEUED_PHASES, DispatchContext, TrackedAttempt, loop_time
 from ..place import PlaceStep, WaitReason, plan_round_robin
 from ..start import StartSender
@@ -34,13 +37,18 @@ SAMPLE_TIMEOUT = 10.0
 """Seconds for which selections with facts or metrics wait for the first samples."""
 NODE_LIST_AGE = 60.0
 """Seconds for which the scheduler's node names are reused."""
-REFUSAL_DELAY, FULL_DELAY = 3.0, 30.0
-"""Seconds for which a submission pauses after the refusal of an array, and of a single job."""
+REFUSAL_DELAY = 3.0
+"""Seconds for which a submission pauses after the refusal of an array."""
+FULL_DELAY = 30.0
+"""Seconds for which it pauses after the refusal of a single job."""
 
 
 @dataclass(slots=True)
 class _ArrayThrottle:
-    """Sites limit the jobs per user, so a refusal halves the size of the next array. Each array that is sent doubles it."""
+    """A limit on the `size` of a submission's next array, which is not sent before the time `until`.
+
+    Sites limit the jobs per user, so a refusal halves the size of the next array. Each array that is sent doubles it.
+    """
 
     size: int
     until: float
@@ -64,15 +72,16 @@ class ClusterStartStep:
         self._planned: list[Placement] = []
         self._users: dict[int, str] = {}
         self._unsent: dict[TrackedAttempt, None] = {}
-        """An ordered set."""
+        """The committed attempts that are not sent yet, as an ordered set."""
         self._throttles: dict[int, _ArrayThrottle] = {}
         self._starts: set[asyncio.Task[None]] = set()
         self._constraints: NodeConstraints | None = None
         self._unchecked: set[str] = set()
         """The selections whose nodes are still being checked."""
         self._obstacles: dict[str, str] = {}
-        """By selection. Like the constraints, valid for one round."""
+        """Why no node is left, by selection. Like the constraints, this is valid for one round."""
         self._nodes: frozenset[str] | None = None
+        """The scheduler's nodes; None until it has been asked."""
         self._listed_at = -math.inf
         self._created_at = loop_time()
 
@@ -84,75 +93,94 @@ class ClusterStartStep:
         self._poll_step.jobs_waiting = bool(ready)
         if not ready or len(self._starts) >= MAX_STARTS:
             return
-        pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
-        waiting = Counter(attempt.key.id.number for attempt in pending)
-        eligible = {attempt.key.id.number for attempt in pending if not attempt.frozen}
-        unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
-        share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {submission.number for submission in ready})))
         licences = self._place_step.licences()
-        chosen = list[ReadyJobs]()
-        total = 0
+        arrays = self._choose_arrays(ready, licences)
+        job_count = sum(len(array.ready) for array in arrays)
+        self._planned = plan_round_robin(arrays, job_count, licences)
+        self._users = {array.number: array.user for array in arrays}
+
+    def _choose_arrays(self, ready: Sequence[ReadyJobs], licences: Licences) -> list[ReadyJobs]:
+        """Return the submissions to hand over now, each cut to the jobs that fit in its share of the scheduler."""
+        pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
+        pending_counts = Counter(attempt.key.id.number for attempt in pending)
+        # These have submission numbers. A submission whose pending jobs are all held does not compete.
+        competing = {attempt.key.id.number for attempt in pending if not attempt.frozen}
+        unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
+        submission_count = len(competing | {submission.number for submission in ready})
+        share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // submission_count))
+
+        arrays: list[ReadyJobs] = []
+        job_count = 0
         for submission in sorted(ready, key=lambda submission: (-submission.priority, submission.number)):
-            free_slots = share - waiting[submission.number]
-            if free_slots < min(share / 2, len(submission.ready)) or (
-                len(eligible) >= MAX_SUBMISSIONS and submission.number not in eligible
-            ):
+            number = submission.number
+            room = share - pending_counts[number]
+            if room < min(share / 2, len(submission.ready)):
+                continue  # wait until a large array, or all the rest, fits
+            if len(competing) >= MAX_SUBMISSIONS and number not in competing:
                 continue
             if limit_obstacle(submission, licences) or self._find_obstacle(submission.spec.where):
                 continue
-            throttle = self._throttles.get(submission.number)
+            throttle = self._throttles.get(number)
             if throttle:
-                if loop_time() < throttle.until or submission.number in unconfirmed:
+                if loop_time() < throttle.until or number in unconfirmed:
                     continue
-                free_slots = min(free_slots, throttle.size)
-                throttle.size *= 2
-                if throttle.size > min(MAX_ARRAY, 2 * len(submission.ready)):
-                    del self._throttles[submission.number]
-            chosen.append(replace(submission, ready=submission.ready[:free_slots]))
-            eligible.add(submission.number)
-            total += len(chosen[-1].ready)
-            if total >= MAX_ARRAY or len(chosen) + len(self._starts) >= MAX_STARTS:
-                self._context.inbox.has_work.set()
+                room = min(room, throttle.size)
+                self._loosen_throttle(submission)
+
+            array = replace(submission, ready=submission.ready[:room])
+            arrays.append(array)
+            competing.add(number)
+            job_count += len(array.ready)
+            if job_count >= MAX_ARRAY or len(arrays) + len(self._starts) >= MAX_STARTS:
+                self._context.inbox.has_work.set()  # the next round continues
                 break
-        self._planned, self._users = (
-            plan_round_robin(chosen, total, licences),
-            {submission.number: submission.user for submission in chosen},
-        )
+        return arrays
+
+    def _loosen_throttle(self, submission: ReadyJobs) -> None:
+        """Double the size of a throttled submission's next array, and drop the throttle once it limits nothing."""
+        throttle = self._throttles[submission.number]
+        throttle.size *= 2
+        if throttle.size > min(MAX_ARRAY, 2 * len(submission.ready)):
+            del self._throttles[submission.number]
 
     def place(self, limit: int) -> None:
-        """Commit the whole plan, because `limit` would split arrays, and send all requests that can be sent."""
+        """Commit the plan, and send all requests that can be sent. `limit` is ignored, as it would split arrays."""
         now = time.time()
         if self._planned:
             self._poll_step.record_handover()
         for request in self._queue.dispatch.place(self._planned, now, self._engine.name):
-            self._unsent[self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)] = None
+            user = self._users[request.key.id.number]
+            attempt = self._tracker.add(request, user, loop_time(), now)
+            self._unsent[attempt] = None
+
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
         for attempt in tuple(self._unsent):
             if attempt.started or attempt.ended or attempt.cancel_sent_at is not None:
                 del self._unsent[attempt]
             elif self._planned or not self._context.inbox.reports:  # further reports may add to a resent array
                 arrays[attempt.key.id.number].append(attempt)
+
         for attempts in arrays.values():
             if len(self._starts) < MAX_STARTS and not self._find_obstacle(attempts[0].request.spec.where):
                 self._send_array(attempts[:MAX_ARRAY])
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        """Send requests again under the same keys: a submission that timed out may still arrive."""
-        self._queue.dispatch.set_start_progress(
-            {
-                attempt.key: self._find_obstacle(attempt.request.spec.where) or attempt.start_error
-                for attempt in attempts
-            }
-        )
+        """Have `place` send these attempts again, under the same keys: a request that timed out may still arrive."""
+        reasons = {}
+        for attempt in attempts:
+            reasons[attempt.key] = self._find_obstacle(attempt.request.spec.where) or attempt.start_error
+        self._queue.dispatch.set_start_progress(reasons)
         self._unsent |= dict.fromkeys(attempts)
 
     def slow_down(self, attempt: TrackedAttempt, reason: str) -> None:
         """Pause the submission of a refused attempt. Otherwise all of its elements would be refused in turn."""
-        size = len(attempt.batch) // 2
-        until = loop_time() + (REFUSAL_DELAY if size else FULL_DELAY)
-        self._throttles[attempt.key.id.number] = _ArrayThrottle(max(1, size), until, reason)
+        refused_size = len(attempt.batch)
+        delay = REFUSAL_DELAY if refused_size > 1 else FULL_DELAY
+        next_size = max(1, refused_size // 2)
+        self._throttles[attempt.key.id.number] = _ArrayThrottle(next_size, loop_time() + delay, reason)
 
     def _send_array(self, attempts: Sequence[TrackedAttempt]) -> None:
+        """Send attempts of one submission in the background, with the nodes that they may and must not use."""
         constraints = self._current_constraints()
         allowed = constraints.allowed(attempts[0].request.spec.where)
         excluded = tuple(constraints.excluded)
@@ -164,11 +192,10 @@ class ClusterStartStep:
         task.add_done_callback(self._starts.discard)
 
     def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, WaitReason]]:
-        """Yield why each submission is not handed over."""
+        """Yield each submission's number, and why it is not handed over."""
         for submission in ready:
-            reason = limit_obstacle(submission, self._place_step.licences()) or self._find_obstacle(
-                submission.spec.where
-            )
+            reason = limit_obstacle(submission, self._place_step.licences())
+            reason = reason or self._find_obstacle(submission.spec.where)
             throttle = self._throttles.get(submission.number)
             if throttle:
                 reason = reason or throttle.reason
@@ -177,35 +204,43 @@ class ClusterStartStep:
             yield submission.number, WaitReason(reason, is_brief)
 
     def _current_constraints(self) -> NodeConstraints:
-        self._constraints = self._constraints or NodeConstraints(self._engine.name, self._context.fleet, self._queue)
+        if self._constraints is None:
+            self._constraints = NodeConstraints(self._engine.name, self._context.fleet, self._queue)
         return self._constraints
 
     def _find_obstacle(self, where: str) -> str:
-        if self._poll_step.outage or not self._poll_step.checked:
-            return self._poll_step.outage or f"the engine {self._engine.name} is being checked"
+        """Return why jobs with this selection cannot be handed over now, or "" if they can."""
+        if self._poll_step.outage:
+            return self._poll_step.outage
+        if not self._poll_step.checked:
+            return f"the engine {self._engine.name} is being checked"
         if where not in self._obstacles:
             self._obstacles[where] = self._check_nodes(where)
         return self._obstacles[where]
 
     def _check_nodes(self, where: str) -> str:
+        """Return why no node is left for a selection, or "" if one is. Asks for the scheduler's nodes if necessary."""
         constraints = self._current_constraints()
-        live = is_live(where)
+        uses_measurements = is_live(where)
         now = loop_time()
         self._unchecked.discard(where)
-        if not (live or constraints.excluded):
-            return constraints.find_obstacle(where, ())
+        if not uses_measurements and not constraints.excluded:
+            return constraints.find_obstacle(where, known=())
+
         if now - self._listed_at > NODE_LIST_AGE:
             self._listed_at = now
             self._context.spawn(self._list_nodes())
-        if self._nodes is None or (
-            live and now - self._created_at < SAMPLE_TIMEOUT and constraints.awaits_samples(where)
-        ):
+        may_wait_for_samples = uses_measurements and now - self._created_at < SAMPLE_TIMEOUT
+        if self._nodes is None or (may_wait_for_samples and constraints.awaits_samples(where)):
             self._unchecked.add(where)
             return "nodes are being checked"
         return constraints.find_obstacle(where, self._nodes)
 
     async def _list_nodes(self) -> None:
+        """Update the names of the scheduler's nodes. After an error, the earlier list stays, or else an empty one."""
         with contextlib.suppress(GridtuiError):  # a login may be permitted to submit jobs, but not to list nodes
-            self._nodes = frozenset(node.name for node in await self._engine.list_nodes() or ())
-        self._nodes = self._nodes or frozenset()
+            nodes = await self._engine.list_nodes()
+            self._nodes = frozenset(node.name for node in nodes or ())
+        if self._nodes is None:
+            self._nodes = frozenset()
         self._context.inbox.has_work.set()
