@@ -1,7 +1,11 @@
 """Fetch the log and outputs of ended attempts, with retries.
 
-A result is published only when everything has arrived. If the dispatcher dies before that, the next one fetches again. Files that match no
-output pattern stay on the node.
+An *attempt* is one run of a job; on several nodes, it has one *rank* on each. The outputs of a *project* are merged
+into the project's folder, and its *workspace* is the copy of that folder on a node. The *guard* keeps outputs from
+replacing local files that the job has not seen. *Early* files are those that were fetched while the job still ran.
+
+A result is published only when everything has arrived. If the dispatcher dies before that, the next one fetches again.
+Files that match no output pattern stay on the node.
 """
 
 from __future__ import annotations
@@ -11,10 +15,11 @@ import contextlib
 import os
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StateError, UsageError
 from ...model import clean
@@ -58,6 +63,49 @@ MAX_RETRY_DELAY = 60.0
 """Limit in seconds of the doubling delay after local write errors."""
 
 
+@dataclass(slots=True)
+class _FetchedFiles:
+    """The outputs of one attempt that have arrived."""
+
+    names: Sequence[str] = ()
+    """Directories end with a slash."""
+    counted: int = 0
+    """How many of them count towards `AttemptReport.files`."""
+    notes: list[str] = field(default_factory=list)
+    """Remarks for the user, such as about files that got other names."""
+
+
+@dataclass(slots=True)
+class _FetchProgress:
+    """What the tries to fetch one attempt have achieved so far."""
+
+    write_delay: float
+    """Seconds to wait after the next local write error."""
+    failures: int = 0
+    files: _FetchedFiles = field(default_factory=_FetchedFiles)
+    needs_transfer: bool = True
+    problem: str = ""
+    """Why the outputs were given up; empty unless they were."""
+    guard: ReplacementGuard | None = None
+
+    def give_up_files(self, problem: str) -> None:
+        """Leave the files on the node. The next try only lists them."""
+        self.files.names = ()
+        self.needs_transfer = False
+        self.problem = problem
+
+
+class _Delivery(NamedTuple):
+    """The result of a try that has succeeded."""
+
+    into: Path
+    guard: ReplacementGuard
+    unmatched: Sequence[str]
+    """The output patterns that match no fetched file."""
+    remaining: UnfetchedFiles | None
+    """The files that are still on the node."""
+
+
 class FetchStep:
     """Fetches outputs in the background and puts the results in the inbox."""
 
@@ -87,8 +135,14 @@ class FetchStep:
             self._checkpoint_tasks[key] = self._context.spawn(self._fetch_checkpoints(attempt.node, key))
 
     def postpone_loss(self, attempt: TrackedAttempt, report: AttemptReport) -> bool:
-        """Whether the report of a crash must wait for the node's newest checkpoint. It then returns to the inbox."""
-        if not attempt.request.spec.checkpoints or not (report.phase is Phase.LOST or report.cause is Cause.BROKEN):
+        """Hold back the report of a crash until the node's newest checkpoint is here. Returns whether it is held back.
+
+        The report then returns to the inbox by itself.
+        """
+        if not attempt.request.spec.checkpoints:
+            return False
+        has_crashed = report.phase is Phase.LOST or report.cause is Cause.BROKEN
+        if not has_crashed:
             return False
         if attempt.last_checkpoint_task is None:
             self.save_checkpoint(attempt)
@@ -97,6 +151,7 @@ class FetchStep:
         return not attempt.last_checkpoint_task.done()
 
     async def _fetch_checkpoints(self, node: str, key: AttemptKey) -> None:
+        """Fetch an attempt's checkpoint, and again if a newer one has been announced meanwhile."""
         try:
             while key in self._new_checkpoints:
                 self._new_checkpoints.discard(key)
@@ -110,6 +165,7 @@ class FetchStep:
             del self._checkpoint_tasks[key]
 
     async def _stop_checkpoints(self, key: AttemptKey) -> None:
+        """Fetch no further checkpoints of an attempt, and wait for the one that is on its way."""
         self._new_checkpoints.discard(key)
         task = self._checkpoint_tasks.get(key)
         if task:
@@ -117,30 +173,36 @@ class FetchStep:
 
     def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Start fetching, or finish at once if the report already contains everything."""
-        request = attempt.request
         key = attempt.key
         if key in self._active:
             return
         if report.cause is Cause.EXIT and report.exit is None and report.elapsed is None:
             self._inbox.add_outputs(AttemptOutputs(key))  # the attempt never started
             return
-        # A short function result is part of the log.
-        has_outputs = request.spec.outputs and (request.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
-        if request.spec.project and report.files == 0:
-            has_outputs = report.has_changes or self._logs.early(key).exists()
-        has_log = len(report.tail) == report.output if report.output else report.no_output
-        if (
-            has_log
-            and not attempt.group
-            and not (has_outputs or request.spec.log or report.files or request.spec.verify or request.spec.checkpoints)
-        ):
+        if self._is_complete(attempt, report):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
                     self._logs.write(key, report.tail)
-                self._inbox.add_outputs(AttemptOutputs(key, note=_explain(request.spec, report, report.tail)))
+                hint = _explain(attempt.request.spec, report, report.tail)
+                self._inbox.add_outputs(AttemptOutputs(key, note=hint))
                 return
         self._active.add(key)
         attempt.fetch_task = self._context.spawn(self._fetch_and_clean_up(attempt, report))
+
+    def _is_complete(self, attempt: TrackedAttempt, report: AttemptReport) -> bool:
+        """Whether the report contains the whole log, and there is nothing else to fetch."""
+        spec = attempt.request.spec
+        if spec.project and report.files == 0:
+            has_outputs = report.has_changes or self._logs.early(attempt.key).exists()
+        elif spec.outputs == FUNCTION_OUTPUTS:
+            has_outputs = report.files is None  # a short function result is part of the log
+        else:
+            has_outputs = bool(spec.outputs)
+        if has_outputs or report.files or attempt.group or spec.log or spec.verify or spec.checkpoints:
+            return False
+        if report.output:  # the number of bytes printed
+            return len(report.tail) == report.output
+        return report.no_output
 
     def abandon(self, key: AttemptKey) -> None:
         """Stop retrying the fetch of an attempt."""
@@ -164,232 +226,329 @@ class FetchStep:
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
 
     async def _fetch_with_retries(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
-        key = attempt.key
-        spec = attempt.request.spec
-        failures = 0
-        delay = RETRY_DELAY
-        reason = ""
-        note = ""
-        counted = 0
-        fetched: Sequence[str] | None = None
-        guard: ReplacementGuard | None = None
-        while key in self._active:
+        """Try to fetch until the result is in the inbox, or the attempt is abandoned."""
+        progress = _FetchProgress(write_delay=RETRY_DELAY)
+        while attempt.key in self._active:
             try:
-                into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
-                log = self._logs.prepare(key)
-                early = self._logs.early(key)
-                guard = guard or ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
-                async with self._slots:
-                    if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
-                        raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
-                    if fetched is None:
-                        async with lock_delivery(self._logs, key) if early.exists() else contextlib.nullcontext():
-                            fetched, counted, note = await self._fetch(attempt, report, into, log, guard)
-                        if early.exists() and fetched:
-                            await asyncio.to_thread(remove_database_copies, into, key, fetched)
-                    missing = (
-                        []
-                        if reason
-                        or not spec.outputs
-                        or (spec.project and (spec.outputs == PROJECT_OUTPUTS or not report.files))
-                        else await asyncio.to_thread(find_unmatched, spec.outputs, fetched)
-                    )
-                    remaining = await self._list_remaining(attempt, report, fetched, counted, bool(missing or reason))
-                    if spec.verify and is_success(report.exit, report.cause) and not (missing or reason):
-                        names, fetched = fetched, None  # after an error, some files may have moved
-                        self._finish(await self._verify(attempt, names, remaining))
-                        return
+                delivery = await self._try_to_fetch(attempt, report, progress)
             except SshError as error:
-                if self._is_available and await self._is_available():  # only the node is unreachable
-                    await self._context.show_note([key], f"cannot fetch the outputs yet: {error}")
-                    if attempt.cancel_sent_at is not None:
-                        self._finish(
-                            AttemptOutputs(key, "", False, str(error), UnfetchedFiles(files=report.files or 0))
-                        )
-                elif report.cause is Cause.EVICTED and (failures := failures + 1) >= MAX_FAILURES:
-                    # The node is probably shutting down, and the job should continue elsewhere.
-                    self._finish(AttemptOutputs(key, "", False, str(error), UnfetchedFiles(files=report.files or 0)))
-                await asyncio.sleep(RETRY_DELAY)  # until the node responds or is considered lost
+                await self._handle_unreachable_node(attempt, report, progress, error)
             except (StateError, OutputError) as error:
-                if not self._unwritable:
-                    self._context.on_warning(None, f"cannot write job outputs, leaving them on their nodes: {error}")
-                self._unwritable.add(key)
-                for _ in range(max(1, round(delay / RETRY_DELAY))):
-                    await asyncio.sleep(RETRY_DELAY)
-                    if attempt.cancel_sent_at is not None:  # a cancelled job does not wait for its outputs
-                        self._unwritable.discard(key)
-                        fetched, reason = (), str(error)
-                        break
-                delay = min(2 * delay, MAX_RETRY_DELAY)
+                await self._handle_write_error(attempt, progress, error)
             except GridtuiError as error:
-                if self._is_available and not await self._is_available():
-                    continue
-                failures += 1
-                if failures < MAX_FAILURES:
-                    await asyncio.sleep(RETRY_DELAY)
-                elif failures == MAX_FAILURES:
-                    fetched, reason = (), str(error)  # the files stay on the node
-                else:  # listing them failed too
-                    self._finish(AttemptOutputs(key, "", False, reason, UnfetchedFiles(files=report.files or 0)))
+                await self._handle_other_error(attempt, report, progress, error)
             else:
-                final = bool(missing) and report.exit == 0 and report.cause in (None, Cause.EXIT)
-                if final:
-                    reason = _describe_missing(missing, remaining, attempt)  # a failed job has a better reason
-                hint = _explain(spec, report, self._logs.read_tail(key) if report.exit else b"")
-                problem = await asyncio.to_thread(self._logs.copy, key, spec)
-                notes = filter(
-                    None, (guard.describe(spec.project), hint, reason or note, _describe_kept(attempt), problem)
-                )
-                if spec.checkpoints and is_success(report.exit, report.cause) and not reason:
-                    await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
-                self._finish(
-                    AttemptOutputs(key, str(into) if fetched else "", not reason, "; ".join(notes), remaining, final)
-                )
+                if delivery is None:
+                    return
+                self._finish(await self._conclude(attempt, report, progress, delivery))
 
-    async def _fetch(
-        self, attempt: TrackedAttempt, report: AttemptReport, into: Path, log: Path, guard: ReplacementGuard
-    ) -> tuple[Sequence[str], int, str]:
-        """Return the fetched names, how many of them count towards `report.files`, and a note on files with other names.
+    async def _try_to_fetch(
+        self, attempt: TrackedAttempt, report: AttemptReport, progress: _FetchProgress
+    ) -> _Delivery | None:
+        """Fetch the files unless an earlier try has, and find out what is missing or remains on the node.
 
-        Array elements that share a directory never overwrite each other's files.
+        Returns None for a result that went to verification, which finishes the fetch.
         """
         key = attempt.key
         spec = attempt.request.spec
-        has_succeeded = is_success(report.exit, report.cause)
+        into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
+        log = self._logs.prepare(key)
+        early = self._logs.early(key)
+        if progress.guard is None:
+            progress.guard = ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
+
+        async with self._slots:
+            if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
+                raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
+            if progress.needs_transfer:
+                lock = lock_delivery(self._logs, key) if early.exists() else contextlib.nullcontext()
+                async with lock:
+                    progress.files = await self._fetch(attempt, report, into, log, progress.guard)
+                    progress.needs_transfer = False
+                if early.exists() and progress.files.names:
+                    await asyncio.to_thread(remove_database_copies, into, key, progress.files.names)
+
+            files = progress.files
+            unmatched: Sequence[str] = ()
+            if not progress.problem and _must_match_patterns(spec, report):
+                unmatched = await asyncio.to_thread(find_unmatched, spec.outputs, files.names)
+            is_incomplete = bool(unmatched or progress.problem)
+            remaining = await self._list_remaining(attempt, report, files, wanted=is_incomplete)
+            if spec.verify and is_success(report.exit, report.cause) and not is_incomplete:
+                progress.needs_transfer = True  # if this fails, some files may have moved
+                self._finish(await self._verify(attempt, files.names, remaining))
+                return None
+        return _Delivery(into, progress.guard, unmatched, remaining)
+
+    async def _conclude(
+        self, attempt: TrackedAttempt, report: AttemptReport, progress: _FetchProgress, delivery: _Delivery
+    ) -> AttemptOutputs:
+        """Copy the log to its destination, delete checkpoints that are no longer needed, and return the result."""
+        key = attempt.key
+        spec = attempt.request.spec
+        problem = progress.problem
+        # Missing outputs only count for a job that has ended well. A failed job has a better reason.
+        lacks_outputs = bool(delivery.unmatched) and report.exit == 0 and report.cause in (None, Cause.EXIT)
+        if lacks_outputs:
+            problem = _describe_missing(delivery.unmatched, delivery.remaining, attempt)
+
+        log_tail = self._logs.read_tail(key) if report.exit else b""
+        hint = _explain(spec, report, log_tail)
+        log_problem = await asyncio.to_thread(self._logs.copy, key, spec)
+        notes = [
+            delivery.guard.describe(spec.project),
+            hint,
+            problem or _join_notes(progress.files.notes),
+            _describe_kept(attempt),
+            log_problem,
+        ]
+        if spec.checkpoints and is_success(report.exit, report.cause) and not problem:
+            await asyncio.to_thread(CheckpointStore(self._logs.checkpoints(key)).remove)
+        return AttemptOutputs(
+            key,
+            directory=str(delivery.into) if progress.files.names else "",
+            ok=not problem,
+            note=_join_notes(notes),
+            remaining=delivery.remaining,
+            final=lacks_outputs,
+        )
+
+    async def _handle_unreachable_node(
+        self, attempt: TrackedAttempt, report: AttemptReport, progress: _FetchProgress, error: SshError
+    ) -> None:
+        """Pause before the next try. The tries go on until the node responds or counts as lost, with two exceptions."""
+        if self._is_available and await self._is_available():  # the scheduler answers; only the node is unreachable
+            await self._context.show_note([attempt.key], f"cannot fetch the outputs yet: {error}")
+            if attempt.cancel_sent_at is not None:  # a cancelled job does not wait for its outputs
+                self._finish_without_files(attempt, report, str(error))
+        elif report.cause is Cause.EVICTED:
+            # The node is probably shutting down, and the job should continue elsewhere.
+            progress.failures += 1
+            if progress.failures >= MAX_FAILURES:
+                self._finish_without_files(attempt, report, str(error))
+        await asyncio.sleep(RETRY_DELAY)
+
+    async def _handle_write_error(self, attempt: TrackedAttempt, progress: _FetchProgress, error: GridtuiError) -> None:
+        """Warn that outputs cannot be written here, and pause for twice as long as the last time."""
+        if not self._unwritable:
+            self._context.on_warning(None, f"cannot write job outputs, leaving them on their nodes: {error}")
+        self._unwritable.add(attempt.key)
+        short_pauses = max(1, round(progress.write_delay / RETRY_DELAY))
+        for _ in range(short_pauses):
+            await asyncio.sleep(RETRY_DELAY)
+            if attempt.cancel_sent_at is not None:  # a cancelled job does not wait for its outputs
+                self._unwritable.discard(attempt.key)
+                progress.give_up_files(str(error))
+                break
+        progress.write_delay = min(2 * progress.write_delay, MAX_RETRY_DELAY)
+
+    async def _handle_other_error(
+        self, attempt: TrackedAttempt, report: AttemptReport, progress: _FetchProgress, error: GridtuiError
+    ) -> None:
+        """Count a failed try, and give up the files after too many. An outage of the scheduler does not count."""
+        if self._is_available and not await self._is_available():
+            return
+        progress.failures += 1
+        if progress.failures < MAX_FAILURES:
+            await asyncio.sleep(RETRY_DELAY)
+        elif progress.failures == MAX_FAILURES:
+            progress.give_up_files(str(error))
+        else:  # listing them has failed too
+            self._finish_without_files(attempt, report, progress.problem)
+
+    async def _fetch(
+        self, attempt: TrackedAttempt, report: AttemptReport, into: Path, log: Path, guard: ReplacementGuard
+    ) -> _FetchedFiles:
+        """Fetch the log and the outputs of all ranks, and put the outputs in the directory `into`."""
+        key = attempt.key
+        spec = attempt.request.spec
         if spec.checkpoints:
             await self._stop_checkpoints(key)
-            if not has_succeeded:
+            if not is_success(report.exit, report.cause):
                 await self._engine.fetch_checkpoint(attempt.node, key)
-        target = results.incoming_directory(into, key) if (spec.project or spec.into) and not spec.verify else into
-        is_gone = bool(spec.project) and not spec.into and not await asyncio.to_thread(os.path.isdir, spec.project)
-        fetched, changes = await self._fetch_files(attempt, report, target, log, guard)
-        counted = (
-            await asyncio.to_thread(results.count_outputs, fetched, spec, target, report.files or 0) if fetched else 0
-        )
-        emptied = []
+
+        # If `into` is a directory of the user, the files first arrive in a separate one.
+        is_users_directory = (spec.project or spec.into) and not spec.verify
+        target = results.incoming_directory(into, key) if is_users_directory else into
+        goes_into_project = bool(spec.project) and not spec.into
+        is_project_gone = goes_into_project and not await asyncio.to_thread(os.path.isdir, spec.project)
+
+        names, changes = await self._fetch_files(attempt, report, target, log, guard)
+        files = _FetchedFiles(names)
+        if names:
+            files.counted = await asyncio.to_thread(results.count_outputs, names, spec, target, report.files or 0)
+        emptied_ranks = []
         for rank in attempt.ranks[1:]:
-            fetched, is_all = await self._add_rank(rank, target, fetched, guard)
-            emptied += [rank] * is_all
-        notes = [_describe_incomplete(fetched)]
-        notes += describe_unfetched(changes, attempt.node) if changes else ()
-        if is_gone and fetched:
-            notes.append(f"the folder was moved or deleted, so these and all later results are in a new {spec.project}")
-        if guard.invented:
-            notes.append(f"ranks wrote different files of one name: see {format_names(sorted(guard.invented))}")
-        if spec.project and not spec.into:
-            checkpoint = None if has_succeeded else CheckpointStore(self._logs.checkpoints(key)).find_newest()
-            merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
-            if fetched or checkpoint or changes:
-                async with self._merge_lock:
-                    await asyncio.to_thread(merge.run, fetched, checkpoint, spec, changes)
-            notes += merge.notes
-            fetched, counted = [*fetched, *merge.links], counted + len(merge.links)
-            if merge.withheld:
-                fetched = [name for name in fetched if name not in merge.withheld]
-                emptied = []
-                counted -= sum(not name.endswith("/") for name in merge.withheld)
-        elif target != into and fetched:
-            move = partial(results.move_into_place, into, key, fetched, spec.outputs, _check_conflicts(attempt), guard)
-            async with self._merge_lock:
-                notes.append((await asyncio.to_thread(move)).note)
-            if any(name.startswith(f"{PARENT}/") for name in fetched):
-                notes.append(f"the files written to ../ are in {into / PARENT}/")
+            files.names, is_emptied = await self._add_rank(rank, target, files.names, guard)
+            if is_emptied:
+                emptied_ranks.append(rank)
+        files.notes = _list_transfer_notes(attempt, files.names, changes, guard, is_project_gone)
+
+        if goes_into_project:
+            has_merged_all = await self._merge_into_project(attempt, report, files, changes, into, guard)
+            if not has_merged_all:
+                emptied_ranks = []  # they may have the only copy of a file
+        elif target != into and files.names:
+            await self._move_into_place(attempt, files, into, guard)
+
         if spec.checkpoints and report.is_continued and isinstance(self._engine.unguarded, SshEngine):
             await self._engine.unguarded.record_resumed(key)
-        for rank in emptied:
+        for rank in emptied_ranks:
             rank.keeps_files = False
-        return fetched, counted, "; ".join(filter(None, notes))
+        return files
+
+    async def _merge_into_project(
+        self,
+        attempt: TrackedAttempt,
+        report: AttemptReport,
+        files: _FetchedFiles,
+        changes: Changes | None,
+        into: Path,
+        guard: ReplacementGuard,
+    ) -> bool:
+        """Merge the arrived files into the project, and update `files`. Returns False if some were withheld."""
+        key = attempt.key
+        checkpoint = None
+        if not is_success(report.exit, report.cause):
+            checkpoint = CheckpointStore(self._logs.checkpoints(key)).find_newest()
+        merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
+        if files.names or checkpoint or changes:
+            async with self._merge_lock:
+                await asyncio.to_thread(merge.run, files.names, checkpoint, attempt.request.spec, changes)
+
+        files.notes += merge.notes
+        files.names = [*files.names, *merge.links]
+        files.counted += len(merge.links)
+        if merge.withheld:
+            files.names = [name for name in files.names if name not in merge.withheld]
+            files.counted -= _count_files(merge.withheld)
+        return not merge.withheld
+
+    async def _move_into_place(
+        self, attempt: TrackedAttempt, files: _FetchedFiles, into: Path, guard: ReplacementGuard
+    ) -> None:
+        """Move the arrived files to the job's output directory, and add to `files.notes`.
+
+        Array elements that share a directory never overwrite each other's files.
+        """
+        patterns = attempt.request.spec.outputs
+        check = _choose_conflict_check(attempt)
+        async with self._merge_lock:
+            moved = await asyncio.to_thread(
+                results.move_into_place, into, attempt.key, files.names, patterns, check, guard
+            )
+        files.notes.append(moved.note)
+        if any(name.startswith(f"{PARENT}/") for name in files.names):
+            files.notes.append(f"the files written to ../ are in {into / PARENT}/")
 
     async def _fetch_files(
         self, attempt: TrackedAttempt, report: AttemptReport, target: Path, log: Path, guard: ReplacementGuard
     ) -> tuple[Sequence[str], Changes | None]:
+        """Fetch the log and outputs of the first rank.
+
+        Returns the names of the outputs, and what the job has changed in its workspace, or None if that is unknown.
+        """
         key = attempt.key
         spec = attempt.request.spec
         engine = self._engine.unguarded
         patterns = _extend_outputs(spec)
-        notes = await asyncio.to_thread(_read_notes, spec)
+        snapshot_notes = await asyncio.to_thread(_read_notes, spec)
         if not (report.has_changes and isinstance(engine, SshEngine)):
+            await asyncio.to_thread(_forget_optional, guard, snapshot_notes)
             is_unchanged = uses_workspace(spec) and report.files == 0
-            await asyncio.to_thread(_forget_optional, guard, notes)
-            fetched = await self._engine.fetch(
-                attempt.node, key, () if is_unchanged else patterns, target, log, spec.output_limit
-            )
-            return fetched, Changes() if is_unchanged else None
+            if is_unchanged:
+                patterns = ()  # only the log
+            fetched = await self._engine.fetch(attempt.node, key, patterns, target, log, spec.output_limit)
+            changes = Changes() if is_unchanged else None
+            return fetched, changes
+
         (listing, fetched), _, _ = await asyncio.gather(
             engine.fetch_changes(attempt.node, key, patterns, target),
-            self._engine.fetch(attempt.node, key, (), target, log, spec.output_limit),
-            asyncio.to_thread(getattr, guard, "sent"),
+            self._engine.fetch(attempt.node, key, (), target, log, spec.output_limit),  # only the log
+            asyncio.to_thread(lambda: guard.sent),  # its first use reads the list of inputs from disk
         )
         changes = await asyncio.to_thread(Changes.parse, listing, spec, report.level)
-        scanned = notes.get("time", time.time_ns())
-        await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned)
+        scanned_at = snapshot_notes.get("time", time.time_ns())
+        await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned_at)
         for name in changes.absent:
             guard.sent.pop(name, None)
         if attempt.group:
-            await asyncio.to_thread(_forget_optional, guard, notes)
+            await asyncio.to_thread(_forget_optional, guard, snapshot_notes)
         return fetched, changes
 
     async def _add_rank(
         self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
     ) -> tuple[Sequence[str], bool]:
-        """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
+        """Fetch the outputs of a further rank, and add them to the `known` ones.
+
+        Returns the names of all outputs, and whether the rank has no other files left on its node.
+        """
         key = rank.key
         spec = rank.request.spec
-        count = rank.report.files
-        if count == 0 or rank.report.elapsed is None:
+        files_on_node = rank.report.files
+        has_run = rank.report.elapsed is not None
+        if files_on_node == 0 or not has_run:
             return known, True
+
         arrived = results.incoming_directory(into, key)
         rank.keeps_files = True
-        fetched = await self._engine.fetch(
-            rank.node, key, spec.outputs, arrived, self._logs.prepare(key), spec.output_limit
-        )
-        is_all = count is not None and count <= sum(not name.endswith("/") for name in fetched)
+        log = self._logs.prepare(key)
+        fetched = await self._engine.fetch(rank.node, key, spec.outputs, arrived, log, spec.output_limit)
+        is_emptied = files_on_node is not None and files_on_node <= _count_files(fetched)
         names = await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known)
-        guard.invented.update({*names} - {*known, *fetched})
-        return names, is_all
+        renamed = set(names).difference(known, fetched)  # because another rank has a different file of that name
+        guard.invented.update(renamed)
+        return names, is_emptied
 
     async def _verify(
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
     ) -> AttemptOutputs:
-        """Judge a result, and deliver it if it is accepted."""
+        """Compare a result with those of the job's other runs, and deliver it if it is accepted."""
         key = attempt.key
         spec = attempt.request.spec
         verification = await self.verify_step.verify(attempt)
         source = self._logs.unverified(key)
         if verification.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
-            return AttemptOutputs(key, str(source) if fetched else "", verification=verification)
+            directory = str(source) if fetched else ""
+            return AttemptOutputs(key, directory, verification=verification)
+
         into = self._logs.outputs(key, spec)
         notes = [verification.note]
         if fetched:
             guard = ReplacementGuard(into, key.id)
-            deliver = partial(
-                results.deliver, source, into, key, fetched, spec.outputs, _check_conflicts(attempt), guard
-            )
+            check = _choose_conflict_check(attempt)
             async with self._merge_lock:
-                notes += (await asyncio.to_thread(deliver)).note, guard.describe()
-        notes.append(await asyncio.to_thread(self._logs.copy, key, spec))
-        return AttemptOutputs(
-            key,
-            str(into) if fetched else "",
-            True,
-            "; ".join(filter(None, notes)),
-            remaining,
-            verification=verification,
-        )
+                moved = await asyncio.to_thread(results.deliver, source, into, key, fetched, spec.outputs, check, guard)
+                notes += [moved.note, guard.describe()]
+        log_problem = await asyncio.to_thread(self._logs.copy, key, spec)
+        notes.append(log_problem)
+        directory = str(into) if fetched else ""
+        return AttemptOutputs(key, directory, note=_join_notes(notes), remaining=remaining, verification=verification)
 
     async def _list_remaining(
-        self, attempt: TrackedAttempt, report: AttemptReport, fetched: Sequence[str], counted: int, wanted: bool
+        self, attempt: TrackedAttempt, report: AttemptReport, fetched: _FetchedFiles, wanted: bool
     ) -> UnfetchedFiles | None:
-        """Return the files that remain on the node. Asks only if some may remain, or if they are `wanted` for a message."""
-        if not (wanted if report.files is None else report.files > counted):
+        """Return the files that remain on the node, or None if it is not worth asking.
+
+        The node is asked if it has reported more files than were fetched. If it has reported no number, it is asked
+        only if the files are `wanted` for a message.
+        """
+        should_ask = wanted if report.files is None else report.files > fetched.counted
+        if not should_ask:
             return None
         try:
-            files = await self._engine.files(attempt.node, attempt.key)
+            on_node = await self._engine.files(attempt.node, attempt.key)
         except EngineError:
-            files = UnfetchedFiles(files=report.files or 0)
-        return results.subtract_fetched(files, fetched, counted)
+            on_node = UnfetchedFiles(files=report.files or 0)
+        return results.subtract_fetched(on_node, fetched.names, fetched.counted)
+
+    def _finish_without_files(self, attempt: TrackedAttempt, report: AttemptReport, problem: str) -> None:
+        """End a fetch as failed. All files stay on the node."""
+        remaining = UnfetchedFiles(files=report.files or 0)
+        self._finish(AttemptOutputs(attempt.key, ok=False, note=problem, remaining=remaining))
 
     def _finish(self, outputs: AttemptOutputs) -> None:
+        """End a fetch and put its result in the inbox, unless the attempt has been abandoned."""
         if outputs.key in self._active:
             if self._unwritable == {outputs.key}:
                 self._context.on_warning(None, "job outputs can be written again")
@@ -397,57 +556,129 @@ class FetchStep:
             self._inbox.add_outputs(outputs)
 
 
+def _join_notes(notes: Iterable[str]) -> str:
+    return "; ".join(note for note in notes if note)
+
+
+def _count_files(names: Iterable[str]) -> int:
+    """Count the names that are not directories."""
+    return sum(not name.endswith("/") for name in names)
+
+
+def _must_match_patterns(spec: Spec, report: AttemptReport) -> bool:
+    """Whether each output pattern has to match a file.
+
+    That is not so for a project that has the default patterns, or whose job has reported no files.
+    """
+    if not spec.outputs:
+        return False
+    if spec.project:
+        return spec.outputs != PROJECT_OUTPUTS and bool(report.files)
+    return True
+
+
+def _list_transfer_notes(
+    attempt: TrackedAttempt,
+    fetched: Sequence[str],
+    changes: Changes | None,
+    guard: ReplacementGuard,
+    is_project_gone: bool,
+) -> list[str]:
+    """Return remarks for the user about files that are incomplete, were not fetched, or are in unexpected places."""
+    notes = [_describe_incomplete(fetched)]
+    if changes:
+        notes += describe_unfetched(changes, attempt.node)
+    if is_project_gone and fetched:
+        project = attempt.request.spec.project
+        notes.append(f"the folder was moved or deleted, so these and all later results are in a new {project}")
+    if guard.invented:
+        renamed = format_names(sorted(guard.invented))
+        notes.append(f"ranks wrote different files of one name: see {renamed}")
+    return notes
+
+
 def _read_notes(spec: Spec) -> Mapping[str, Any]:
+    """Return what the snapshot of a job's workspace records besides files. It is empty if there is none to read."""
     with contextlib.suppress(InputError):
-        return snapshots.read_notes(spec.snapshot) if uses_workspace(spec) and spec.snapshot else {}
+        if uses_workspace(spec) and spec.snapshot:
+            return snapshots.read_notes(spec.snapshot)
     return {}
 
 
-def _forget_optional(guard: ReplacementGuard, notes: Mapping[str, Any]) -> None:
-    """It is unknown whether the job has got the large products, so it must not overwrite them."""
-    prefixes = tuple(f"{name}/" for name in notes.get("optional", ()))
-    if prefixes:
-        for name in [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]:
-            del guard.sent[name]
+def _forget_optional(guard: ReplacementGuard, snapshot_notes: Mapping[str, Any]) -> None:
+    """Make the guard treat the project's optional files, which are large build products, as not sent.
+
+    It is unknown whether the job has got them, so its outputs must not overwrite them.
+    """
+    prefixes = tuple(f"{name}/" for name in snapshot_notes.get("optional", ()))
+    if not prefixes:
+        return
+    optional = [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]
+    for name in optional:
+        del guard.sent[name]
 
 
 def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
+    """Return a hint on why a job has failed or was slowed down, or "". `tail` is the end of its log."""
     has_failed = report.exit and report.cause is Cause.EXIT
-    hint = suggest_command(spec, tail) or explain_failure(spec, report.level, tail) if has_failed else ""
-    return hint or explain_throttling(spec, report)
+    if has_failed:
+        hint = suggest_command(spec, tail) or explain_failure(spec, report.level, tail)
+        if hint:
+            return hint
+    return explain_throttling(spec, report)
 
 
 def _describe_kept(attempt: TrackedAttempt) -> str:
+    """Return a note on the ranks that keep files on their nodes, or "" if none does."""
     nodes = ", ".join(rank.node for rank in attempt.ranks if rank.keeps_files)
-    return (
-        nodes and f"files that were not fetched stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.key}-RANK"
-    )
+    if not nodes:
+        return ""
+    return f"files that were not fetched stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.key}-RANK"
 
 
 def _extend_outputs(spec: Spec) -> Sequence[str]:
-    """Add patterns for the checkpoint files that the node has renamed, and for the journals of SQLite databases."""
-    closed = [text for text in spec.outputs if not text.endswith("*")]
-    marked = [f"{text}{INCOMPLETE_SUFFIX}*" for text in closed if spec.checkpoints]
-    files = [text for text in closed if Path(text).suffix and (spec.project or spec.into)]
-    return (*spec.outputs, *marked, *(text + end for text in files for end in ("-wal", "-journal")))[:MAX_PATTERNS]
+    """Return the job's output patterns, and further ones for files that belong to those outputs.
+
+    These are checkpoint files that the node has renamed as incomplete, and the journals of SQLite databases.
+    """
+    patterns = list(spec.outputs)
+    with_fixed_end = [pattern for pattern in spec.outputs if not pattern.endswith("*")]
+    if spec.checkpoints:
+        patterns += [f"{pattern}{INCOMPLETE_SUFFIX}*" for pattern in with_fixed_end]
+    if spec.project or spec.into:
+        for pattern in with_fixed_end:
+            if Path(pattern).suffix:
+                patterns += [f"{pattern}-wal", f"{pattern}-journal"]
+    return tuple(patterns[:MAX_PATTERNS])
 
 
 def _describe_incomplete(fetched: Sequence[str]) -> str:
+    """Return a note on the files that the node has marked as incomplete, or "" if there are none."""
     names = format_names([name.removesuffix(INCOMPLETE_SUFFIX) for name in fetched if name.endswith(INCOMPLETE_SUFFIX)])
-    return names and f"{names} may be cut short: delivered with the suffix {INCOMPLETE_SUFFIX}, and not used to resume"
+    if not names:
+        return ""
+    return f"{names} may be cut short: delivered with the suffix {INCOMPLETE_SUFFIX}, and not used to resume"
 
 
-def _check_conflicts(attempt: TrackedAttempt) -> ConflictCheck:
-    """Names conflict only if all elements of an array use the same output directory."""
-    is_shared = attempt.key.id.index is not None and is_shared_path(attempt.request.spec.into)
-    return partial(_claim_names, attempt.key.id) if is_shared else lambda _: []
+def _choose_conflict_check(attempt: TrackedAttempt) -> ConflictCheck:
+    """Return the function that finds the outputs whose names other elements of the array have taken.
+
+    Names can only conflict if all elements use the same output directory.
+    """
+    is_array_element = attempt.key.id.index is not None
+    if is_array_element and is_shared_path(attempt.request.spec.into):
+        return partial(_claim_names, attempt.key.id)
+    return lambda _: []
 
 
 def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
-    """Claim output names, and return the files whose names other elements hold. Runs in a thread, so it opens the queue itself."""
+    """Claim the destinations of a job's outputs, and return the files whose destinations other elements hold.
+
+    `places` has the destination of each file. This runs in a thread, so it opens the queue itself.
+    """
     with Queue.open() as queue:
-        others = queue.results.claim_outputs(id, list(places.values()))
-    return [name for name, place in places.items() if place in others]
+        taken = queue.results.claim_outputs(id, list(places.values()))
+    return [name for name, place in places.items() if place in taken]
 
 
 def _describe_missing(patterns: Sequence[str], remaining: UnfetchedFiles | None, attempt: TrackedAttempt) -> str:
@@ -455,9 +686,11 @@ def _describe_missing(patterns: Sequence[str], remaining: UnfetchedFiles | None,
     created = remaining.names if remaining else ()
     absent = find_unmatched(patterns, created)
     if absent:
-        text = f"no file matches {clean(', '.join(absent), 150)}"
+        shown = clean(", ".join(absent), 150)
+        text = f"no file matches {shown}"
     else:
-        text = f"{clean(', '.join(patterns), 150)} matches only special files or links outside the job's directory"
+        shown = clean(", ".join(patterns), 150)
+        text = f"{shown} matches only special files or links outside the job's directory"
     if remaining is None:
         return text
     return f"{text}; the job left {results.format_files(remaining)} on {attempt.node}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from itertools import pairwise
@@ -43,105 +43,153 @@ async def validate_submissions(
     open_engines: Callable[[], EngineSet],
     on_warning: Callable[[str], None],
 ) -> list[Submission]:
-    """Return the submissions as they are to be stored. Raises UsageError or SelectionError."""
+    """Check submissions, and return them as they are to be stored. Raises UsageError or SelectionError."""
     router = EngineRouter(fleet)
-    submissions = [
-        other.for_engine(router.engine_for(other.spec), on_warning) if other.sbatch else other for other in submissions
-    ]
-    for where in dict.fromkeys(other.spec.where for other in submissions):  # thousands of jobs may share one selection
+    submissions = [_translate_sbatch(submission, router, on_warning) for submission in submissions]
+    selections = dict.fromkeys(submission.spec.where for submission in submissions)  # thousands of jobs may share one
+    for where in selections:
         if where.strip():
-            fleet.select(where)
-    if any(other.spec.notify for other in submissions):
+            fleet.select(where)  # raises if it is invalid
+    if any(submission.spec.notify for submission in submissions):
         from ...monitor.notify import Outbox
 
         Outbox(fleet.settings.notify).require_services()
+
     valid = []
-    owners = cache(partial(find_owners, fleet))
-    samples: dict[str, dict[object, Submission]] = {}
+    list_owners = cache(partial(find_owners, fleet))
+    # By scheduler: one example for each distinct set of requirements.
+    examples: dict[str, dict[object, Submission]] = {}
     for submission in submissions:
         engine = router.engine_for(submission.spec)
         spec = _validate(submission, fleet, engine)
-        features = features_of(engine)
-        if spec.engine_options and not features.takes_options:
-            raise UsageError(
-                f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine {engine} has no options",
-                hint="remove it, or choose another engine with --engine",
-            )
-        if spec.checkpoints and not features.saves_checkpoints:
-            raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
-        if spec.verify:
-            _check_verification(spec, spec.verify, engine, owners(spec.where))
-        if spec.has_ranks:
-            _check_ranks(spec, engine, fleet)
-            spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
-        needs_ssh = uses_workspace(spec) or spec.user or spec.secrets or spec.secret_files
-        if needs_ssh or spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
-            spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
-        valid.append(replace(submission, spec=spec))
+        spec = _fit_to_engine(spec, engine, fleet, list_owners)
+        checked = replace(submission, spec=spec)
+        valid.append(checked)
         if is_scheduler(engine):
-            samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])
-    for engine, distinct in samples.items():
+            examples.setdefault(engine, {}).setdefault(_describe_requirements(spec), checked)
+
+    for engine, by_requirements in examples.items():
         async with open_engines() as engines:
-            loaded = engines.get(engine)
-            try:
-                async with time_limit(ENGINE_TIMEOUT):
-                    for submission in distinct.values():
-                        rejection = await loaded.validate(_build_request(submission, engine, fleet))
-                        if rejection:
-                            raise rejection
-            except (SshError, EngineError, TimeoutError) as error:
-                on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
+            await _ask_scheduler(engines, engine, by_requirements.values(), fleet, on_warning)
     return valid
 
 
+def _translate_sbatch(submission: Submission, router: EngineRouter, on_warning: Callable[[str], None]) -> Submission:
+    """Adapt a submission with `#SBATCH` options to its engine. Any other is returned as it is."""
+    if not submission.sbatch:
+        return submission
+    return submission.for_engine(router.engine_for(submission.spec), on_warning)
+
+
+def _fit_to_engine(spec: Spec, engine: str, fleet: JobView, list_owners: Callable[[str], set[str]]) -> Spec:
+    """Raise UsageError if the engine lacks a feature that the job uses. Returns the specification to store."""
+    features = features_of(engine)
+    if spec.engine_options and not features.takes_options:
+        option = clean(min(spec.engine_options), 60)
+        raise UsageError(
+            f"invalid engine option {option}: the engine {engine} has no options",
+            hint="remove it, or choose another engine with --engine",
+        )
+    if spec.checkpoints and not features.saves_checkpoints:
+        raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
+    if spec.verify:
+        _check_verification(spec, spec.verify, engine, list_owners(spec.where))
+    if spec.has_ranks:
+        _check_ranks(spec, engine, fleet)
+        spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
+
+    needs_ssh = uses_workspace(spec) or spec.user or spec.secrets or spec.secret_files
+    depends_on_engine = needs_ssh or spec.engine_options or spec.verify or spec.has_ranks
+    # A dispatcher with other settings must not choose another engine, and so bypass a scheduler.
+    if depends_on_engine or engine in SCHEDULERS:
+        spec = replace(spec, engine=engine)
+    return spec
+
+
+async def _ask_scheduler(
+    engines: EngineSet, name: str, submissions: Iterable[Submission], fleet: JobView, on_warning: Callable[[str], None]
+) -> None:
+    """Raise the scheduler's error if it would reject a submission. If it does not answer, only warn."""
+    engine = engines.get(name)
+    try:
+        async with time_limit(ENGINE_TIMEOUT):
+            for submission in submissions:
+                rejection = await engine.validate(_build_request(submission, name, fleet))
+                if rejection:
+                    raise rejection
+    except (SshError, EngineError, TimeoutError) as error:
+        reason = str(error) or "timed out"
+        on_warning(f"cannot check the job with {name}, queuing it anyway: {reason}")
+
+
 def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
+    """Raise UsageError for an option that does not suit the engine or the other options, or for invalid `--data`."""
     for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
     for_one_node = {"--user": spec.user, "--tty": uses_terminal(spec)}
-    for option, value in (for_workspace | for_one_node | {"--secret": spec.secrets or spec.secret_files}).items():
-        if value and is_scheduler(engine):
+    for_ssh = {**for_workspace, **for_one_node, "--secret": spec.secrets or spec.secret_files}
+    for option, is_used in for_ssh.items():
+        if not is_used:
+            continue
+        if is_scheduler(engine):
             raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh")
-        if value and option in for_workspace and not uses_workspace(spec):
+        if option in for_workspace and not uses_workspace(spec):
             raise UsageError(f"cannot use {option} without a project", hint="use gridtui run in a project's folder")
-        if value and option in for_one_node and spec.has_ranks:
+        if option in for_one_node and spec.has_ranks:
             raise UsageError(f"cannot combine {option} with --nodes or --mpi")
+
+    may_be_created_later = submission.after or submission.follows  # by a job that this one waits for
     for path in spec.data:
-        if f"{os.path.realpath(spec.project)}/".startswith(os.path.join(os.path.realpath(path), "")):
+        project_prefix = os.path.realpath(spec.project) + "/"
+        data_prefix = os.path.join(os.path.realpath(path), "")  # ends with exactly one slash
+        if project_prefix.startswith(data_prefix):
             raise UsageError(f"invalid data {clean(path, 200)}: the job runs in it", hint="name a subfolder")
-        if not (os.path.exists(path) or submission.after or submission.follows):
+        if not os.path.exists(path) and not may_be_created_later:
             raise UsageError(f"the data {clean(path, 200)} does not exist")
 
 
 def _check_ranks(spec: Spec, engine: str, fleet: JobView) -> None:
+    """Raise UsageError if a job with `--nodes` or `--mpi` cannot run with this engine and these nodes."""
     option = "--nodes" if spec.nodes > 1 else "--mpi"
     if not features_of(engine).runs_ranks:
         raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh or --engine slurm")
-    if spec.verify or FUNCTION_OUTPUTS[0] in spec.outputs:
-        raise UsageError(f"cannot use {option} with {'--verify' if spec.verify else 'a function'}")
+    if spec.verify:
+        raise UsageError(f"cannot use {option} with --verify")
+    if _is_function(spec):
+        raise UsageError(f"cannot use {option} with a function")
     count = sum(accepts_engine(fleet.nodes[name], engine) for name in find_candidates(fleet, spec.where))
     if features_of(engine).uses_runner and count < spec.nodes:
-        raise UsageError(
-            f"cannot run on {spec.nodes} nodes: {'the selection' if spec.where else 'the inventory'} has {count}"
-        )
+        source = "the selection" if spec.where else "the inventory"
+        raise UsageError(f"cannot run on {spec.nodes} nodes: {source} has {count}")
+
+
+def _is_function(spec: Spec) -> bool:
+    """Whether the job calls a Python function. The output pattern for the function's result shows that."""
+    return FUNCTION_OUTPUTS[0] in spec.outputs
 
 
 def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set[str]) -> None:
+    """Raise UsageError if a job's results cannot be verified. `owners` are those of the selected nodes."""
     if not features_of(engine).can_verify:
         raise UsageError(
             f"cannot verify results with the engine {engine}: it chooses the nodes", hint="use --engine ssh"
         )
     if spec.project or spec.checkpoints:
         raise UsageError("cannot verify a project or a job with checkpoints", hint="use `job submit --input --output`")
-    if spec.late_inputs and FUNCTION_OUTPUTS[0] not in spec.outputs:
+    if spec.late_inputs and not _is_function(spec):
         raise UsageError("cannot verify results with late inputs: they may differ between runs")
     if len(owners) < rule.quorum:
+        noun = "owner" if len(owners) == 1 else "owners"
         raise UsageError(
-            f"cannot verify with {rule.quorum} results: the selected nodes have {len(owners)} owner{'' if len(owners) == 1 else 's'}",
+            f"cannot verify with {rule.quorum} results: the selected nodes have {len(owners)} {noun}",
             hint="select nodes with other values of the label `owner`; a node without it counts as an owner of its own",
         )
 
 
 def _describe_requirements(spec: Spec) -> object:
-    """Submissions with equal requirements share one check. An engine rejects other faults when it gets the job."""
+    """Return a key that is equal for jobs with the same requirements, so that they can share one check.
+
+    An engine rejects other faults when it gets the job.
+    """
     options = frozenset(spec.engine_options.items())
     return (
         spec.where,
@@ -157,19 +205,18 @@ def _describe_requirements(spec: Spec) -> object:
 
 
 def _build_request(submission: Submission, engine: str, fleet: JobView) -> StartRequest:
+    """Return a start request for the submission's first job, for a scheduler to check. Its key is made up."""
     spec = submission.spec
-    index = submission.array[0] if submission.array else 1 if submission.each else None
-    names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
-    allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
+    index = None
+    if submission.array:
+        index = submission.array[0]
+    elif submission.each:
+        index = 1
     key = AttemptKey("00000000", JobId(1, index), 1)
-    return StartRequest(
-        key,
-        spec,
-        submission.each[0] if submission.each else "",
-        level=spec.sandbox.least,
-        engine=engine,
-        allowed=allowed,
-    )
+    first_value = submission.each[0] if submission.each else ""
+    selected = find_candidates(fleet, spec.where) if spec.where.strip() else ()
+    allowed = tuple(name for name in selected if accepts_engine(fleet.nodes[name], engine))
+    return StartRequest(key, spec, first_value, level=spec.sandbox.least, engine=engine, allowed=allowed)
 
 
 def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
@@ -183,16 +230,18 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
     if spec.project:
         from ..files.projects import prepare_project
 
-        spec = prepare_project(
-            spec, bool(submission.array or submission.each), has_workspace=features_of(engine).has_workspaces
-        )
+        is_array = bool(submission.array or submission.each)
+        spec = prepare_project(spec, is_array, has_workspace=features_of(engine).has_workspaces)
     _check_options(submission, spec, engine)
+
     indices = submission.array or range(1, len(submission.each) + 1)
     if indices and "#SBATCH" in find_schedulers(spec.command):
         spec = replace(spec, env={**spec.env, **_describe_array(indices)})
+
     if spec.outputs or spec.into or spec.log or spec.checkpoints:
         from .. import staging
 
+        # Each of these raises UsageError for invalid text.
         staging.parse_patterns(spec.checkpoints)
         staging.parse_patterns(spec.outputs)
         staging.check_placeholders(spec.into)
@@ -215,12 +264,13 @@ def _check_output_conflict(submission: Submission) -> None:
     from ..staging.patterns import is_single_file
 
     into = submission.spec.into
-    if (
-        submission.count > 1
-        and is_shared_path(into)
-        and (file := next(filter(is_single_file, submission.spec.outputs), ""))
-    ):
+    if submission.count <= 1 or not is_shared_path(into):
+        return
+    first_file = next((pattern for pattern in submission.spec.outputs if is_single_file(pattern)), "")
+    if first_file:
+        name = clean(first_file, 100)
+        directory_per_job = quote(os.path.join(into, "{index}"))
         raise UsageError(
-            f"all {submission.count:,} jobs would write {clean(file, 100)} to {clean(into, 200)}",
-            hint=f"use one directory per job: --into {quote(os.path.join(into, '{index}'))}; or write {clean(file, 100)}/ if it is a directory",
+            f"all {submission.count:,} jobs would write {name} to {clean(into, 200)}",
+            hint=f"use one directory per job: --into {directory_per_job}; or write {name}/ if it is a directory",
         )

@@ -1,6 +1,10 @@
 """Compare the results of a job with `--verify`, and decide whether it needs another run.
 
-Outputs wait in the state directory. Only an accepted result moves to the job's `into`; a wrong one stays for inspection.
+Each run gives a *vote*: its node, that node's owner, and a hash of its result. A result is confirmed when a *quorum* of
+different owners has computed it.
+
+Outputs wait in the state directory. Only an accepted result moves to the job's `into`; a wrong one stays for
+inspection.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import shutil
 import signal
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from ...errors import OutputError, SelectionError, StateError
@@ -26,35 +31,41 @@ from .context import DispatchContext, TrackedAttempt
 from .routing import find_owners
 
 COMPARE_TIMEOUT = 600.0
-"""Seconds."""
-_NOT_RUNNABLE = (126, 127)
+"""Seconds that the user's compare command may take."""
+_NOT_EXECUTABLE = 126
+_NOT_FOUND = 127
+"""The exit statuses of a shell that cannot run a command."""
 
 
 def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> str:
     """Hash the names and contents of the outputs, or the log of a job without outputs. Blocks. Raises OSError."""
     digest = hashlib.sha256()
-    own_file = ""
+    function_result_file = ""
     if log.exists() and not spec.outputs:
         digest.update(_digest_file(log))
-    elif FUNCTION_OUTPUTS[0] in spec.outputs:
+    elif FUNCTION_OUTPUTS[0] in spec.outputs:  # a Python function, whose result is in the log if it is short
         from ..functions.results import read_inline, result_file
 
         digest.update(repr(read_inline(log)).encode())
-        own_file = result_file(key)
+        function_result_file = result_file(key)
+
     for parent, directories, files in sorted(os.walk(directory)):
-        for path in (Path(parent, name) for name in sorted(directories + files)):
+        for entry in sorted(directories + files):
+            path = Path(parent, entry)
             name = path.relative_to(directory).as_posix()
-            if name == own_file:
-                name = ""  # contains the attempt's number
-            content = (
-                b"l" + os.fsencode(path.readlink())
-                if path.is_symlink()
-                else b"d"
-                if path.is_dir()
-                else _digest_file(path)
-            )
-            digest.update(os.fsencode(name) + b"\0" + content + b"\0")
+            if name == function_result_file:
+                name = ""  # it contains the attempt's number, which differs between runs
+            digest.update(os.fsencode(name) + b"\0" + _digest_entry(path) + b"\0")
     return digest.hexdigest()
+
+
+def _digest_entry(path: Path) -> bytes:
+    """Return a letter for the kind of entry (link, directory or file), followed by its target or content hash."""
+    if path.is_symlink():
+        return b"l" + os.fsencode(path.readlink())
+    if path.is_dir():
+        return b"d"
+    return _digest_file(path)
 
 
 def _digest_file(path: Path) -> bytes:
@@ -63,32 +74,43 @@ def _digest_file(path: Path) -> bytes:
 
 
 def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_owners: bool) -> VerificationResult:
-    """Decide on a job after its latest result. Each owner counts once per result."""
+    """Decide on a job after its latest `vote`. Each owner counts once per result.
+
+    `more_owners` says whether the selected nodes have owners who have not voted yet.
+    """
     votes = [*earlier, vote]
-    owners = {vote.result: {other.owner for other in votes if other.result == vote.result} for vote in votes}
-    if len(owners[vote.result]) >= rule.quorum:
-        wrong = tuple(other for other in votes if other.result != vote.result)
-        note = f"wrong result from {', '.join(vote.node for vote in wrong)}" if wrong else ""
-        return VerificationResult(
-            vote, ResultVerdict.CONFIRMED, note, wrong, tuple(vote.attempt for vote in earlier if vote not in wrong)
-        )
-    best = max(map(len, owners.values()))
-    runs = len({vote.owner for vote in votes})
-    nodes = ", ".join(vote.node for vote in votes)
-    if more_owners and best + rule.limit - runs >= rule.quorum:
-        return VerificationResult(vote, ResultVerdict.PENDING, f"{best} of {rule.quorum} results agree; ran on {nodes}")
-    return VerificationResult(
-        vote, ResultVerdict.UNDECIDED, f"no agreement: {best} of {rule.quorum} results agree; ran on {nodes}"
-    )
+    owners_by_result: dict[str, set[str]] = {}
+    for cast in votes:
+        owners_by_result.setdefault(cast.result, set()).add(cast.owner)
+
+    if len(owners_by_result[vote.result]) >= rule.quorum:
+        wrong = tuple(other for other in earlier if other.result != vote.result)
+        copies = tuple(other.attempt for other in earlier if other.result == vote.result)
+        wrong_nodes = ", ".join(other.node for other in wrong)
+        note = f"wrong result from {wrong_nodes}" if wrong else ""
+        return VerificationResult(vote, ResultVerdict.CONFIRMED, note, wrong, copies)
+
+    most_agreeing = max(len(owners) for owners in owners_by_result.values())
+    runs_left = rule.limit - len({cast.owner for cast in votes})
+    nodes = ", ".join(cast.node for cast in votes)
+    summary = f"{most_agreeing} of {rule.quorum} results agree; ran on {nodes}"
+    if more_owners and most_agreeing + runs_left >= rule.quorum:
+        return VerificationResult(vote, ResultVerdict.PENDING, summary)
+    return VerificationResult(vote, ResultVerdict.UNDECIDED, f"no agreement: {summary}")
 
 
 class VerifyStep:
+    """Judges each fetched result of a job with `--verify`."""
+
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
         self._context = context
         self._logs = logs
         self._reported: set[tuple[str, bool]] = set()
-        self._owners: tuple[object, dict[str, set[str]]] = None, {}
-        """The inventory's nodes, and their owners by selection."""
+        """The nodes whose wrong results were reported, each with whether it was in quarantine then."""
+        self._owners: dict[str, set[str]] = {}
+        """The owners of the nodes, by selection."""
+        self._owners_inventory: object = None
+        """The nodes from which `_owners` was computed."""
 
     async def verify(self, attempt: TrackedAttempt) -> VerificationResult:
         """Compare a successful attempt's fetched result with the earlier ones. Raises OutputError."""
@@ -101,46 +123,61 @@ class VerifyStep:
         except OSError as error:
             raise OutputError(f"cannot read {error.filename}: {error.strerror}") from error
         node = context.fleet.nodes.get(attempt.node)
-        vote = Vote(key.attempt, attempt.node, node.owner if node else f"({attempt.node})", result)
-        earlier, reliable = await context.retry_locked(lambda: context.queue.results.votes(key, attempt.node))
-        # Decided only now, so that a node cannot tell which of its results will be checked.
-        if reliable and not earlier and random.SystemRandom().random() >= spec.verify.sample:
+        owner = node.owner if node else f"({attempt.node})"
+        vote = Vote(key.attempt, attempt.node, owner, result)
+
+        earlier, is_node_reliable = await context.retry_locked(lambda: context.queue.results.votes(key, attempt.node))
+        # Only a sample of a reliable node's results is checked. It is drawn now, so that the node cannot tell which.
+        if is_node_reliable and not earlier and random.SystemRandom().random() >= spec.verify.sample:
             return VerificationResult(vote, ResultVerdict.UNCHECKED, "")
+
         error_text = ""
-        if spec.verify.compare and all(vote.result != result for vote in earlier):
-            for other in {vote.result: vote for vote in reversed(earlier)}.values():
+        if spec.verify.compare and all(other.result != result for other in earlier):
+            # No hash is equal, but the user's command may accept an earlier result as the same.
+            first_vote_by_result = {other.result: other for other in reversed(earlier)}
+            for other in first_vote_by_result.values():
                 status, error_text = await self._compare(spec, replace(key, attempt=other.attempt), key)
-                if status in _NOT_RUNNABLE:
-                    return VerificationResult(
-                        vote, ResultVerdict.UNDECIDED, f"cannot run the compare command: {error_text}"
-                    )
-                if not status:
+                if status in (_NOT_EXECUTABLE, _NOT_FOUND):
+                    note = f"cannot run the compare command: {error_text}"
+                    return VerificationResult(vote, ResultVerdict.UNDECIDED, note)
+                if status == 0:
                     vote = vote._replace(result=other.result)
                     break
-        more_owners = self._find_owners(context.fleet, spec.where) - {other.owner for other in (*earlier, vote)}
+
+        voters = {other.owner for other in (*earlier, vote)}
+        more_owners = self._find_owners(context.fleet, spec.where) - voters
         verification = count_votes(spec.verify, earlier, vote, bool(more_owners))
         if verification.verdict is ResultVerdict.UNDECIDED and error_text:
             return replace(verification, note=f"{verification.note}; compare: {error_text}")
         return verification
 
     def _find_owners(self, fleet: JobView, where: str) -> set[str]:
-        if self._owners[0] is not fleet.nodes:
-            self._owners = fleet.nodes, {}
-        known = self._owners[1]
-        if where not in known:
-            known[where] = {"unknown"}  # the inventory has changed since submission, so the job waits
-            with contextlib.suppress(SelectionError):
-                known[where] = find_owners(fleet, where)
-        return known[where]
+        """Return the owners of the selected nodes. They are cached until the inventory is reloaded."""
+        if self._owners_inventory is not fleet.nodes:
+            self._owners_inventory = fleet.nodes
+            self._owners = {}
+        if where not in self._owners:
+            try:
+                self._owners[where] = find_owners(fleet, where)
+            except SelectionError:
+                # The inventory has changed since submission. An owner who has not voted makes the job wait.
+                self._owners[where] = {"unknown"}
+        return self._owners[where]
 
     async def _compare(self, spec: Spec, *keys: AttemptKey) -> tuple[int, str]:
-        """Run the compare command, and return its exit status and last error line. A crash counts as a difference."""
+        """Run the user's compare command on the results of these attempts.
+
+        Returns its exit status, which is 0 for equal results, and the last line of its errors. A crash or a timeout
+        counts as a difference.
+        """
         assert spec.verify
         paths = [self._logs.unverified(key) if spec.outputs else self._logs.log(key) for key in keys]
+        command = ["/bin/sh", "-c", f'{spec.verify.compare} "$@"', "compare"]  # the last word becomes $0
         try:
+            arguments = [path if path.exists() else os.devnull for path in paths]
             process = await asyncio.create_subprocess_exec(
-                *("/bin/sh", "-c", f'{spec.verify.compare} "$@"', "compare"),
-                *(path if path.exists() else os.devnull for path in paths),
+                *command,
+                *arguments,
                 cwd=spec.verify.directory or None,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.DEVNULL,
@@ -148,10 +185,12 @@ class VerifyStep:
                 start_new_session=True,
             )
         except OSError as error:
-            return _NOT_RUNNABLE[0], f"{error.filename}: {error.strerror}"
+            return _NOT_EXECUTABLE, f"{error.filename}: {error.strerror}"
+
         try:
             _, errors = await asyncio.wait_for(process.communicate(), COMPARE_TIMEOUT)
-            return await process.wait(), clean(errors.strip().rpartition(b"\n")[2], 200)
+            _, _, last_line = errors.strip().rpartition(b"\n")
+            return await process.wait(), clean(last_line, 200)
         except TimeoutError:
             return 1, f"timed out after {COMPARE_TIMEOUT:g} s"
         finally:
@@ -161,18 +200,22 @@ class VerifyStep:
                 await process.wait()
 
     def conclude(self, key: AttemptKey, verification: VerificationResult) -> None:
-        """After a ballot is stored: delete the copies of an accepted result, and report nodes with wrong ones."""
-        for number in verification.copies:
-            path = self._logs.unverified(replace(key, attempt=number))
-            asyncio.get_running_loop().run_in_executor(None, shutil.rmtree, path, True)
+        """Delete the copies of an accepted result, and report nodes with wrong ones, once the vote is stored."""
+        for attempt_number in verification.copies:
+            path = self._logs.unverified(replace(key, attempt=attempt_number))
+            asyncio.get_running_loop().run_in_executor(None, partial(shutil.rmtree, path, ignore_errors=True))
         for node in {vote.node for vote in verification.wrong}:
             with contextlib.suppress(StateError):
-                state = self._context.queue.node_restrictions().get(node)
-                if state and (node, state.distrusted) not in self._reported:
-                    self._reported.add((node, state.distrusted))
-                    effect = (
-                        f"in quarantine until `gridtui job undrain {node}`"
-                        if state.distrusted
-                        else "it now gets one job at a time"
-                    )
-                    self._context.on_warning(node, f"{state.why}; {effect}")
+                self._report_wrong_result(node)
+
+    def _report_wrong_result(self, node: str) -> None:
+        """Warn how a node is restricted after a wrong result, once for each kind of restriction. Raises StateError."""
+        restriction = self._context.queue.node_restrictions().get(node)
+        if not restriction or (node, restriction.distrusted) in self._reported:
+            return
+        self._reported.add((node, restriction.distrusted))
+        if restriction.distrusted:
+            effect = f"in quarantine until `gridtui job undrain {node}`"
+        else:
+            effect = "it now gets one job at a time"
+        self._context.on_warning(node, f"{restriction.why}; {effect}")

@@ -261,7 +261,8 @@ async def test_conflicting_outputs_are_rejected(here: Jobs) -> None:
     with pytest.raises(UsageError) as caught:
         await here.submit(spec, array=[1, 2])
     assert str(caught.value) == (
-        "all 2 jobs would write a.txt to /r; use one directory per job: --into '/r/{index}'; or write a.txt/ if it is a directory"
+        "all 2 jobs would write a.txt to /r; use one directory per job: --into '/r/{index}';"
+        " or write a.txt/ if it is a directory"
     )
     await here.submit(spec, array=[1])
     await here.submit(replace(spec, into="/r/{id}"), array=[1, 2])

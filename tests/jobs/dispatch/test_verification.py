@@ -175,10 +175,14 @@ def test_no_owner_runs_a_job_twice_and_the_explanation_agrees(seed):
 @pytest.mark.invariant
 @pytest.mark.parametrize("version", [4, 5, 6])
 def test_earlier_versions_are_migrated_and_cannot_skip_verification(tmp_path, version):
-    insert = "INSERT INTO attempt (number, element, attempt, node, cpus, level, placed, ended, exit, engine) VALUES (?, -1, 1, 'a', 1, 0, 0, 1, 0, 'ssh')"
+    insert = (
+        "INSERT INTO attempt (number, element, attempt, node, cpus, level, placed, ended, exit, engine)"
+        " VALUES (?, -1, 1, 'a', 1, 0, 0, 1, 0, 'ssh')"
+    )
     with contextlib.closing(Database.open("queue", MIGRATIONS[:version], tmp_path)) as old, old.write() as cursor:
         cursor.execute(
-            "INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, stage) VALUES ('', 'u', 0, 0, 1, '{}', 0, 0, 'ended')"
+            "INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, stage)"
+            " VALUES ('', 'u', 0, 0, 1, '{}', 0, 0, 'ended')"
         )
         cursor.execute("INSERT INTO spec VALUES (1, ?)", (encode_spec(Spec("true")),))
         cursor.execute("INSERT INTO job (number, element, state, attempt) VALUES (1, -1, 'succeeded', 1)")
