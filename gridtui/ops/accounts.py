@@ -1,4 +1,7 @@
-"""The people on a node: who can log in, with which keys, who has sudo, and when they were last there. Formats: see accounts.sh."""
+"""The accounts of people on nodes: who can log in, with which keys, who has sudo, and when they were last there.
+
+accounts.sh collects the facts on a node, and describes the lines that this module parses.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +17,26 @@ from pathlib import Path
 from .._base.scripts import read_script
 from ..errors import GridtuiError
 from ..model import clean
-from ..playbooks.losses import NO_SHELLS, explain_denial
+from ..playbooks.losses_ssh import NO_SHELLS, explain_denial
 from .handles import NodeHandle
 from .operation import Operation
 from .outcome import Outcome, ScriptError, Status
 
-_KEY = re.compile(r"(\d{1,6}) (\S{1,100}) (.*) \((\S{1,30})\)")
+_DAY = 86400
+_HEADER = re.compile(r"^node (?P<is_root>[01]) (?P<time>\d{1,11}) ?(?P<directory>\w{0,10})$", re.M)
+_ACCOUNT = re.compile(r"(?P<name>\S+) (?P<uid>\d{1,10}) (?P<shell>.*)")
+_KEY = re.compile(r"\d{1,6} (?P<fingerprint>\S{1,100}) (?P<comment>.*) \((?P<type>\S{1,30})\)")
+"""A line of `ssh-keygen -l`, such as `256 SHA256:abc ann@laptop (ED25519)`."""
+_LOGIN_TIME_FORMATS = ("%Y-%m-%dT%H:%M:%S", "%Y-%b-%dT%H:%M:%S")
+
+_Verdict = tuple[bool | None, str]
+"""Whether an account can log in, or None if that is unknown. The text names the ways to log in, or the obstacle."""
 
 
 @dataclass(frozen=True, slots=True)
 class Key:
+    """A public key that an account accepts for SSH logins."""
+
     type: str
     fingerprint: str
     comment: str
@@ -31,13 +44,16 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """None means that it could not be seen."""
+    """A login account on one node.
+
+    `can_log_in`, `keys` and `sudo` are None if our login may not read what decides them.
+    """
 
     name: str
     uid: int
     groups: tuple[str, ...]
     can_log_in: bool | None
-    """Over SSH."""
+    """Whether it can log in over SSH."""
     login: str
     """The ways to log in, or what prevents it."""
     keys: tuple[Key, ...] | None
@@ -46,14 +62,19 @@ class Account:
     expires: str
     """`2027-03-31`, or empty."""
     last_login: float | None
+    """Seconds since the epoch, or None if the node has no record of a login."""
     is_online: bool
 
     def format_login(self) -> str:
-        return {True: self.login, False: f"no: {self.login}", None: f"?: {self.login}"}[self.can_log_in]
+        if self.can_log_in is None:
+            return f"?: {self.login}"
+        return self.login if self.can_log_in else f"no: {self.login}"
 
     def format_last_login(self) -> str:
-        if self.is_online or not self.last_login:
-            return "now" if self.is_online else "no record"
+        if self.is_online:
+            return "now"
+        if not self.last_login:
+            return "no record"
         return time.strftime("%Y-%m-%d", time.localtime(self.last_login))
 
 
@@ -71,18 +92,19 @@ class NodeAccounts:
 
     @classmethod
     def from_outcome(cls, outcome: Outcome[NodeAccounts]) -> NodeAccounts:
-        found = outcome.value or cls(outcome.node, outcome.status)
-        return replace(found, status=outcome.status, error=outcome.message)
+        report = outcome.value or cls(outcome.node, outcome.status)
+        return replace(report, status=outcome.status, error=outcome.message)
 
     @property
     def note(self) -> str:
+        """Why the list may be incomplete, or ""."""
         if self.error or not self.directory:
             return self.error
         return f"accounts from {self.directory} are listed only if they have a home"
 
 
 class ListAccounts(Operation[NodeAccounts]):
-    """`gridtui users`. Without root, it returns what the login can see."""
+    """Lists the accounts of nodes, for `gridtui users`. Without root, it returns what the login can see."""
 
     name = "users"
     changes = False
@@ -99,6 +121,7 @@ class ListAccounts(Operation[NodeAccounts]):
 
 
 async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
+    """Run accounts.sh on a node. Raises GridtuiError if it fails, or if its reply is incomplete."""
     script = read_script(Path(__file__).with_suffix(".sh"))
     done = await node.run(script, "gridtui-users", root=root, timeout=300)
     accounts = parse_accounts(node.name, done.stdout)
@@ -108,125 +131,237 @@ async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
 
 
 def parse_accounts(node: str, output: bytes) -> NodeAccounts:
+    """Parse the output of accounts.sh. If it is incomplete, the result has the status FAILED."""
     text = output.decode("utf-8", "replace")
-    if not (text.endswith("\nend\n") and (head := re.search(r"^node ([01]) (\d{1,11}) ?(\w{0,10})$", text, re.M))):
+    header = _HEADER.search(text)
+    if header is None or not text.endswith("\nend\n"):
         return NodeAccounts(node, Status.FAILED, "incomplete reply from the node")
-    before, *entries = re.split(r"^account ", text, flags=re.M)
+
+    preamble, *entries = re.split(r"^account ", text, flags=re.M)
     logins: dict[str, list[str]] = defaultdict(list)
-    for name, when in re.findall(r"^login (\S+) (\S+)$", before, re.M):
+    for name, when in re.findall(r"^login (\S+) (\S+)$", preamble, re.M):
         logins[name].append(when)
-    accounts = (_read_account(entry, logins, head[1] == "1", int(head[2])) for entry in entries)
-    return NodeAccounts(node, Status.OK, "", tuple(filter(None, accounts)), head[3])
+
+    is_root = header["is_root"] == "1"
+    now = int(header["time"])
+    accounts = []
+    for entry in entries:
+        account = _parse_account(entry, logins, is_root, now)
+        if account:
+            accounts.append(account)
+    return NodeAccounts(node, Status.OK, "", tuple(accounts), header["directory"])
 
 
-def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool, now: int) -> Account | None:
-    head = re.match(r"(\S+) (\d{1,10}) (.*)", entry)
-    if not head:
+@dataclass(frozen=True, slots=True)
+class _AccountFacts:
+    """What accounts.sh has printed about one account, before it is judged."""
+
+    name: str
+    uid: int
+    shell: str
+    groups: tuple[str, ...]
+    keys: tuple[Key, ...]
+    shadow: str
+    """The state of its password: `locked`, `none` or `set`. Empty if /etc/shadow does not have it, or is unreadable."""
+    expiry: int | None
+    """When the account expires, in seconds since the epoch."""
+    lines: Mapping[str, Sequence[str]]
+    """The rest of each line, by its first word. A word that does not occur has an empty list."""
+
+    def format_expiry(self) -> str:
+        """Return a date such as `2027-03-31`, or "" if the account has none."""
+        # The days 0 and 1 are no real dates, but the usual ways to lock an account.
+        if self.expiry in (None, 0, _DAY):
+            return ""
+        return time.strftime("%Y-%m-%d", time.gmtime(self.expiry))
+
+
+def _parse_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool, now: int) -> Account | None:
+    """Parse and judge the lines of one account. Return None if its first line is invalid.
+
+    `logins` has each user's login times. `is_root` tells whether the script ran as root, and `now` is the node's time.
+    """
+    facts = _parse_facts(entry)
+    if facts is None:
         return None
-    name = head[1]
-    uid = int(head[2])
-    shell = head[3]
-    fields: dict[str, list[str]] = defaultdict(list)
-    for word, rest in re.findall(r"^(\w+) ?(.*)", entry.partition("\n")[2], re.M):
-        fields[word].append(rest)
-    groups = tuple(clean(group, 64) for group in " ".join(fields["groups"]).split())
-    matches = filter(None, map(_KEY.fullmatch, fields["key"]))
-    listed = (Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches)
-    keys = tuple(dict.fromkeys(listed))
-    shadow, _, days = "".join(fields["shadow"][:1]).partition(" ")
-    expiry = int(days) * 86400 if re.fullmatch(r"\d{1,6}", days) else None
-    # The days 0 and 1 are no real dates, but the usual ways to lock an account.
-    expires = "" if expiry in (None, 0, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
-    if expiry is not None and expiry <= now:
-        can_log_in = False
-        login = f"expired on {expires}" if expires else "locked"
-    elif fields["no_shell"]:
-        can_log_in = False
-        login = f"its shell is {shell}, which is missing"
-    elif Path(shell).name in NO_SHELLS:
-        can_log_in = False
-        login = f"its shell is {shell}"
-    else:
-        can_log_in, login = _judge_login(name, uid, groups, bool(keys), shadow, fields)  # type: ignore[assignment]
+
+    can_log_in, login = _judge_login(facts, now)
+    login = clean(login, 300)
+    if not login:
+        login = "sshd -T failed" if is_root else "needs root"
+
+    sudo = None
+    if facts.uid == 0:
+        sudo = "root"
+    elif is_root:
+        sudo = _judge_sudo(facts.lines["sudo"])
+
+    login_times = logins[facts.name]
     return Account(
-        clean(name, 64),
-        uid,
-        groups,
-        can_log_in,
-        clean(login, 300) or ("sshd -T failed" if is_root else "needs root"),
-        None if fields["hidden"] else keys,
-        "root" if uid == 0 else _judge_sudo(fields["sudo"]) if is_root else None,
-        expires,
-        max(_parse_times(logins[name]), default=None),
-        "now" in logins[name],
+        name=clean(facts.name, 64),
+        uid=facts.uid,
+        groups=facts.groups,
+        can_log_in=can_log_in,
+        login=login,
+        keys=None if facts.lines["hidden"] else facts.keys,
+        sudo=sudo,
+        expires=facts.format_expiry(),
+        last_login=max(_parse_times(login_times), default=None),
+        is_online="now" in login_times,
     )
 
 
-def _judge_login(
-    name: str, uid: int, groups: Sequence[str], has_keys: bool, shadow: str, fields: Mapping[str, Sequence[str]]
-) -> tuple[bool | None, str]:
+def _parse_facts(entry: str) -> _AccountFacts | None:
+    """Parse `NAME UID SHELL` and the lines that follow it. Return None if that first line is invalid."""
+    first_line, _, other_lines = entry.partition("\n")
+    account = _ACCOUNT.match(first_line)
+    if not account:
+        return None
+
+    lines: dict[str, list[str]] = defaultdict(list)
+    for word, rest in re.findall(r"^(\w+) ?(.*)", other_lines, re.M):
+        lines[word].append(rest)
+
+    group_names = " ".join(lines["groups"]).split()
+    shadow_line = lines["shadow"][0] if lines["shadow"] else ""
+    shadow, _, expiry_day = shadow_line.partition(" ")
+    return _AccountFacts(
+        name=account["name"],
+        uid=int(account["uid"]),
+        shell=account["shell"],
+        groups=tuple(clean(group, 64) for group in group_names),
+        keys=_parse_keys(lines["key"]),
+        shadow=shadow,
+        expiry=int(expiry_day) * _DAY if re.fullmatch(r"\d{1,6}", expiry_day) else None,
+        lines=lines,
+    )
+
+
+def _parse_keys(lines: Iterable[str]) -> tuple[Key, ...]:
+    """Return the keys in lines of `ssh-keygen -l`, each only once."""
+    keys = []
+    for line in lines:
+        if match := _KEY.fullmatch(line):
+            comment = match["comment"].removeprefix("no comment")
+            keys.append(Key(clean(match["type"]), clean(match["fingerprint"]), clean(comment, 100)))
+    return tuple(dict.fromkeys(keys))
+
+
+def _judge_login(account: _AccountFacts, now: int) -> _Verdict:
+    """Decide whether an account can log in over SSH. The text is empty if sshd's settings could not be read."""
+    if account.expiry is not None and account.expiry <= now:
+        date = account.format_expiry()
+        reason = f"expired on {date}" if date else "locked"
+        return False, reason
+    if account.lines["no_shell"]:
+        return False, f"its shell is {account.shell}, which is missing"
+    if Path(account.shell).name in NO_SHELLS:
+        return False, f"its shell is {account.shell}"
+
     sshd: dict[str, list[str]] = defaultdict(list)
-    for line in fields["sshd"]:
-        sshd[line.partition(" ")[0]] += line.split()[1:]
+    for line in account.lines["sshd"]:
+        setting = line.partition(" ")[0]
+        sshd[setting] += line.split()[1:]
     if not sshd:
         return None, ""
-    denial = explain_denial(sshd, name, groups)
+
+    refusal = _explain_refusal(account, sshd)
+    if refusal:
+        return False, refusal
+    return _judge_credentials(account, sshd)
+
+
+def _explain_refusal(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> str:
+    """Return why sshd, with these settings, refuses the account whatever key or password it has, or ""."""
+    denial = explain_denial(sshd, account.name, account.groups)
     if denial:
-        return False, denial
-    root_login = "".join(sshd["permitrootlogin"]) if uid == 0 else "yes"
-    if root_login in ("no", "forced-commands-only"):
-        return False, f"sshd has PermitRootLogin {root_login}"
-    if shadow == "locked" and sshd["usepam"] == ["no"]:
-        return False, "its password is locked, and sshd has UsePAM no"
-    if fields["inactive"] and sshd["usepam"] == ["yes"]:
-        return False, "its password expired too long ago"
-    unsafe = fields["unsafe"] if sshd["strictmodes"] == ["yes"] else ()
-    takes_password = "yes" in (*sshd["passwordauthentication"], *sshd["kbdinteractiveauthentication"])
-    ways = {
-        "key": has_keys and not unsafe and sshd["pubkeyauthentication"] != ["no"],
-        "password": shadow == "set" and takes_password and root_login == "yes",
-    }
-    if any(ways.values()):
-        return True, ", ".join(way for way, works in ways.items() if works)
-    if fields["hidden"] or (not shadow and takes_password):
-        return None, "its keys cannot be read" if fields["hidden"] else "its password is kept elsewhere"
-    for setting, way in (("authorizedkeyscommand", "keys from a command"), ("trustedusercakeys", "certificates")):
-        if sshd[setting] not in ([], ["none"]):
-            return None, f"sshd also takes {way}"
-    if has_keys:
-        return False, f"others can write to {unsafe[0]}" if unsafe else "sshd takes no keys"
-    return False, "no key, and sshd takes no password" if shadow == "set" else "no key or password"
+        return denial
+    root_login = "".join(sshd["permitrootlogin"])
+    if account.uid == 0 and root_login in ("no", "forced-commands-only"):
+        return f"sshd has PermitRootLogin {root_login}"
+    if account.shadow == "locked" and sshd["usepam"] == ["no"]:
+        return "its password is locked, and sshd has UsePAM no"
+    if account.lines["inactive"] and sshd["usepam"] == ["yes"]:
+        return "its password expired too long ago"
+    return ""
+
+
+def _judge_credentials(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> _Verdict:
+    """Decide whether the account has a key or a password that sshd, with these settings, accepts."""
+    unsafe_paths = account.lines["unsafe"] if sshd["strictmodes"] == ["yes"] else ()
+    takes_passwords = "yes" in sshd["passwordauthentication"] or "yes" in sshd["kbdinteractiveauthentication"]
+    may_use_password = account.uid != 0 or "".join(sshd["permitrootlogin"]) == "yes"
+
+    ways = []
+    if account.keys and not unsafe_paths and sshd["pubkeyauthentication"] != ["no"]:
+        ways.append("key")
+    if account.shadow == "set" and takes_passwords and may_use_password:
+        ways.append("password")
+    if ways:
+        return True, ", ".join(ways)
+
+    # There may be a way that we cannot see.
+    if account.lines["hidden"]:
+        return None, "its keys cannot be read"
+    if not account.shadow and takes_passwords:
+        return None, "its password is kept elsewhere"
+    if sshd["authorizedkeyscommand"] not in ([], ["none"]):
+        return None, "sshd also takes keys from a command"
+    if sshd["trustedusercakeys"] not in ([], ["none"]):
+        return None, "sshd also takes certificates"
+
+    if account.keys and unsafe_paths:
+        return False, f"others can write to {unsafe_paths[0]}"
+    if account.keys:
+        return False, "sshd takes no keys"
+    if account.shadow == "set":
+        return False, "no key, and sshd takes no password"
+    return False, "no key or password"
 
 
 def _judge_sudo(rules: Sequence[str]) -> str:
-    """Read `sudo -l`, where the last matching rule wins."""
-    full = [rule for rule in rules if re.match(r"\((ALL|root)\b", rule) and re.search(r"(\) |: |, )ALL(,|$)", rule)]
-    if full:
-        return "nopasswd" if "NOPASSWD" in full[-1] else "yes"
+    """Sum up the rules that `sudo -l` prints as `no`, `some` (commands), `yes` or `nopasswd`."""
+    unlimited_rules = [rule for rule in rules if _allows_everything(rule)]
+    if unlimited_rules:
+        # The last matching rule wins.
+        return "nopasswd" if "NOPASSWD" in unlimited_rules[-1] else "yes"
     return "some" if rules else "no"
 
 
+def _allows_everything(rule: str) -> bool:
+    """Return whether a rule allows all commands as root, like `(ALL : ALL) ALL` or `(root) NOPASSWD: ALL`."""
+    runs_as_root = re.match(r"\((ALL|root)\b", rule)
+    has_all_commands = re.search(r"(\) |: |, )ALL(,|$)", rule)
+    return bool(runs_as_root and has_all_commands)
+
+
 def _parse_times(texts: Iterable[str]) -> Iterable[float]:
+    """Yield the seconds since the epoch for each time in UTC. Other texts, such as `now`, are skipped."""
     for text in texts:
-        for form in ("%Y-%m-%dT%H:%M:%S", "%Y-%b-%dT%H:%M:%S"):
+        for time_format in _LOGIN_TIME_FORMATS:
             with suppress(ValueError):
-                yield float(calendar.timegm(time.strptime(text, form)))
+                yield float(calendar.timegm(time.strptime(text, time_format)))
 
 
 def group_accounts(reports: Iterable[NodeAccounts]) -> list[tuple[Account, list[str]]]:
-    """Return one entry for the nodes on which an account has the same rights and keys, with its latest login."""
+    """Merge the nodes on which an account has the same rights and keys, and return each account with those nodes.
+
+    The account is the one with the latest login. The list is sorted by name, and then has the larger groups first.
+    """
+    # Each group has its accounts with their nodes. Its key is the account without the fields that may differ.
     groups: dict[Account, list[tuple[Account, str]]] = {}
     for report in reports:
         for account in report.accounts:
-            same = replace(account, groups=(), last_login=None, is_online=False)
-            groups.setdefault(same, []).append((account, report.node))
-    return [
-        (
-            max((account for account, _ in members), key=lambda account: (account.is_online, account.last_login or 0)),
-            [node for _, node in members],
-        )
-        for _, members in sorted(groups.items(), key=lambda group: (group[0].name, -len(group[1])))
-    ]
+            common_part = replace(account, groups=(), last_login=None, is_online=False)
+            groups.setdefault(common_part, []).append((account, report.node))
+
+    rows = []
+    for common_part in sorted(groups, key=lambda account: (account.name, -len(groups[account]))):
+        accounts = [account for account, _ in groups[common_part]]
+        nodes = [node for _, node in groups[common_part]]
+        latest = max(accounts, key=lambda account: (account.is_online, account.last_login or 0))
+        rows.append((latest, nodes))
+    return rows
 
 
 def find_differing_uids(accounts: Iterable[Account]) -> list[str]:
@@ -234,4 +369,4 @@ def find_differing_uids(accounts: Iterable[Account]) -> list[str]:
     uids: dict[str, set[int]] = defaultdict(set)
     for account in accounts:
         uids[account.name].add(account.uid)
-    return [name for name, own in uids.items() if len(own) > 1]
+    return [name for name, its_uids in uids.items() if len(its_uids) > 1]

@@ -1,75 +1,221 @@
-# Prints the accounts of people, with what decides their logins, as lines that accounts.py reads. Without root, parts are missing.
+# List the accounts of people on this node, with everything that decides whether they can log in.
+#
+# accounts.py runs this for `gridtui users`, as root if it can. Without root, some lines are missing. The output is:
+#   node IS_ROOT TIME SERVICE   SERVICE is a source of further accounts, such as sss, or empty
+#   login NAME WHEN             WHEN is a time in UTC, or `now`; a name may have several such lines
+#   account NAME UID SHELL      the following lines belong to this account; see describe_account
+#   end
 # shellcheck disable=SC2016,SC3043
-LC_ALL=C TZ=UTC0
-PATH=$PATH:/usr/sbin:/sbin
-export LC_ALL TZ PATH
+export LC_ALL=C
+export TZ=UTC0
+export PATH="$PATH:/usr/sbin:/sbin"
 exec 2>/dev/null
 
-read_sshd() {
-    sshd -T -C "user=$1,host=localhost,addr=${SSH_CONNECTION%% *}" |
-        awk '{ $1 = tolower($1) } $1 ~ /^((allow|deny)(users|groups)|(password|kbdinteractive|pubkey)authentication|permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/'
+DAY_SECONDS=86400
+
+# read_sshd_settings NAME
+# Print the settings of sshd that decide this user's logins from the controller's address. Needs root.
+read_sshd_settings() {
+    local name="$1"
+    # The first word of SSH_CONNECTION is the client's address.
+    local address="${SSH_CONNECTION%% *}"
+    sshd -T -C "user=$name,host=localhost,addr=$address" | awk '
+        { $1 = tolower($1) }
+        $1 ~ /^(allow|deny)(users|groups)$/ { print }
+        $1 ~ /^(password|kbdinteractive|pubkey)authentication$/ { print }
+        $1 ~ /^(permitrootlogin|usepam|strictmodes|authorizedkeys(file|command)|trustedusercakeys)$/ { print }'
 }
 
-list_keys() { # NAME UID HOME
-    local file path
-    for file in $(printf '%s\n' "${settings:-authorizedkeysfile .ssh/authorized_keys}" | sed -n 's/^authorizedkeysfile //p'); do
-        file=$(printf %s "$file" | sed "s|%h|$3|g; s|%u|$1|g; s|%U|$2|g")
-        case $file in /*) ;; *) file=$3/$file ;; esac
-        # Root cannot read a home on NFS.
-        if [ "$is_root" ]; then as="timeout 5 setpriv --reuid=$2 --regid=$(id -g "$1") --clear-groups"; else as='timeout 5'; fi
-        $as true || as='timeout 5'
-        case $($as ls -L "$file" 2>&1) in
+# Print sshd's names for the files with authorized keys, such as `%h/.ssh/authorized_keys`. Reads `sshd_settings`.
+list_key_file_patterns() {
+    printf '%s\n' "${sshd_settings:-authorizedkeysfile .ssh/authorized_keys}" | sed -n 's/^authorizedkeysfile //p'
+}
+
+# choose_reader NAME UID
+# Set `as_user` to the words that run a command as this user, if that is possible, and for at most 5 seconds.
+# Root itself cannot read a home on NFS. Reads `is_root`.
+choose_reader() {
+    local name="$1" uid="$2"
+    as_user='timeout 5'
+    if [ -n "$is_root" ]; then
+        as_user="timeout 5 setpriv --reuid=$uid --regid=$(id -g "$name") --clear-groups"
+    fi
+    if ! $as_user true; then
+        as_user='timeout 5'
+    fi
+}
+
+# list_valid_keys FILE
+# Print `key BITS FINGERPRINT COMMENT (TYPE)` for the first 200 keys in FILE that have not expired.
+# Reads `as_user`, which choose_reader sets.
+list_valid_keys() {
+    local file="$1" local_time
+    local_time=$(unset TZ && date +%Y%m%d%H%M%S)
+    $as_user awk -v now="$local_time" '
+        match($0, /expiry-time="[0-9]+/) {
+            # The digits follow the 13 characters of expiry-time=". They are compared as text, not as a number.
+            expiry = substr($0, RSTART + 13, RLENGTH - 13)
+            if (expiry < now "") next
+        }
+        { print }' "$file" | ssh-keygen -lf - | sed 's/^/key /; 200q'
+}
+
+# report_unsafe_path PATH NAME UID
+# Print `unsafe PATH` if others than this user and root can write to PATH. With StrictModes, sshd then ignores the keys.
+# Reads `as_user`, which choose_reader sets.
+report_unsafe_path() {
+    local path="$1" name="$2" uid="$3"
+    # Debian's sshd tolerates write access for the user's own group, which has only one member.
+    $as_user find -L "$path" -maxdepth 0 \( \
+        -perm -002 \
+        -o ! \( -user 0 -o -user "$uid" \) \
+        -o -perm -020 ! -group "$name" \
+        \) -printf 'unsafe %p\n'
+}
+
+# list_keys NAME UID HOME
+# Print the lines `key` and `unsafe` for each file with authorized keys, or `hidden` if that file cannot be read.
+list_keys() {
+    local name="$1" uid="$2" home="$3" pattern file path
+    for pattern in $(list_key_file_patterns); do
+        file=$(printf %s "$pattern" | sed "s|%h|$home|g; s|%u|$name|g; s|%U|$uid|g")
+        case $file in
+            /*) ;;
+            *) file=$home/$file ;;
+        esac
+
+        choose_reader "$name" "$uid"
+        case $($as_user ls -L "$file" 2>&1) in
             *'No such'* | *'Not a dir'*) continue ;;
         esac
-        if ! $as test -r "$file"; then
+        if ! $as_user test -r "$file"; then
             echo hidden
             continue
         fi
-        $as awk -v now="$(unset TZ && date +%Y%m%d%H%M%S)" '!(match($0, /expiry-time="[0-9]+/) && substr($0, RSTART + 13, RLENGTH - 13) < now "")' "$file" |
-            ssh-keygen -lf - | sed 's/^/key /; 200q'
-        for path in "$file" "${file%/*}" "$3"; do
-            # Debian's sshd tolerates a group of one.
-            $as find -L "$path" -maxdepth 0 \( -perm -002 -o ! \( -user 0 -o -user "$2" \) -o -perm -020 ! -group "$1" \) -printf 'unsafe %p\n'
+
+        list_valid_keys "$file"
+        # sshd checks the file, its directory and the home.
+        for path in "$file" "${file%/*}" "$home"; do
+            report_unsafe_path "$path" "$name" "$uid"
         done
     done
 }
 
-list_logins() {
-    last -w --time-format iso | awk '!seen[$1]++ && match($0, /[0-9]+-[0-9]+-[0-9]+T[0-9:]+/) { print "login", $1, substr($0, RSTART, RLENGTH) }'
-    { lastlog || lastlog2; } | awk 'NR > 1 && $NF ~ /^[0-9]+$/ { print "login", $1, $NF "-" $(NF - 4) "-" $(NF - 3) "T" $(NF - 2) }'
+# Print `login NAME TIME` for each user's latest login, from each of three records.
+list_past_logins() {
+    # `last` prints the newest login first.
+    last -w --time-format iso | awk '
+        !seen[$1]++ && match($0, /[0-9]+-[0-9]+-[0-9]+T[0-9:]+/) { print "login", $1, substr($0, RSTART, RLENGTH) }'
+
+    # A line of lastlog ends like `Mar 4 12:00:00 +0000 2026`, which becomes 2026-Mar-4T12:00:00.
+    { lastlog || lastlog2; } | awk '
+        NR > 1 && $NF ~ /^[0-9]+$/ { print "login", $1, $NF "-" $(NF - 4) "-" $(NF - 3) "T" $(NF - 2) }'
+
     # Only the journal knows logins without a terminal, such as an editor's.
-    timeout 10 journalctl -q -r -o short-iso _UID=0 SYSLOG_IDENTIFIER=sshd SYSLOG_IDENTIFIER=sshd-session |
-        awk '$4 == "Accepted" && !seen[$7]++ { print "login", $7, substr($1, 1, 19) }'
+    # Its lines read `TIME HOST sshd[PID]: Accepted publickey for NAME ...`.
+    timeout 10 journalctl -q -r -o short-iso _UID=0 SYSLOG_IDENTIFIER=sshd SYSLOG_IDENTIFIER=sshd-session | awk '
+        $4 == "Accepted" && !seen[$7]++ { print "login", $7, substr($1, 1, 19) }'
+}
+
+# Print `login NAME now` for each user who has a terminal, or an open session of systemd.
+list_current_logins() {
     who | awk '{ print "login", $1, "now" }'
-    grep -L -e ^STATE=closing -e ^CLASS=manager -e ^CLASS=background /run/systemd/sessions/*[0-9] | xargs -r sed -n 's/^USER=\(.*\)/login \1 now/p'
+    grep -L -e ^STATE=closing -e ^CLASS=manager -e ^CLASS=background /run/systemd/sessions/*[0-9] |
+        xargs -r sed -n 's/^USER=\(.*\)/login \1 now/p'
 }
 
-# PAM refuses an account, even with a key, once its password's maximum age and inactivity period have passed: shadow(5).
+# describe_password NAME
+# Print `shadow locked|none|set EXPIRY_DAY`. Needs root, and reads `today`, which counts the days since 1970.
+#
+# Also print `inactive` once the password's maximum age and its inactivity period have both passed. PAM then refuses
+# the account, even with a key: see shadow(5).
 describe_password() {
-    getent shadow "$1" | awk -F : -v today="$today" '
-        { print "shadow", ($2 ~ /^!/ ? "locked" : $2 ~ /^([*]|$)/ ? "none" : "set"), $8 }
-        { changed = $3; maximum_age = $5; inactivity = $7 }
-        changed > 0 && maximum_age != "" && inactivity != "" && today > changed + maximum_age + inactivity { print "inactive" }'
+    local name="$1"
+    getent shadow "$name" | awk -F : -v today="$today" '
+        {
+            hash = $2
+            changed = $3
+            maximum_age = $5
+            inactivity = $7
+            expiry_day = $8
+
+            if (hash ~ /^!/) state = "locked"
+            else if (hash == "" || hash ~ /^[*]/) state = "none"
+            else state = "set"
+            print "shadow", state, expiry_day
+
+            can_lapse = changed > 0 && maximum_age != "" && inactivity != ""
+            if (can_lapse && today > changed + maximum_age + inactivity) print "inactive"
+        }'
 }
 
-is_root=$([ "$(id -u)" != 0 ] || echo 1)
+# Print the lines of /etc/passwd, and such lines for the owners of the homes, who may come from a service such as LDAP.
+list_passwd_entries() {
+    cat /etc/passwd || return
+    timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd
+}
+
+# Read lines of /etc/passwd, and print those of root, of ordinary users, and of all others that have a real shell.
+# Reads `first_uid`, the lowest uid of an ordinary user.
+select_people() {
+    awk -F : -v first_uid="${first_uid:-1000}" '
+        BEGIN { NOBODY = 65534 }
+        seen[$1]++ { next }
+        {
+            uid = $3
+            shell = $7
+            is_ordinary = uid >= first_uid && uid != NOBODY
+            has_shell = shell !~ /(nologin|false|sync|halt|shutdown)$/
+            if (uid == 0 || is_ordinary || has_shell) print
+        }'
+}
+
+# describe_account NAME UID HOME SHELL
+# Print the lines `account`, `groups`, `no_shell` and `sshd SETTING VALUE`, and those of list_keys. As root, also print
+# those of describe_password, and `sudo RULE`. Reads `is_root` and `match_blocks`, and may update `sshd_settings`.
+describe_account() {
+    local name="$1" uid="$2" home="$3" shell="$4"
+    printf 'account %s %s %s\ngroups %s\n' "$name" "$uid" "$shell" "$(id -Gn "$name")"
+    if [ -n "$shell" ] && [ ! -e "$shell" ]; then
+        echo no_shell
+    fi
+
+    # Without a Match block, sshd has the same settings for everyone.
+    if [ -n "$match_blocks" ]; then
+        sshd_settings=$(read_sshd_settings "$name")
+    fi
+    if [ -n "$sshd_settings" ]; then
+        printf '%s\n' "$sshd_settings" | sed 's/^/sshd /'
+    fi
+    list_keys "$name" "$uid" "$home"
+
+    [ -n "$is_root" ] || return 0
+    describe_password "$name"
+    if [ "$uid" != 0 ]; then
+        # The rules are the lines that begin with a parenthesis. COLUMNS keeps sudo from wrapping them.
+        COLUMNS=4000 timeout 10 sudo -n -l -U "$name" | sed -n 's/^ *(/sudo (/p'
+    fi
+}
+
+# Print the first network service that /etc/nsswitch.conf names as a source of accounts, if there is one.
+find_directory_service() {
+    sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis' | sed q
+}
+
+is_root=''
+if [ "$(id -u)" = 0 ]; then
+    is_root=1
+fi
 : "${SSH_CONNECTION:=127.0.0.1}"
-first=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
-has_match=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
-today=$(($(date +%s) / 86400))
-settings=$(read_sshd root)
-echo "node ${is_root:-0} $(date +%s) $(sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis' | sed q)"
-list_logins
-{ cat /etc/passwd && timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd; } | awk -F : -v first="${first:-1000}" '
-    !seen[$1]++ && ($3 == 0 || ($3 >= first && $3 != 65534) || $7 !~ /(nologin|false|sync|halt|shutdown)$/)' |
-    while IFS=: read -r name _ uid _ _ home shell; do
-        printf 'account %s %s %s\ngroups %s\n' "$name" "$uid" "$shell" "$(id -Gn "$name")"
-        [ -e "${shell:-/}" ] || echo no_shell
-        [ -z "$has_match" ] || settings=$(read_sshd "$name")
-        [ -z "$settings" ] || printf '%s\n' "$settings" | sed 's/^/sshd /'
-        list_keys "$name" "$uid" "$home"
-        [ "$is_root" ] || continue
-        describe_password "$name"
-        [ "$uid" = 0 ] || COLUMNS=4000 timeout 10 sudo -n -l -U "$name" | sed -n 's/^ *(/sudo (/p'
-    done
+first_uid=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
+match_blocks=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
+today=$(($(date +%s) / DAY_SECONDS))
+sshd_settings=$(read_sshd_settings root)
+
+echo "node ${is_root:-0} $(date +%s) $(find_directory_service)"
+list_past_logins
+list_current_logins
+list_passwd_entries | select_people | while IFS=: read -r name _ uid _ _ home shell; do
+    describe_account "$name" "$uid" "$home" "$shell"
+done
 echo end

@@ -1,4 +1,8 @@
-"""What fills a file system, by directory and by owner, and why that differs from df. The node adds up; see space.sh."""
+"""Measure what fills a file system, by directory and by owner, and explain why the sum differs from that of df.
+
+The node does the counting. The head of space.sh lists the lines that it sends. A raw name or path is one that comes
+from the node as it is: pass it through `clean` before it is displayed.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +27,9 @@ if TYPE_CHECKING:
     from ..monitor import Examination
 
 BLOCK = 512
+"""The bytes in a block, which is the unit of the script's sizes."""
 MAX_LINES = 500_000
-"""Stored per node; more than the script sends."""
+"""The most lines that are stored per node. The script sends fewer."""
 TIME_LIMIT = 3600
 """Seconds. It ends the count of a file system that invents directories without end."""
 CACHES = {
@@ -46,8 +51,17 @@ CACHES = {
     r"\.(local/state|cache)/gridtui": ("gridtui", "gridtui clean {node}, on the controller"),
 }
 """The end of a path, with the name of the cache and the command with which its owner clears it."""
-_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (\d{1,19})(?: (.*))?", re.S)
-_ENTRY = re.compile(r"(\d{1,19}) ([fdx]) (\d{1,10}) ([^/]+)", re.S)
+
+# The script's lines that have a number after their first word, and the rest of those lines.
+_NUMBERED_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S)
+_ENTRY = re.compile(r"(?P<files>\d{1,19}) (?P<kind>[fdx]) (?P<uid>\d{1,10}) (?P<name>[^/]+)", re.S)
+_DIRECTORY = re.compile(r"(?P<files>\d{1,19}) (?P<owners>\S+) (?P<path>.+)", re.S)
+_DELETED = re.compile(r"(?P<pid>\d{1,10}) (?P<user>\S+) ?(?P<program>[^/]*)/?(?P<path>.*)", re.S)
+_SYSTEM = re.compile(
+    r"(?P<total>\d{1,20}) (?P<free>\d{1,20}) (?P<available>\d{1,20}) "
+    r"(?P<inodes>\d{1,20}) (?P<free_inodes>\d{1,20}) (?P<uid>\d{1,20}) (?P<type>.+)"
+)
+_KINDS = {"f": "file", "d": "directory", "x": "unreadable"}
 
 
 class Entry(NamedTuple):
@@ -56,22 +70,25 @@ class Entry(NamedTuple):
     name: str
     bytes: int
     files: int
-    """Including directories."""
+    """The number of files in it, including directories."""
     kind: str
     """`file`, `directory` or `unreadable`."""
     uid: int
-    """Of a directory, the owner of most of its bytes."""
+    """Its owner. For a directory, that is the owner of most of its bytes."""
 
 
 @dataclass(slots=True)
 class Directory:
+    """The size of a directory with everything below it."""
+
     bytes: int
     files: int
     owners: dict[int, int]
     """Bytes by uid."""
     file_owners: dict[int, int] = field(default_factory=dict)
+    """The number of files by uid."""
     entries: list[Entry] = field(default_factory=list)
-    """The largest ones."""
+    """Its largest entries."""
 
     def list_entries(self) -> list[Entry]:
         return sorted(self.entries, key=lambda entry: (-entry.bytes, entry.name))
@@ -80,11 +97,16 @@ class Directory:
     def rest(self) -> tuple[int, int]:
         """The bytes and files that are not in `entries`, apart from the directory itself."""
         files = self.files - 1 - sum(entry.files for entry in self.entries)
-        return (self.bytes - sum(entry.bytes for entry in self.entries), files) if files > 0 else (0, 0)
+        if files <= 0:
+            return 0, 0
+        return self.bytes - sum(entry.bytes for entry in self.entries), files
 
 
 class DeletedFile(NamedTuple):
-    """It takes space until its process closes it. The smaller ones share an entry without a process."""
+    """A deleted file that still takes space, because a process has it open.
+
+    The smaller ones are added up in one entry, whose `pid` is 0.
+    """
 
     bytes: int
     pid: int
@@ -94,6 +116,8 @@ class DeletedFile(NamedTuple):
 
 
 class Cache(NamedTuple):
+    """A directory that a known program fills, and the command that clears it."""
+
     name: str
     path: str
     bytes: int
@@ -102,7 +126,10 @@ class Cache(NamedTuple):
 
 @dataclass(slots=True)
 class SpaceReport:
-    """It fills while the node works. Paths are absolute and raw: clean them before display."""
+    """What fills one directory of a node. The report grows while the node counts.
+
+    Paths are absolute and raw: clean them before display.
+    """
 
     node: str
     path: str
@@ -114,11 +141,11 @@ class SpaceReport:
     used: int = 0
     available: int = 0
     reserved: int = 0
-    """Free, but only for root."""
+    """The bytes that are free, but only for root."""
     inodes_percent: float = 0.0
     is_root: bool = False
     directories: dict[str, Directory] = field(default_factory=dict)
-    """The scanned one, and the large ones below it."""
+    """The scanned directory, and the large ones below it, by path."""
     users: dict[int, str] = field(default_factory=dict)
     caches: list[Cache] = field(default_factory=list)
     deleted: list[DeletedFile] = field(default_factory=list)
@@ -130,6 +157,7 @@ class SpaceReport:
 
     @property
     def top(self) -> Directory:
+        """The scanned directory. It is empty until the node has sent its first figures."""
         return self.directories.get(self.path) or Directory(0, 0, {})
 
     @property
@@ -157,10 +185,11 @@ class SpaceReport:
         return self.users.get(uid, str(uid))
 
     def list_owners(self, directory: Directory, by_files: bool = False) -> list[tuple[str, int, int]]:
-        """Return each user with bytes and files, the largest first."""
+        """Return the name, bytes and files of each user, the largest first. Their size is in bytes, or `by_files`."""
         used = directory.owners
         files = directory.file_owners
-        uids = sorted(used.keys() | files.keys(), key=lambda uid: -(files if by_files else used).get(uid, 0))
+        sizes = files if by_files else used
+        uids = sorted(used.keys() | files.keys(), key=lambda uid: -sizes.get(uid, 0))
         return [(self.name_user(uid), used.get(uid, 0), files.get(uid, 0)) for uid in uids]
 
     @property
@@ -169,12 +198,18 @@ class SpaceReport:
 
     @property
     def lacks_inodes(self) -> bool:
+        """Whether the file system is short of inodes, and shorter of them than of space."""
         return self.inodes_percent > max(80, self.percent)
 
     def describe_system(self) -> str:
-        inodes = f"has used {self.inodes_percent:.0f} % of its inodes, and " * self.lacks_inodes
-        reserved = f", {size(self.reserved)} reserved for root" * (self.reserved > self.used / 100)
-        return f"{clean(self.mount)} {inodes}is {self.percent:.0f} % full: {size(self.used)} used, {size(self.available)} free{reserved}"
+        """Return one line about the whole file system, as df sees it."""
+        text = clean(self.mount)
+        if self.lacks_inodes:
+            text += f" has used {self.inodes_percent:.0f} % of its inodes, and"
+        text += f" is {self.percent:.0f} % full: {size(self.used)} used, {size(self.available)} free"
+        if self.reserved > self.used / 100:
+            text += f", {size(self.reserved)} reserved for root"
+        return text
 
     def describe_unreadable(self) -> str:
         names = [clean(path) for path in self.unreadable[:3]]
@@ -184,32 +219,47 @@ class SpaceReport:
         return f"not seen: {self.unreadable_count} unreadable {noun} ({', '.join(names)})"
 
     def explain_difference(self) -> list[tuple[int | None, str]]:
-        """Return the bytes and the description of each part of the file system that is not among the files."""
+        """Return the bytes and the description of each part of the file system that is not among the files.
+
+        The bytes are None if they are unknown.
+        """
         parts: list[tuple[int | None, str]] = []
         for file in self.deleted:
-            holder = f"{file.program} (process {file.pid} of {file.user}): {file.path}"
-            parts.append(
-                (file.bytes, f"deleted, but open in {holder}" if file.pid else "more deleted files that are open")
-            )
-        rest = self.unexplained
+            if file.pid:
+                text = f"deleted, but open in {file.program} (process {file.pid} of {file.user}): {file.path}"
+            else:
+                text = "more deleted files that are open"
+            parts.append((file.bytes, text))
+
+        unexplained = self.unexplained
         if self.unreadable_count:
             text = self.describe_unreadable()
-            parts.append((rest if rest and rest > 0 else None, text + ", deleted files and metadata" * bool(rest)))
-        elif rest is not None and abs(rest) > self.used / 100:
-            if rest < 0:
-                causes = "the files share or compress their blocks"
-            else:
-                causes = "not found: snapshots, subvolumes, metadata, files below a mount point"
-                causes += "" if self.is_root else ", or other users' deleted files"
-            parts.append((rest, causes))
+            if unexplained:
+                text += ", deleted files and metadata"
+            unseen_bytes = unexplained if unexplained and unexplained > 0 else None
+            parts.append((unseen_bytes, text))
+        elif unexplained is not None and abs(unexplained) > self.used / 100:
+            parts.append((unexplained, self._guess_causes(unexplained)))
         return parts
+
+    def _guess_causes(self, unexplained: int) -> str:
+        """Return why df may count this many bytes more than the files have. The number is negative for fewer."""
+        if unexplained < 0:
+            return "the files share or compress their blocks"
+        causes = "not found: snapshots, subvolumes, metadata, files below a mount point"
+        return causes if self.is_root else f"{causes}, or other users' deleted files"
 
 
 def find_fullest(sample: Sample | None) -> str:
     """Return the mount point that is shortest of space or inodes, or `/`."""
-    systems = part if sample and isinstance(part := sample.parts.get("filesystems"), tuple) else ()
+    systems = sample.parts.get("filesystems") if sample else None
+    if not isinstance(systems, tuple):
+        return "/"
     writable = [system for system in systems if not system.read_only]
-    return max(writable, key=lambda system: max(system.percent, system.inodes_percent or 0)).mount if writable else "/"
+    if not writable:
+        return "/"
+    fullest = max(writable, key=lambda system: max(system.percent, system.inodes_percent or 0))
+    return str(fullest.mount)
 
 
 class SpaceReader:
@@ -219,80 +269,155 @@ class SpaceReader:
         self._report = report
         self._on_change = on_change
         self._directory = Directory(0, 0, {})
+        """The directory to which the next entries belong."""
         self._top: Directory | None = None
-        self._lines = 0
+        """The latest figures of the scanned directory. The report gets them once they are complete."""
+        self._stored_lines = 0
         self.has_ended = False
 
     def feed(self, node: str, stream: str, lines: Sequence[bytes]) -> None:
-        for line in lines if stream == "stdout" else ():
-            if self._lines < MAX_LINES:
-                self._lines += 1
-                self._read(os.fsdecode(line.replace(b"\0", b"")).replace("\1", "\n"))
+        """Read the next lines of the script's standard output, and ignore those of other streams."""
+        if stream != "stdout":
+            return
+        for line in lines:
+            if self._stored_lines < MAX_LINES:
+                self._stored_lines += 1
+                text = os.fsdecode(line.replace(b"\0", b""))
+                # The script sends a newline in a name as the byte 1.
+                self._read_line(text.replace("\1", "\n"))
 
-    def _locate(self, path: str) -> str:
-        return posixpath.join(self._report.path, path[2:]) if path[2:] else self._report.path
+    def _make_absolute(self, path: str) -> str:
+        """Return the absolute form of `.` or `./NAME...`, which are relative to the scanned directory."""
+        relative = path[len("./") :]
+        if not relative:
+            return self._report.path
+        return posixpath.join(self._report.path, relative)
 
-    def _read(self, line: str) -> None:
+    def _read_line(self, line: str) -> None:
+        """Add one line to the report, as its first word says. Invalid lines are ignored."""
         report = self._report
         word, _, rest = line.partition(" ")
-        if match := _LINE.fullmatch(line):
-            self._read_amount(word, int(match[2]), match[3] or "")
-        elif word == "complete" and self._top:
-            self._lines -= len(report.top.entries) + 2  # replaced
-            report.directories[report.path] = self._top
-            self._on_change()
-        elif word in ("root", "mount"):
-            setattr(report, "path" if word == "root" else word, rest)
-        elif word == "user" and (user := re.fullmatch(r"(\d{1,10}) (.+)", rest)):
-            report.users[int(user[1])] = clean(user[2], 64)
+        if match := _NUMBERED_LINE.fullmatch(line):
+            self._read_numbered_line(word, int(match["number"]), match["rest"] or "")
+        elif word == "complete":
+            self._replace_top()
+        elif word == "root":
+            report.path = rest
+        elif word == "mount":
+            report.mount = rest
+        elif word == "user":
+            if match := re.fullmatch(r"(?P<uid>\d{1,10}) (?P<name>.+)", rest):
+                report.users[int(match["uid"])] = clean(match["name"], 64)
         elif word in ("unreadable", "other"):
-            (report.unreadable if word == "unreadable" else report.other_systems).append(self._locate(rest))
+            paths = report.unreadable if word == "unreadable" else report.other_systems
+            paths.append(self._make_absolute(rest))
             report.unreadable_count = len(report.unreadable)
         elif word == "growing":
-            directory = clean(self._locate(rest), 200)
+            directory = clean(self._make_absolute(rest), 200)
             report.fail(Cause.FAILED, f"the result is partial: {directory} grows as fast as it is counted")
         elif word == "error" and not report.error:
             report.fail(parse_cause(rest) or Cause.FAILED, clean(rest, 300))
 
-    def _read_amount(self, word: str, number: int, rest: str) -> None:
+    def _replace_top(self) -> None:
+        """Give the report the latest figures of the scanned directory, and announce that."""
+        if self._top is None:
+            return
         report = self._report
-        if word == "entry" and (match := _ENTRY.fullmatch(rest)):
-            kind = {"f": "file", "d": "directory", "x": "unreadable"}[match[2]]
-            self._directory.entries.append(Entry(match[4], number * BLOCK, int(match[1]), kind, int(match[3])))
-        elif word == "directory" and (match := re.fullmatch(r"(\d{1,19}) (\S+) (.+)", rest, re.S)):
-            owners = {int(uid): int(blocks) * BLOCK for uid, blocks in re.findall(r",(\d{1,10}):(\d{1,19})", match[2])}
-            counts = {int(uid): int(files) for uid, files in re.findall(r",f(\d{1,10}):(\d{1,19})", match[2])}
-            self._directory = Directory(number * BLOCK, int(match[1]), owners, counts)
-            if match[3] == ".":
-                self._top = self._directory
-            else:
-                report.directories[self._locate(match[3])] = self._directory
-        elif word == "cache" and (cache := identify_cache(report.node, self._locate(rest), number * BLOCK)):
-            report.caches.append(cache)
-        elif word == "deleted" and (match := re.fullmatch(r"(\d{1,10}) (\S+) ?([^/]*)/?(.*)", rest, re.S)):
-            user, program, path = (clean(text.removesuffix(" (deleted)"), 500) for text in match.groups()[1:])
-            report.deleted.append(DeletedFile(number * BLOCK, int(match[1]), user, program, path))
-        elif word == "system" and (match := re.fullmatch(r"(\d{1,20}) " * 6 + "(.+)", rest)):
-            total, free, report.available = (number * int(blocks) for blocks in match.groups()[:3])
-            report.used, report.reserved = total - free, free - report.available
-            report.inodes_percent = 100 * (int(match[4]) - int(match[5])) / max(1, int(match[4]))
-            report.is_root, report.type = match[6] == "0", clean(match[7], 40)
+        # The earlier figures no longer count: neither their entries, nor the lines `directory` and `complete`.
+        self._stored_lines -= len(report.top.entries) + 2
+        report.directories[report.path] = self._top
+        self._on_change()
+
+    def _read_numbered_line(self, word: str, number: int, rest: str) -> None:
+        """Add a line of the form `WORD NUMBER REST` to the report. In most lines, the number counts blocks."""
+        report = self._report
+        if word == "entry":
+            self._read_entry(number * BLOCK, rest)
+        elif word == "directory":
+            self._read_directory(number * BLOCK, rest)
+        elif word == "cache":
+            cache = identify_cache(report.node, self._make_absolute(rest), number * BLOCK)
+            if cache:
+                report.caches.append(cache)
+        elif word == "deleted":
+            self._read_deleted_file(number * BLOCK, rest)
+        elif word == "system":
+            self._read_system(number, rest)
         elif word == "end":
             report.unreadable_count = number
             self.has_ended = True
 
+    def _read_entry(self, used: int, text: str) -> None:
+        """Add an entry of `used` bytes to the latest directory."""
+        if match := _ENTRY.fullmatch(text):
+            entry = Entry(match["name"], used, int(match["files"]), _KINDS[match["kind"]], int(match["uid"]))
+            self._directory.entries.append(entry)
+
+    def _read_directory(self, used: int, text: str) -> None:
+        """Begin a directory of `used` bytes. Its owners are listed like `-,1000:BLOCKS,f1000:FILES`."""
+        match = _DIRECTORY.fullmatch(text)
+        if not match:
+            return
+        block_sums = re.findall(r",(\d{1,10}):(\d{1,19})", match["owners"])
+        file_sums = re.findall(r",f(\d{1,10}):(\d{1,19})", match["owners"])
+        self._directory = Directory(
+            bytes=used,
+            files=int(match["files"]),
+            owners={int(uid): int(blocks) * BLOCK for uid, blocks in block_sums},
+            file_owners={int(uid): int(files) for uid, files in file_sums},
+        )
+
+        if match["path"] == ".":
+            self._top = self._directory
+        else:
+            self._report.directories[self._make_absolute(match["path"])] = self._directory
+
+    def _read_deleted_file(self, used: int, text: str) -> None:
+        """Add a deleted file of `used` bytes that is still open."""
+        match = _DELETED.fullmatch(text)
+        if not match:
+            return
+
+        def read_field(name: str) -> str:
+            return clean(match[name].removesuffix(" (deleted)"), 500)
+
+        file = DeletedFile(used, int(match["pid"]), read_field("user"), read_field("program"), read_field("path"))
+        self._report.deleted.append(file)
+
+    def _read_system(self, block_size: int, text: str) -> None:
+        """Store the figures of the whole file system, which are in blocks of its own size."""
+        match = _SYSTEM.fullmatch(text)
+        if not match:
+            return
+        report = self._report
+        total = block_size * int(match["total"])
+        free = block_size * int(match["free"])
+        report.available = block_size * int(match["available"])
+        report.used = total - free
+        report.reserved = free - report.available
+
+        inodes = int(match["inodes"])
+        used_inodes = inodes - int(match["free_inodes"])
+        report.inodes_percent = 100 * used_inodes / max(1, inodes)
+        report.is_root = match["uid"] == "0"
+        report.type = clean(match["type"], 40)
+
 
 def identify_cache(node: str, path: str, used: int) -> Cache | None:
-    for pattern, (name, command) in CACHES.items():
+    """Return the known cache that this directory of `used` bytes is, or None."""
+    for pattern, (name, template) in CACHES.items():
         if re.search(rf"/{pattern}\Z", path):
-            return Cache(
-                name, path, used, command.format(path=quote(clean(path)), node=quote(clean(node)), half=used >> 21)
-            )
+            used_mebibytes = used >> 20
+            command = template.format(path=quote(clean(path)), node=quote(clean(node)), half=used_mebibytes // 2)
+            return Cache(name, path, used, command)
     return None
 
 
 class MeasureSpace(Operation[SpaceReport]):
-    """`gridtui du`. A relative `path` starts at the login's home; without one, each node's fullest file system is measured."""
+    """Measures what fills a directory on each node, for `gridtui du`.
+
+    A relative `path` starts at the login's home. Without a path, each node's fullest file system is measured.
+    """
 
     name = "du"
     changes = False
@@ -305,7 +430,7 @@ class MeasureSpace(Operation[SpaceReport]):
             raise UsageError("the path is empty")
         self.needs_root = sudo
         self.reports: dict[str, SpaceReport] = {}
-        """They remain after a stop request, with what was counted until then."""
+        """The report of each node. After a stop request, it has what was counted until then."""
         self._path = path
         self._on_change = on_change
 
@@ -316,6 +441,7 @@ class MeasureSpace(Operation[SpaceReport]):
         return await batch.inspect(self.inspect)
 
     def _create_report(self, name: str, exam: Examination | None) -> SpaceReport:
+        """Return a node's empty report. `exam`, a fresh sample, chooses the path or shows that the node is down."""
         sample = exam.sample if exam else None
         report = SpaceReport(name, self._path or find_fullest(sample))
         if exam and not exam.reach.up:
@@ -331,18 +457,23 @@ class MeasureSpace(Operation[SpaceReport]):
         return Outcome(node.name, report.status, report.cause, report.error, report)
 
     async def _measure(self, node: NodeHandle, report: SpaceReport) -> None:
+        """Run the script, and fill the report from its lines. A failure is stored in the report."""
         reader = SpaceReader(report, lambda: self._announce(report))
+        # The script starts in the home directory, so `~/data` becomes `./data`.
         path = re.sub(r"^~(/+|$)", "./", report.path)
         cache_names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
         done = await node.run(
             read_script(Path(__file__).with_suffix(".sh")),
-            *("gridtui-du", path, cache_names),
+            "gridtui-du",
+            path,
+            cache_names,
             root=self.needs_root,
             check=False,
             timeout=TIME_LIMIT,
             limit=1 << 14,
             on_lines=reader.feed,
         )
+
         if done.cause is Cause.TIMEOUT:
             fix = "fix: measure a smaller directory"
             report.fail(done.cause, f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; {fix}")
@@ -352,6 +483,8 @@ class MeasureSpace(Operation[SpaceReport]):
             report.fail(done.cause, done.error)
         elif not report.error and not reader.has_ended:
             report.fail(Cause.FAILED, "incomplete reply from the node")
+
+        # The script names only the caches below the scanned directory, which may be one itself.
         cache = identify_cache(node.name, report.path, report.top.bytes)
         if cache:
             report.caches.append(cache)
@@ -363,6 +496,7 @@ class MeasureSpace(Operation[SpaceReport]):
 
 
 def _find_reach_cause(exam: Examination) -> Cause:
+    """Return why a node is down."""
     if exam.setup_error:
         return exam.setup_error.cause
     return Cause.LOGIN_REJECTED if exam.reach.failed is Layer.LOGIN else Cause.UNREACHABLE

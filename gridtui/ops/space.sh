@@ -1,149 +1,413 @@
-# Measures what fills a directory, on one file system. Arguments: a name for `ps`, the directory, and the last names of known caches.
-# It prints lines that space.py reads. Sizes are in blocks of 512 bytes, and the character 1 stands for a newline in a name.
+# Measure what fills a directory, within one file system. space.py runs this on a node for `gridtui du`.
+#
+# Usage: gridtui-du DIRECTORY CACHE_NAMES
+# The first argument is only a name for `ps`. CACHE_NAMES are the last names of known caches, joined by slashes.
+#
+# It prints the lines below. A block has 512 bytes, and the byte 1 stands for a newline in a name.
+#   root PATH, mount PATH                     the directory's real path, and its mount point
+#   system BLOCK_SIZE TOTAL FREE AVAILABLE INODES FREE_INODES OUR_UID TYPE
+#   deleted BLOCKS PID USER PROGRAM/PATH      a deleted file that is still open
+#   directory BLOCKS FILES -OWNERS PATH       OWNERS has `,UID:BLOCKS` and `,fUID:FILES` for each user
+#   entry BLOCKS FILES KIND UID NAME          one of the largest entries of the directory above
+#   complete                                  the figures of the top directory so far are complete
+#   cache BLOCKS PATH, user UID NAME
+#   unreadable PATH, other PATH               a directory that was not entered; `other` is on another file system
+#   growing PATH, error TEXT                  why the result is partial
+#   end UNREADABLE_COUNT
 # shellcheck disable=SC2016,SC3043
-LC_ALL=C
-export LC_ALL
-caches=$3
+export LC_ALL=C
+directory=$2
+cache_names=$3
 started=$(date +%s)
+DAY_SECONDS=86400
+# For how long the count may follow a program that creates files, before it gives up.
 chase_seconds=10
+
+# Use only the CPU and disk time that nobody else wants.
 renice -n 19 -p $$ >/dev/null 2>&1
 ionice -c 3 -p $$ 2>/dev/null
 
-fail() { printf '%s\n' "$1" >&2 && exit 1; }
+# fail MESSAGE
+fail() {
+    printf '%s\n' "$1" >&2
+    exit 1
+}
 
+# Print `BLOCKS LINK` once for each deleted file that a process has open or mapped. LINK is like /proc/812/fd/3.
+# Only files on the file system with the number `device` count.
+find_deleted_files() {
+    timeout 20 find /proc/[0-9]*/fd /proc/[0-9]*/map_files -maxdepth 1 \
+        -lname '/* (deleted)' ! -lname '/memfd:*' ! -lname '/SYSV*' -print0 |
+        timeout 20 xargs -0 -r stat -L -c '%d %h %b %i %n' |
+        awk -v device="$device" '
+            $1 == device {
+                hard_links = $2
+                blocks = $3
+                inode = $4
+                if (!hard_links && blocks && !seen[inode]++) print blocks, $5
+            }'
+}
+
+# Read lines that begin with a number. Print the 20 largest, and then the sum of all others as a line of its own.
+select_largest() {
+    sort -rn | awk '
+        NR <= 20 { print }
+        NR > 20 { rest += $1 }
+        END { if (rest) printf "%.0f\n", rest }'
+}
+
+# Print the lines `deleted`: one for each of the largest files, and one without a process for all others.
 list_deleted_files() {
-    timeout 20 find /proc/[0-9]*/fd /proc/[0-9]*/map_files -maxdepth 1 -lname '/* (deleted)' ! -lname '/memfd:*' ! -lname '/SYSV*' -print0 |
-        timeout 20 xargs -0 -r stat -L -c '%d %h %b %i %n' | awk -v device="$device" '$1 == device && !$2 && $3 && !seen[$4]++ { print $3, $5 }' |
-        sort -rn | awk 'NR <= 20; NR > 20 { rest += $1 } END { if (rest) printf "%.0f\n", rest }' | while read -r blocks link; do
+    local blocks link process pid user program
+    find_deleted_files | select_largest | while read -r blocks link; do
+        if [ -z "$link" ]; then
+            echo "deleted $blocks 0 -"
+            continue
+        fi
+        # For the link /proc/812/fd/3, these are /proc/812 and 812.
         process=${link%/*/*}
-        [ "$link" ] || { echo "deleted $blocks 0 -" && continue; }
-        printf 'deleted %s %s %s %s/%s' "$blocks" "${process#/proc/}" "$(stat -c %U "$process")" "$(tr / _ <"$process/comm")" "$(readlink "$link")" | tr '\n' '\001'
+        pid=${process#/proc/}
+        user=$(stat -c %U "$process")
+        program=$(tr / _ <"$process/comm")
+        printf 'deleted %s %s %s %s/%s' "$blocks" "$pid" "$user" "$program" "$(readlink "$link")" | tr '\n' '\001'
         echo
     done
 } 2>/dev/null
 
-# Prints DEPTH BLOCKS UID KIND NAME. KIND is f, d, x (unreadable), or the inode of a file with several links.
-# The word `new` precedes each entry that has changed since the start.
-list_entries() {
-    local point
-    # -xdev alone would count a bind mount twice.
-    set --
-    while read -r _ _ _ _ point _; do
-        case $point in *\\*) point=$(printf %b "$(printf %s "$point" | sed 's/\\/\\0/g')") ;; esac
-        case $point in "${root%/}"/?*) set -- "$@" -o -path "./$(printf %s "${point#"${root%/}"/}" | sed 's/[][*?\\]/\\&/g')" ;; esac
-    done <<END
-$(awk 'NR == FNR { if ($5 == ENVIRON["mount"]) device = $3; next } $3 == device' /proc/self/mountinfo /proc/self/mountinfo)
-END
-    # The upper bound is for a clock that is far behind.
-    find . -xdev \( -newerct "@$started" ! -newerct "@$((started + 86400))" -printf 'new\0' -o -true \) \
-        -type d \( \( -false "$@" \) -prune -o -readable -executable -printf '%d %b %U d%D %f\0' -o -printf '%d %b %U x%D %f\0' -prune \) \
-        -o ! -type d \( -links 1 -printf '%d %b %U f %f\0' -o -printf '%d %b %U %i %f\0' \)
+# Print the lines of /proc/self/mountinfo that have the same device as the mount point in the exported `mount`.
+list_mounts_of_device() {
+    # The first pass finds the device (field 3) of the mount point (field 5).
+    awk '
+        NR == FNR {
+            if ($5 == ENVIRON["mount"]) device = $3
+            next
+        }
+        $3 == device' /proc/self/mountinfo /proc/self/mountinfo
 }
 
-# Memory grows with the depth and with hard links, but not with the number of files. Only large directories are described,
-# each by its largest entries: a directory's `floor` rises until few enough are above it.
+# Print `DEPTH BLOCKS UID KIND NAME` and a NUL for everything below the current directory, whose path is `root`.
+#
+# KIND is `f` for a file, or the inode if the file has several links. For a directory, it is `d`, or `x` if that is
+# unreadable, followed by the device number. The word `new` precedes each entry that has changed since `started`.
+list_entries() {
+    local point relative pattern
+    # -xdev alone would count a bind mount twice. So collect `-o -path ./POINT` for each of those in "$@".
+    set --
+    while read -r _ _ _ _ point _; do
+        # mountinfo writes a space as \040, which `printf %b` needs as \0040.
+        case $point in
+            *\\*) point=$(printf %b "$(printf %s "$point" | sed 's/\\/\\0/g')") ;;
+        esac
+        case $point in
+            "${root%/}"/?*)
+                relative=${point#"${root%/}"/}
+                # Escape the wildcards of find.
+                pattern=$(printf %s "$relative" | sed 's/[][*?\\]/\\&/g')
+                set -- "$@" -o -path "./$pattern"
+                ;;
+        esac
+    done <<END
+$(list_mounts_of_device)
+END
+
+    # The upper bound of `new` is for a clock that is far behind.
+    find . -xdev \
+        \( -newerct "@$started" ! -newerct "@$((started + DAY_SECONDS))" -printf 'new\0' -o -true \) \
+        -type d \( \
+        \( -false "$@" \) -prune \
+        -o -readable -executable -printf '%d %b %U d%D %f\0' \
+        -o -printf '%d %b %U x%D %f\0' -prune \
+        \) \
+        -o ! -type d \( \
+        -links 1 -printf '%d %b %U f %f\0' \
+        -o -printf '%d %b %U %i %f\0' \
+        \)
+}
+
+# Read the entries of list_entries, one per line, and print the lines from `directory` to `end` that the head of this
+# file lists. Reads `device`, `cache_names` and `chase_seconds`.
+#
+# Memory grows with the depth and with hard links, but not with the number of files. Only large directories are
+# described, each by its largest entries.
+#
+# The entries arrive depth first. So only the directories from the top (level 0) down to the current one (level `depth`)
+# are open, and these arrays have their state by level:
+#   names, paths, kinds, uids                  what the directory is
+#   blocks_in, files_in                        its sums so far
+#   owner_keys, owned[level, key]              its sums by owner; the key is UID for blocks, and fUID for files
+#   entry_count, entry_blocks, entry_texts     its largest entries
+#   floors                                     the size that an entry must exceed to be among them
 add_up() {
-    awk -v device="$device" -v caches="/$caches/" -v chase_seconds="$chase_seconds" '
-    function get_name() { return substr($0, length($1 $2 $3 $4) + 5) }
-    function settle() { # the hot path adds to these variables only
-        if (run) own(depth, uid, run)
-        if (count) own(depth, "f" uid, count)
-        size[depth] += run; files[depth] += count; total += run; run = count = 0
+    awk -v device="$device" -v cache_names="/$cache_names/" -v chase_seconds="$chase_seconds" '
+    BEGIN {
+        LARGE_BLOCKS = 2048 # 1 MiB
+        MAX_TOP_ENTRIES = 500
+        MAX_ENTRIES = 30
+        MAX_DIRECTORIES = 6000
+        MAX_CACHES = 2000
+        MAX_USERS = 2000
+        MAX_EXAMPLES = 20
+        depth = -1
+        uid = -1
     }
-    function own(level, id, blocks) {
-        if (!((level, id) in owned)) owners[level] = owners[level] " " id
-        owned[level, id] += blocks
+
+    # Return the name in the current line. It follows four fields and four spaces, and may contain spaces itself.
+    function get_name() {
+        return substr($0, length($1 $2 $3 $4) + 5)
     }
-    function keep(level, blocks, text,    at, kept, most) {
-        at = ++entries[level]; sizes[level, at] = blocks; texts[level, at] = text; most = level ? 30 : 500
-        if (at >= 2 * most) while (entries[level] > most) {
-            floors[level] = floors[level] * 1.25 + 1; kept = 0
-            for (at = 1; at <= entries[level]; at++)
-                if (sizes[level, at] > floors[level]) { sizes[level, ++kept] = sizes[level, at]; texts[level, kept] = texts[level, at] }
-            entries[level] = kept
+
+    # Add an amount to the sum of one owner in the directory at a level.
+    function add_to_owner(level, key, amount) {
+        if (!((level, key) in owned)) owner_keys[level] = owner_keys[level] " " key
+        owned[level, key] += amount
+    }
+
+    # Add the pending sums, which all belong to the owner `uid`, to the current directory.
+    # Most lines change only these two variables, because that is faster than changing the arrays.
+    function settle_pending() {
+        if (pending_blocks) add_to_owner(depth, uid, pending_blocks)
+        if (pending_files) add_to_owner(depth, "f" uid, pending_files)
+        blocks_in[depth] += pending_blocks
+        files_in[depth] += pending_files
+        total_blocks += pending_blocks
+        pending_blocks = 0
+        pending_files = 0
+    }
+
+    # Raise the floor of the directory at a level by a quarter, and drop the entries that no longer exceed it.
+    function raise_floor(level,    at, kept) {
+        floors[level] = floors[level] * 1.25 + 1
+        kept = 0
+        for (at = 1; at <= entry_count[level]; at++) {
+            if (entry_blocks[level, at] > floors[level]) {
+                kept++
+                entry_blocks[level, kept] = entry_blocks[level, at]
+                entry_texts[level, kept] = entry_texts[level, at]
+            }
         }
-        floor = floors[depth]
+        entry_count[level] = kept
     }
-    function describe(level, blocks, count, last,    at, n, ids, id, sums, line) {
-        for (at = level; at <= last; at++) for (n = split(owners[at], ids, " "); n; n--) sums[ids[n]] += owned[at, ids[n]]
-        for (id in sums) line = line sprintf(",%s:%.0f", id, sums[id])
-        printf "directory %.0f %.0f -%s %s\n", blocks, count, line, paths[level]
-        for (at = 1; at <= entries[level]; at++) printf "entry %.0f %s\n", sizes[level, at], texts[level, at]
-    }
-    function name_user(id,    query, entry) {
-        if ((named[id] = ++users) > 2000) return
-        query = "getent passwd " id; query | getline entry; close(query)
-        if (sub(/:.*/, "", entry)) print "user", id, entry
-    }
-    function leave(    level, n, ids, most) {
-        level = depth--; floor = floors[depth]
-        if (size[level] >= 2048) {
-            if (size[level] >= total / (described < 3000 ? 1000 : 20) && described++ < 6000) describe(level, size[level], files[level], level)
-            if (index(caches, "/" names[level] "/") && found++ < 2000) printf "cache %.0f %s\n", size[level], paths[level]
+
+    # Remember an entry of the directory at a level. Once it has twice as many as it may, drop the smaller ones.
+    function keep_entry(level, blocks, text,    at, limit) {
+        at = ++entry_count[level]
+        entry_blocks[level, at] = blocks
+        entry_texts[level, at] = text
+        limit = level ? MAX_ENTRIES : MAX_TOP_ENTRIES
+        if (at >= 2 * limit) {
+            while (entry_count[level] > limit) raise_floor(level)
         }
-        for (n = split(owners[level], ids, " "); n; n--) {
-            if (ids[n] !~ /f/ && owned[level, ids[n]] >= most) { most = owned[level, ids[n]]; uids[level] = ids[n] }
-            own(depth, ids[n], owned[level, ids[n]]); delete owned[level, ids[n]]
+        current_floor = floors[depth]
+    }
+
+    # Print the directory at a level with its entries. Its owners include those of the open levels down to last_level.
+    function print_directory(level, blocks, files, last_level,    at, n, keys, key, sums, owners) {
+        for (at = level; at <= last_level; at++) {
+            for (n = split(owner_keys[at], keys, " "); n; n--) sums[keys[n]] += owned[at, keys[n]]
         }
-        size[depth] += size[level]; files[depth] += files[level]
-        if (size[level] > floor) keep(depth, size[level], sprintf("%.0f %s %s %s", files[level], kinds[level], uids[level], names[level]))
+        for (key in sums) owners = owners sprintf(",%s:%.0f", key, sums[key])
+        printf "directory %.0f %.0f -%s %s\n", blocks, files, owners, paths[level]
+        for (at = 1; at <= entry_count[level]; at++) {
+            printf "entry %.0f %s\n", entry_blocks[level, at], entry_texts[level, at]
+        }
     }
-    function report(    level, blocks, count) {
-        settle()
-        for (level = 1; level <= depth; level++) { blocks += size[level]; count += files[level] }
-        describe(0, size[0] + blocks, files[0] + count, depth)
-        if (depth) printf "entry %.0f %.0f d %s %s\n", blocks, count, uids[1], names[1]
-        print "complete"; fflush()
+
+    # Print the line `user` for a uid, if it has a name.
+    function print_user(id,    query, passwd_entry) {
+        known_users[id] = 1
+        if (++user_count > MAX_USERS) return
+        query = "getent passwd " id
+        query | getline passwd_entry
+        close(query)
+        if (sub(/:.*/, "", passwd_entry)) print "user", id, passwd_entry
     }
-    # If nearly all entries are new for some time, we are following a program that creates them, and might never catch up.
+
+    # Print a finished directory if it has a notable share of all blocks so far, and say if it may be a cache.
+    # That share is a thousandth at first, and a twentieth once half of the allowed directories are printed.
+    function print_if_notable(level,    divisor) {
+        divisor = printed_count < MAX_DIRECTORIES / 2 ? 1000 : 20
+        if (blocks_in[level] >= total_blocks / divisor && printed_count++ < MAX_DIRECTORIES) {
+            print_directory(level, blocks_in[level], files_in[level], level)
+        }
+        if (index(cache_names, "/" names[level] "/") && cache_count++ < MAX_CACHES) {
+            printf "cache %.0f %s\n", blocks_in[level], paths[level]
+        }
+    }
+
+    # Move the sums by owner from a finished directory to its parent. The user with the most blocks counts as its owner.
+    function move_owners_up(level,    n, keys, key, most_blocks) {
+        for (n = split(owner_keys[level], keys, " "); n; n--) {
+            key = keys[n]
+            if (key !~ /f/ && owned[level, key] >= most_blocks) {
+                most_blocks = owned[level, key]
+                uids[level] = key
+            }
+            add_to_owner(level - 1, key, owned[level, key])
+            delete owned[level, key]
+        }
+    }
+
+    # Make the directory in the current line the current one.
+    function enter_directory(name, kind) {
+        depth++
+        child_depth = depth + 1
+        names[depth] = name
+        kinds[depth] = kind
+        uids[depth] = uid
+        owner_keys[depth] = ""
+        blocks_in[depth] = 0
+        files_in[depth] = 0
+        entry_count[depth] = 0
+        floors[depth] = -1
+        current_floor = -1
+        pending_blocks = $2
+        pending_files = 1
+    }
+
+    # Finish the current directory, and add it to its parent, which becomes the current one.
+    function leave_directory(    level, text) {
+        level = depth
+        depth--
+        current_floor = floors[depth]
+        if (blocks_in[level] >= LARGE_BLOCKS) print_if_notable(level)
+
+        move_owners_up(level)
+        blocks_in[depth] += blocks_in[level]
+        files_in[depth] += files_in[level]
+        if (blocks_in[level] > current_floor) {
+            text = sprintf("%.0f %s %s %s", files_in[level], kinds[level], uids[level], names[level])
+            keep_entry(depth, blocks_in[level], text)
+        }
+    }
+
+    # Print the top directory with what is known so far. The directories that are still open form one more entry.
+    function print_progress(    level, open_blocks, open_files) {
+        settle_pending()
+        for (level = 1; level <= depth; level++) {
+            open_blocks += blocks_in[level]
+            open_files += files_in[level]
+        }
+        print_directory(0, blocks_in[0] + open_blocks, files_in[0] + open_files, depth)
+        if (depth) printf "entry %.0f %.0f d %s %s\n", open_blocks, open_files, uids[1], names[1]
+        print "complete"
+        fflush()
+    }
+
+    # Return whether nearly all entries have been new for chase_seconds. We are then following a program that creates
+    # them, and might never catch up. It is called every 1024 lines, which hold at most 512 new entries.
     function is_chasing() {
-        if (new_entries < 460 || !chase_start) chase_start = now # of at most 512 since the last call
+        if (new_entries < 460 || !chase_start) chase_start = now
         new_entries = 0
         return now - chase_start > chase_seconds
     }
-    BEGIN { depth = -1; uid = -1 }
-    NR % 1024 == 0 {
-        srand(); now = srand()
-        if (now != reported) { reported = now; report() }
-        if (is_chasing()) { print "growing", paths[depth]; exit }
+
+    # Return whether the inode in field 4 was seen before, and remember it.
+    # To save memory, a hundred neighbouring inodes share one key, whose value lists their last two digits.
+    function is_repeated_link(    key, last_digits) {
+        key = substr("00" $4, 1, length($4))
+        last_digits = substr("00" $4, length($4) + 1) ","
+        if (index(seen_inodes[key], last_digits)) return 1
+        seen_inodes[key] = seen_inodes[key] last_digits
+        return 0
     }
-    $0 == "new" { new_entries++; next }
-    $4 == "f" && $1 == below && $3 == uid { run += $2; count++; if ($2 > floor) keep(depth, $2, "1 f " uid " " get_name()); next }
+
+    NR % 1024 == 0 {
+        # This reads the clock in any awk: srand() takes the time as its seed, and returns the previous seed.
+        srand()
+        now = srand()
+        if (now != printed_at) {
+            printed_at = now
+            print_progress()
+        }
+        if (is_chasing()) {
+            print "growing", paths[depth]
+            exit
+        }
+    }
+
+    $0 == "new" {
+        new_entries++
+        next
+    }
+
+    # The most common line: a file with one link, in the current directory, with the same owner as the line before.
+    $4 == "f" && $1 == child_depth && $3 == uid {
+        pending_blocks += $2
+        pending_files++
+        if ($2 > current_floor) keep_entry(depth, $2, "1 f " uid " " get_name())
+        next
+    }
+
+    # Any other line. First return to the directory that contains it.
     {
-        if (NR > 1) settle()
-        while (depth >= $1) leave()
-        uid = $3; below = depth + 1; kind = substr($4, 1, 1)
-        if (!(uid in named)) name_user(uid)
-        if (kind == "d" || kind == "x") {
-            name = get_name(); paths[below] = below ? paths[depth] "/" name : "."
-            if (substr($4, 2) != device) { if (others++ < 20) print "other", paths[below]; next }
-            if (kind == "x" && unreadable++ < 20) print "unreadable", paths[below]
-            below = ++depth + 1; names[depth] = name; kinds[depth] = kind; uids[depth] = uid; owners[depth] = ""
-            size[depth] = files[depth] = entries[depth] = 0; floor = floors[depth] = -1; run = $2; count = 1
+        if (NR > 1) settle_pending()
+        while (depth >= $1) leave_directory()
+        child_depth = depth + 1
+        uid = $3
+        if (!(uid in known_users)) print_user(uid)
+        kind = substr($4, 1, 1)
+    }
+
+    kind == "d" || kind == "x" {
+        name = get_name()
+        paths[child_depth] = child_depth ? paths[depth] "/" name : "."
+        if (substr($4, 2) != device) {
+            if (other_count++ < MAX_EXAMPLES) print "other", paths[child_depth]
             next
         }
-        if (kind != "f") { # a hundred neighbouring inodes share one key
-            key = substr("00" $4, 1, length($4)); tail = substr("00" $4, length($4) + 1) ","
-            if (index(linked[key], tail)) next
-            linked[key] = linked[key] tail
-        }
-        run = $2; count = 1
-        if ($2 > floor) keep(depth, $2, "1 f " uid " " get_name())
+        if (kind == "x" && unreadable_count++ < MAX_EXAMPLES) print "unreadable", paths[child_depth]
+        enter_directory(name, kind)
+        next
     }
-    END { if (NR) { settle(); while (depth > 0) leave(); report(); print "end", unreadable + 0 } }'
+
+    kind == "f" || !is_repeated_link() {
+        pending_blocks = $2
+        pending_files = 1
+        if ($2 > current_floor) keep_entry(depth, $2, "1 f " uid " " get_name())
+    }
+
+    END {
+        if (NR) {
+            settle_pending()
+            while (depth > 0) leave_directory()
+            print_progress()
+            print "end", unreadable_count + 0
+        }
+    }'
 }
 
-case $2 in /*) path=$2 ;; *) path=./$2 ;; esac
-if ! cd -P "$path" 2>/dev/null || [ ! -r . ]; then
-    error=$(ls -d "$path/" 2>&1) && error='Permission denied'
-    fail "cannot read $2: ${error##*: }"
-fi
-root=$PWD device=$(stat -c %d .) mount=$(stat -c %m .)
+# Make `directory` the current directory, or exit with the reason why it cannot be read.
+enter_directory() {
+    local path error
+    case $directory in
+        /*) path=$directory ;;
+        *) path=./$directory ;;
+    esac
+    if cd -P "$path" 2>/dev/null && [ -r . ]; then
+        return 0
+    fi
+
+    # ls gives the reason at the end of its message. If ls works, only the permission to read is missing.
+    if error=$(ls -d "$path/" 2>&1); then
+        error='Permission denied'
+    fi
+    fail "cannot read $directory: ${error##*: }"
+}
+
+enter_directory
+root=$PWD
+device=$(stat -c %d .)
+mount=$(stat -c %m .)
 export mount
 find . -maxdepth 0 -readable -printf '' 2>/dev/null || fail 'GNU find is missing; fix: install findutils'
+
 printf 'root %s\nmount %s\n' "$(printf %s "$root" | tr '\n' '\001')" "$mount"
 stat -f -c "system %S %b %f %a %c %d $(id -u) %T" .
 list_deleted_files
-# Files vanish while the node works. Other errors are passed on, beside the pipeline.
+
+# The results go to descriptor 3, our standard output, and only the errors go through the last pipe.
+# The first three errors are reported, apart from those about files that vanish while the node works.
 exec 3>&1
-{ list_entries | tr '\n\000' '\001\n' | add_up >&3; } 2>&1 | grep -v 'No such file' | sed -n '1,3s/^/error /p'
+{
+    list_entries | tr '\n\000' '\001\n' | add_up >&3
+} 2>&1 | grep -v 'No such file' | sed -n '1,3s/^/error /p'
