@@ -1,4 +1,8 @@
-"""Remember the nodes that a reboot has broken, so that the next run does not break one more. All functions block, and raise StateError."""
+"""Remember the nodes that a reboot has broken, so that the next run does not break one more.
+
+Each such node is stored with the keys of the problems that it already had before, which are not the reboot's fault.
+All functions block, and raise StateError.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ _FILE = "failed-reboots.json"
 
 
 def read_earlier_problems(nodes: Iterable[Node]) -> dict[str, list[str]]:
-    """Return those of `nodes` whose reboot has failed, each with the keys of the problems that it already had before."""
+    """Return the names of the `nodes` whose reboot has failed, each with the problems that it had before."""
     entries = _read_entries()
     return {node.name: entries[_identify(node)] for node in nodes if _identify(node) in entries}
 
@@ -33,11 +37,12 @@ def forget(node: Node) -> None:
 
 
 def _identify(node: Node) -> str:
-    """Two inventories may use one name for different machines."""
+    """Return a node's key in the file. It has the address, because two inventories may share a name."""
     return f"{node.name} {node.address} {node.port or ''}".strip()
 
 
 def _read_entries() -> dict[str, list[str]]:
+    """Return the earlier problems by each node's key. Parts of the file that have another form are ignored."""
     document = store.read_json(state_folder() / _FILE)
     entries = document.get("nodes") if isinstance(document, dict) else None
     if not isinstance(entries, dict):

@@ -1,4 +1,9 @@
-"""Which kernel a node boots after an upgrade, and whether that kernel then has an NVIDIA module that fits the driver."""
+"""Work out which kernel a node boots after an upgrade, and whether it then has an NVIDIA module that fits the driver.
+
+A release names one kernel, such as `6.8.0-45-generic`. Its module is either built on the node by DKMS, or comes
+prebuilt: on Ubuntu in one package for each release, and with rpm in a "kmod" package. A metapackage has no release in
+its name, and depends on the package of the newest kernel. `install` always holds the packages that an upgrade changes.
+"""
 
 from __future__ import annotations
 
@@ -9,22 +14,31 @@ from dataclasses import dataclass
 from ..model import clean
 from ..monitor.probes.updates import PackageUpdate
 
-# Ubuntu's packages. A metapackage has no release in its name, and depends on the package of the newest kernel.
-_IMAGE = re.compile(r"linux-image-(?:unsigned-)?(\d.*)")
-_IMAGE_METAPACKAGE = re.compile(r"linux-image-(?!unsigned-)(\D.*)")
+# The names of Ubuntu's packages, each with an example.
+_IMAGE = re.compile(r"linux-image-(?:unsigned-)?(?P<release>\d.*)")
+"""linux-image-6.8.0-45-generic"""
+_IMAGE_METAPACKAGE = re.compile(r"linux-image-(?!unsigned-)(?P<flavour>\D.*)")
+"""linux-image-generic"""
 _MODULE_PREFIX = re.compile(r"linux-modules-nvidia-\d")
+"""The start of a module's package, or of its metapackage: linux-modules-nvidia-550-generic"""
 _MODULE = re.compile(r"(?P<series>linux-modules-nvidia-\d.*?)-(?P<release>\d+\.\d+\.\d+-\d+-.*)")
+"""linux-modules-nvidia-550-6.8.0-45-generic"""
 _KERNEL_METAPACKAGE = re.compile(r"linux-(image-)?(generic|virtual|lowlatency|oem|nvidia|aws|azure|gcp|oracle)\b")
+"""linux-generic-hwe-24.04"""
 _DRIVER_PREFIX = "nvidia-kernel-common-"
+
 _OTHER_MODULE = re.compile(r"nvidia.*(dkms|kmod)|kmod-nvidia")
+"""A module that is not one of Ubuntu's prebuilt ones: nvidia-dkms-550, kmod-nvidia-latest"""
 
 
 @dataclass(frozen=True, slots=True)
 class Kernels:
-    """What root sees on a node before its upgrade."""
+    """The kernels of a node before its upgrade."""
 
     running: str = ""
+    """The release that runs now."""
     newest: str = ""
+    """The newest installed release."""
     pinned: tuple[str, ...] = ()
     """The releases that GRUB boots even if a newer one is installed."""
     is_pinned_once: bool = False
@@ -36,16 +50,20 @@ class Kernels:
         """Return the releases that may boot after `install`."""
         if self.pinned:
             return self.pinned
-        images = (_IMAGE.fullmatch(package.name) for package in install if package.new)
-        releases = [self.newest, *(image[1] for image in images if image)]
+        releases = [self.newest, *_list_new_releases(install, _IMAGE)]
         return (max(releases, key=_split_numbers),)
 
     def loses_module(self, install: Sequence[PackageUpdate], needs_kmod: bool) -> bool:
-        """Whether `install` changes the driver, and a kernel that may boot next would have no module for it."""
+        """Return whether `install` changes the driver, and a kernel that may boot next would have no module for it.
+
+        `needs_kmod` tells that the node's module comes prebuilt in an rpm package.
+        """
         if self.packages:
-            modules = (_MODULE.fullmatch(package.name) for package in install if package.new)
-            rebuilt = {module["release"] for module in modules if module}
-            return any(map(_outdates_modules, install)) and not rebuilt.issuperset(self.list_next(install))
+            if not any(_outdates_modules(package) for package in install):
+                return False
+            releases_with_module = _list_new_releases(install, _MODULE)
+            return any(release not in releases_with_module for release in self.list_next(install))
+
         if not any(_OTHER_MODULE.search(package.name) for package in install):
             return False
         if needs_kmod:  # rpm cannot tell which kernels the new module fits
@@ -54,7 +72,10 @@ class Kernels:
         return any(release != self.running for release in self.pinned)
 
     def may_bring_module(self, install: Sequence[PackageUpdate], drivers: Sequence[str]) -> bool:
-        """Whether `install` may help a node whose next kernel lacks its module."""
+        """Return whether `install` may help a node whose next kernel lacks its module.
+
+        `drivers` are the names of the packages of GPU drivers.
+        """
         names = [package.name for package in install if package.new]
         release = self.list_next(install)[0]
         if any(name.endswith(f"-{release}") for name in names):  # a new kernel, its module, or headers for DKMS
@@ -65,14 +86,21 @@ class Kernels:
         return has_rpm_kernel or any(name in drivers for name in names)
 
     def find_missing_metapackage(self) -> str:
-        """Return the package that would bring the module of each new kernel, if none such is installed."""
-        modules = [_MODULE.fullmatch(name) for name in self.packages if _MODULE_PREFIX.match(name)]
-        flavours = [image[1] for name in self.packages if (image := _IMAGE_METAPACKAGE.fullmatch(name))]
-        series = [module["series"] for module in modules if module]
-        has_metapackage = None in modules
-        if has_metapackage or not (series and flavours):
+        """Return the metapackage that would bring the module of each new kernel.
+
+        Return "" if one is installed already, or if the installed packages do not tell its name.
+        """
+        if any(is_module_metapackage(name) for name in self.packages):
             return ""
-        return f"{series[-1]}-{flavours[-1]}"
+
+        series = ""
+        flavour = ""
+        for name in self.packages:
+            if match := _MODULE.fullmatch(name):
+                series = match["series"]
+            elif match := _IMAGE_METAPACKAGE.fullmatch(name):
+                flavour = match["flavour"]
+        return f"{series}-{flavour}" if series and flavour else ""
 
     def explain_held_driver(
         self, install: Iterable[PackageUpdate], pending: Iterable[PackageUpdate], manager: str
@@ -80,13 +108,9 @@ class Kernels:
         """Say why the next kernel would have no module for the new driver, and what to do."""
         release = self.list_next(install)[0]
         if self.pinned:
-            if self.is_pinned_once:
-                unpin = f"{'grub' if manager == 'apt' else 'grub2'}-editenv - unset next_entry"
-            elif manager == "apt":
-                unpin = "GRUB_DEFAULT=0 in /etc/default/grub, then update-grub"
-            else:
-                unpin = f"grubby --set-default /boot/vmlinuz-{self.newest}"
+            unpin = self._describe_unpinning(manager)
             return f"GRUB is pinned to the kernel {release}, which would lose its module; fix: unpin it ({unpin})"
+
         reason = f"the kernel {release} boots next, and would have no module for it"
         held = list_held_metapackages(pending)
         if held:
@@ -96,8 +120,19 @@ class Kernels:
             return f"{reason}; fix: apt install {missing}"
         return reason
 
+    def _describe_unpinning(self, manager: str) -> str:
+        """Return what makes GRUB boot the newest kernel again. `manager` is `apt` or `dnf`."""
+        if self.is_pinned_once:
+            grub = "grub" if manager == "apt" else "grub2"
+            return f"{grub}-editenv - unset next_entry"
+        if manager == "apt":
+            return "GRUB_DEFAULT=0 in /etc/default/grub, then update-grub"
+        return f"grubby --set-default /boot/vmlinuz-{self.newest}"
+
 
 def parse_kernels(sections: Mapping[str, str], manager: str) -> Kernels:
+    """Read the kernels from the sections that updates.sh prints for `plan`. `manager` is `apt` or `dnf`."""
+
     def read(section: str) -> list[str]:
         return [clean(word, 200) for word in sections.get(section, "").split()]
 
@@ -116,11 +151,12 @@ def parse_kernels(sections: Mapping[str, str], manager: str) -> Kernels:
 
 
 def has_module_driver(packages: Iterable[PackageUpdate]) -> bool:
-    """Whether one of them is the driver that Ubuntu's modules depend on."""
+    """Return whether one of the packages is the driver that Ubuntu's prebuilt modules depend on."""
     return any(package.name.startswith(_DRIVER_PREFIX) for package in packages)
 
 
 def list_held_metapackages(pending: Iterable[PackageUpdate]) -> list[str]:
+    """Return the kernels' metapackages that have an update, but that `apt-mark hold` holds back."""
     return [package.name for package in pending if package.state == "held" and _KERNEL_METAPACKAGE.match(package.name)]
 
 
@@ -128,12 +164,26 @@ def is_module_metapackage(name: str) -> bool:
     return bool(_MODULE_PREFIX.match(name)) and not _MODULE.fullmatch(name)
 
 
+def _list_new_releases(install: Iterable[PackageUpdate], pattern: re.Pattern[str]) -> list[str]:
+    """Return the release in the name of each package that matches `pattern`, unless that package is removed."""
+    releases = []
+    for package in install:
+        match = pattern.fullmatch(package.name)
+        if match and package.new:
+            releases.append(match["release"])
+    return releases
+
+
 def _outdates_modules(package: PackageUpdate) -> bool:
-    """Whether it removes a module, or changes the driver by more than the revision of its package."""
+    """Return whether this change removes a module, or changes the driver by more than its package's revision."""
     if not package.new:
         return bool(_MODULE.fullmatch(package.name))
-    return package.name.startswith(_DRIVER_PREFIX) and package.old.split("-")[0] != package.new.split("-")[0]
+    # In 550.120-0ubuntu1, the revision follows the dash.
+    old_version = package.old.partition("-")[0]
+    new_version = package.new.partition("-")[0]
+    return package.name.startswith(_DRIVER_PREFIX) and old_version != new_version
 
 
 def _split_numbers(release: str) -> list[int]:
+    """Return the numbers in a release, by which releases sort: [6, 8, 0, 45] for `6.8.0-45-generic`."""
     return [int(number) for number in re.findall(r"[0-9]+", release)]

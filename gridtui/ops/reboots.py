@@ -1,4 +1,8 @@
-"""Reboot nodes in turn, through the playbook `reboot`: those that are free, and gateways last."""
+"""Reboot nodes one at a time, through the playbook `reboot`.
+
+Nodes that are in use are left out, and gateways come last. A gateway is a node through which others, its dependents,
+are reached. A node has the turn while it is the one that may reboot. It is drained while it gets no new jobs.
+"""
 
 from __future__ import annotations
 
@@ -78,6 +82,7 @@ class RebootResult:
         return self.status in ("planned", "rebooted")
 
     def is_due(self, when_free: bool) -> bool:
+        """Return whether this plan leads to a reboot. With `when_free`, a node that is in use gets one later."""
         return self.ok or (when_free and self.status == "in-use")
 
     def describe(self) -> str:
@@ -94,7 +99,10 @@ class RebootResult:
 
 
 class Reboot(Operation[RebootNotes]):
-    """`gridtui reboot`. A node that is in use is skipped, awaited with `when_free`, or rebooted with `force`."""
+    """Reboots nodes, for `gridtui reboot` and `gridtui updates --reboot`.
+
+    A node that is in use is skipped. With `when_free`, it is awaited, and with `force`, it is rebooted anyway.
+    """
 
     name = "reboot"
     changes = True
@@ -110,20 +118,25 @@ class Reboot(Operation[RebootNotes]):
         """What identified each node's boot at the first look."""
         self._dependents: Mapping[str, set[str]] = {}
         self._ended: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        """Set for each node once it has its outcome."""
         self._due: set[str] = set()
+        """The nodes that the plan wants to reboot."""
 
     # The plan
 
     async def inspect_all(self, batch: NodeBatch[RebootNotes]) -> Sequence[RebootOutcome]:
+        """Plan the reboots, gateways last. While an earlier reboot has left a node broken, skip all others."""
         invocation.find_ansible()
         nodes = batch.nodes
         self._dependents = await batch.find_dependents([node.name for node in nodes])
         plans = await batch.inspect(self.inspect)
         plans.sort(key=lambda plan: len(self._dependents[plan.node]))
-        broken = await _find_broken_nodes(nodes[0]) if nodes and not self._force else {}
+        if self._force or not nodes:
+            return plans
+
+        broken = await _find_broken_nodes(nodes[0])
         if not broken:
             return plans
-        # While an earlier reboot has left a node broken, no other one is rebooted.
         name, problems = next(iter(broken.items()))
         message = f"{name} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {name}`"
 
@@ -144,9 +157,10 @@ class Reboot(Operation[RebootNotes]):
     async def look_at(
         self, node: NodeHandle, *, after_upgrade: bool = False, may_get_module: bool = False
     ) -> RebootOutcome:
-        """Return the status PLANNED if the node can be rebooted now.
+        """Ask a node whether it can be rebooted now, and return the status PLANNED if so.
 
-        `after_upgrade` ignores unconfigured packages, and `may_get_module` a next kernel that lacks the GPU's module.
+        The status is CHANGED if it has booted since the first look. `after_upgrade` ignores unconfigured packages, and
+        `may_get_module` ignores a next kernel that lacks the GPU's module, because an upgrade may still repair these.
         """
         if node.entry.local:
             return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
@@ -154,23 +168,33 @@ class Reboot(Operation[RebootNotes]):
         if done.cause:
             return Outcome(node.name, choose_status(done.cause), done.cause, done.error)
         reply = done.stdout.decode("utf-8", "replace")
-        boot = re.findall(r"^mark=.*", reply, re.M)
-        if not after_upgrade and self._boots.setdefault(node.name, boot) != boot:
+        if not after_upgrade and self._has_booted_meanwhile(node.name, reply):
             return Outcome(node.name, Status.CHANGED, value=RebootNotes(warning="someone else did that meanwhile"))
 
         in_use = _parse_uses(reply)
         broken_packages = "" if after_upgrade else losses.find_broken_packages(reply)
         missing_module = "" if may_get_module else _find_missing_module(reply)
-        if not (in_use or self._force) and (refusal := self._explain_refusal(broken_packages, missing_module)):
-            return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
+        if not in_use and not self._force:
+            refusal = self._explain_refusal(broken_packages, missing_module)
+            if refusal:
+                return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
+
         passphrase = losses.find_passphrase_warning(reply)
-        warnings = passphrase, broken_packages, missing_module, await _describe_containers(node)
-        notes = RebootNotes(in_use, "; ".join(filter(None, warnings)))
+        lost_containers = await _describe_containers(node)
+        warnings = [text for text in (passphrase, broken_packages, missing_module, lost_containers) if text]
+        notes = RebootNotes(in_use, "; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
         return Outcome(node.name, Status.PLANNED, value=notes)
 
+    def _has_booted_meanwhile(self, name: str, reply: str) -> bool:
+        """Return whether the reply shows another boot than the node's first reply, whose boot is remembered here."""
+        boot = re.findall(r"^mark=.*", reply, re.M)
+        first_boot = self._boots.setdefault(name, boot)
+        return boot != first_boot
+
     def _explain_refusal(self, broken_packages: str, missing_module: str) -> str:
+        """Return the first of these two obstacles to a reboot, with its fix, or "" if both are empty."""
         if broken_packages:
             return f"{broken_packages}; fix: gridtui updates --apply, or --force"
         if not missing_module:
@@ -188,17 +212,24 @@ class Reboot(Operation[RebootNotes]):
 
     async def apply(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome:
         try:
-            return await (self._reboot_when_free(node) if self._when_free else self.reboot_in_turn(node))
+            if self._when_free:
+                return await self._reboot_when_free(node)
+            return await self.reboot_in_turn(node)
         finally:
             self._ended[node.name].set()
 
     def halts_run(self, outcome: RebootOutcome) -> bool:
+        """Return whether a node has failed after its reboot had begun. Other failures do not stop the run."""
         return outcome.has_failed and outcome.value is not None and outcome.value.has_begun
 
     async def _reboot_when_free(self, node: NodeHandle) -> RebootOutcome:
-        """The node gets no new jobs while it waits. A gateway first waits for the nodes behind it."""
+        """Wait until nobody uses the node, and then reboot it at its turn.
+
+        The node gets no new jobs while it waits. A gateway first waits for the nodes behind it.
+        """
         for name in self._dependents[node.name] & self._due:
             await self._ended[name].wait()
+
         async with node.drained(math.inf):
             outcome = await self.look_at(node)
             while True:
@@ -206,7 +237,9 @@ class Reboot(Operation[RebootNotes]):
                     outcome = await self.reboot_in_turn(node)
                     if outcome.cause is not Cause.IN_USE:
                         return outcome
+                    # Someone has begun to use it while it waited for its turn.
                     node.end_turn()
+
                 may_become_free = outcome.cause is Cause.IN_USE or outcome.status is Status.UNREACHABLE
                 if node.is_halted or not may_become_free:
                     return outcome
@@ -226,9 +259,11 @@ class Reboot(Operation[RebootNotes]):
         outcome = await self.look_at(node, may_get_module=prepare is not None)
         if outcome.status is not Status.PLANNED:
             return outcome
+
         notes = outcome.require_value()
+        patience = 0 if self._force else None  # how long to wait for the node's jobs
         try:
-            async with node.drained(0 if self._force else None):
+            async with node.drained(patience):
                 problems_before = await node.list_problems()
                 if prepare:
                     await prepare()
@@ -237,12 +272,17 @@ class Reboot(Operation[RebootNotes]):
                     outcome = await self._reboot_and_check(node, outcome.require_value(), problems_before)
         except GridtuiError as error:
             outcome = Outcome.from_error(node.name, error, notes)
-        return replace(outcome, value=replace(outcome.value or RebootNotes(), has_begun=True))
+
+        final_notes = replace(outcome.value or RebootNotes(), has_begun=True)
+        return replace(outcome, value=final_notes)
 
     async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
+        """Reboot a node, and wait until it has only the problems from `before`. Remember a failure for the next run."""
         outcome = await self._run_playbook(node, notes)
-        if outcome.ok and (problem := await _wait_until_healthy(node, before)):
-            outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
+        if outcome.ok:
+            problem = await _wait_until_healthy(node, before)
+            if problem:
+                outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
             return outcome
         try:
@@ -252,12 +292,17 @@ class Reboot(Operation[RebootNotes]):
         return outcome
 
     async def _run_playbook(self, node: NodeHandle, notes: RebootNotes) -> RebootOutcome:
-        latecomers: list[str] = []
+        """Run the playbook `reboot` on a node, once no other playbook runs.
+
+        The playbook asks about what the node would lose. If that is more than `notes` has announced, someone has begun
+        to use the node, and it is skipped.
+        """
+        new_uses: list[str] = []
 
         async def confirm(new_losses: Sequence[PlaybookLoss]) -> bool:
             if not self._force:
-                latecomers.extend(loss.what for loss in new_losses if loss.what not in notes.warning)
-            return not latecomers
+                new_uses.extend(loss.what for loss in new_losses if loss.what not in notes.warning)
+            return not new_uses
 
         node.report("rebooting, then waiting until it is healthy")
         plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
@@ -270,11 +315,12 @@ class Reboot(Operation[RebootNotes]):
                 await node.pause(POLL)
                 node.raise_if_stopped()
                 node.reconnect()
-                now = await self.look_at(node)
-                if now.status is Status.CHANGED:
-                    return now
-        if latecomers:
-            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=replace(notes, uses=tuple(latecomers)))
+                latest = await self.look_at(node)
+                if latest.status is Status.CHANGED:  # the other run has rebooted it
+                    return latest
+
+        if new_uses:
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=replace(notes, uses=tuple(new_uses)))
         return _read_playbook_result(node.name, result, notes)
 
     # What people read
@@ -289,7 +335,7 @@ class Reboot(Operation[RebootNotes]):
         return RebootResult.from_outcome(outcome).status
 
     def describe_plans(self, plans: Sequence[RebootOutcome], fold: Fold) -> list[PlanLine]:
-        """One line for each node, in the order of the reboots."""
+        """Return one line for each node, in the order of the reboots."""
         return [PlanLine(LineKind.NODES, f"{plan.node}: {self.describe_plan(plan)}") for plan in plans]
 
     def describe_plan(self, plan: RebootOutcome) -> str:
@@ -301,29 +347,40 @@ class Reboot(Operation[RebootNotes]):
 
 
 def _parse_uses(reply: str) -> tuple[str, ...]:
-    section = reply.partition("\n== uses\n")[2].partition("\n== ")[0]
-    return tuple(map(str, uses.parse_uses(section.strip())))
+    """Return who or what uses the node, from the section of its reply that begins with the line `== uses`."""
+    _, _, rest = reply.partition("\n== uses\n")
+    section, _, _ = rest.partition("\n== ")
+    return tuple(str(use) for use in uses.parse_uses(section.strip()))
 
 
 def _find_missing_module(reply: str) -> str:
+    """Return a warning if the reply says that the next kernel lacks the GPU's module, or ""."""
     kernel = re.search(r"^no_gpu=(\S+)", reply, re.M)
     return describe_missing_module(clean(kernel[1], 100)) if kernel else ""
 
 
 async def _describe_containers(node: NodeHandle) -> str:
-    """Name root's containers that their engine will not start again."""
+    """Return a warning about root's running containers that will not start again after a reboot, or ""."""
     listed = await add_root_containers(Containers(), partial(node.run, check=False))
-    unseen = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
-    lost = [container for container in listed.found if container.running and container.restart_policy in ("", "no")]
-    removed = [f"removes the container {container.name} (--rm)" for container in lost if container.is_temporary]
-    names = [container.name for container in lost if not container.is_temporary]
-    stopped = [f"stops the container {name}, which has no restart policy" for name in names[:_MAX_CONTAINERS]]
-    if len(names) > _MAX_CONTAINERS:
-        stopped.append(f"stops {len(names) - _MAX_CONTAINERS} more")
-    return "; ".join(unseen + removed + stopped)
+    warnings = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
+
+    stopped_names = []
+    for container in listed.found:
+        is_lost = container.running and container.restart_policy in ("", "no")
+        if is_lost and container.is_temporary:
+            warnings.append(f"removes the container {container.name} (--rm)")
+        elif is_lost:
+            stopped_names.append(container.name)
+
+    shown_names = stopped_names[:_MAX_CONTAINERS]
+    warnings += [f"stops the container {name}, which has no restart policy" for name in shown_names]
+    if len(stopped_names) > _MAX_CONTAINERS:
+        warnings.append(f"stops {len(stopped_names) - _MAX_CONTAINERS} more")
+    return "; ".join(warnings)
 
 
 def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes) -> RebootOutcome:
+    """Translate the playbook's result on one node into the outcome of its reboot."""
     played = result.outcomes[name]
     cause = played.cause or Cause.FAILED
     if played.status is PlaybookStatus.CANCELLED:
@@ -338,11 +395,15 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
 
 
 def select_new_problems(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:
+    """Return the problems whose keys are not in `before`. Each key maps to a text for people."""
     return {key: text for key, text in problems.items() if key not in before}
 
 
 async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
-    """Wait for services that start slowly. Return an error if the node keeps a problem that it did not have `before`."""
+    """Wait until the node has only the problems that it had `before`, because services may start slowly.
+
+    Return "" once that is so, or an error if the time is up or the run is stopped.
+    """
     started = time.monotonic()
     while True:
         problems = select_new_problems(await node.list_problems(), before)
@@ -361,6 +422,7 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
 
 
 def _read_settle_time(node: Node) -> float:
+    """Return the seconds that this node's services get to become healthy after a boot."""
     try:
         return float(int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT)))
     except (TypeError, ValueError):  # a template, which only Ansible can evaluate
@@ -368,7 +430,10 @@ def _read_settle_time(node: Node) -> float:
 
 
 async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
-    """Return the problems that remain of failed reboots, by node, also outside the selection. Forget the others."""
+    """Return the problems that remain of earlier failed reboots, by node, and forget the nodes that have recovered.
+
+    This covers the whole inventory, which it reaches through `any_node`, and not only the selected nodes.
+    """
     inventory = any_node.inventory
     suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, inventory.values())
     broken = {}

@@ -1,4 +1,11 @@
-"""The updates of one node: list them, plan an upgrade, start it, and read its outcome. `upgrades.py` takes the nodes in turn."""
+"""The updates of one node: list them, plan an upgrade, start it, and read its outcome.
+
+updates.sh does the work on the node, and replies in named sections. `upgrades.py` takes many nodes in turn.
+
+NVIDIA's driver needs a kernel module that fits both its own version and the kernel. So drivers change only together
+with a reboot, and a new kernel is held back if it would lack that module. `kernels.py` has the rules. A "kmod" is a
+prebuilt module in an rpm package. A package is `held` by the administrator, or `kept-back` by the package manager.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +18,7 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
+from .._base.scripts import read_script
 from ..errors import Cause, GridtuiError, ProbeError
 from ..exec import ExecStatus
 from ..model import clean, duration
@@ -30,15 +38,20 @@ MAX_REFRESHES = 16
 """Nodes that download their lists at once."""
 _UNKNOWN_KERNEL = "unknown"
 """What hold.sh of the role `updates` records instead of a release if its simulation fails."""
-_INST = re.compile(rf"^Inst ({NAME}) (?:\[(\S+)\] )?\((\S+)", re.M | re.A)
-_REMV = re.compile(rf"^Remv ({NAME}) \[(\S+)\]", re.M | re.A)
-_KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
+_APT_INSTALL = re.compile(rf"^Inst ({NAME}) (?:\[(\S+)\] )?\((\S+)", re.M | re.A)
+"""`Inst NAME [OLD] (NEW ...` in a simulation of apt-get. A new package has no `[OLD]`."""
+_APT_REMOVAL = re.compile(rf"^Remv ({NAME}) \[(\S+)\]", re.M | re.A)
+"""`Remv NAME [OLD]`."""
+_DNF_TABLE = re.compile(r"^(\w[\w ]*):\n((?: .*\n)+)", re.M)
+"""A title such as `Upgrading:` in a simulation of dnf, and the indented rows below it."""
 _DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$", re.M | re.A)
+"""The name and the new version in a row such as ` app noarch 2-1 baseos 6 k`."""
+_KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
 
 
 @dataclass(frozen=True, slots=True)
 class PackageChange:
-    """One version is empty if the package is new, or was removed."""
+    """A package that an upgrade has changed. `old` is empty if it is new, and `new` if it was removed."""
 
     name: str
     old: str
@@ -54,32 +67,38 @@ class Upgrade:
     text: str = ""
     """The current step, or the error."""
     changes: tuple[PackageChange, ...] = ()
-    """Read back from the package database."""
+    """What has really changed, as the package database shows it."""
     kept_files: tuple[str, ...] = ()
     """The new versions of edited configuration files, which were put beside them."""
     failed_units: tuple[str, ...] = ()
-    """Those that failed with the upgrade, or are enabled and were stopped by it, and are still down."""
+    """Units that are still down, and that failed with the upgrade, or are enabled and were stopped by it."""
     stopped_units: tuple[str, ...] = ()
     """Services that ran before it, but not afterwards."""
 
     def describe(self) -> str:
-        if self.state == "ok":
-            failed = f"; down since: {', '.join(self.failed_units)}" * bool(self.failed_units)
-            count = len(self.changes)
-            return (f"{count} package{'s' * (count > 1)} changed" if count else "no version changed") + failed
-        return f"{self.state}: {self.text}"
+        if self.state != "ok":
+            return f"{self.state}: {self.text}"
+
+        if self.changes:
+            noun = "package" if len(self.changes) == 1 else "packages"
+            text = f"{len(self.changes)} {noun} changed"
+        else:
+            text = "no version changed"
+        if self.failed_units:
+            text += f"; down since: {', '.join(self.failed_units)}"
+        return text
 
 
 @dataclass(frozen=True, slots=True)
 class NodeUpdates:
-    """What a node reports. Without `pending`, it could not be asked."""
+    """A node's report of its updates and its last upgrade. `pending` is None if it could not be asked."""
 
     node: str
     status: Status
     error: str = ""
     pending: PendingUpdates | None = None
     reboot: str = ""
-    """Why it needs one."""
+    """Why it needs a reboot, or ""."""
     last: Upgrade | None = None
     failed_units: tuple[str, ...] = ()
     held_kernels: tuple[str, ...] = ()
@@ -101,7 +120,9 @@ class NodeUpdates:
     @property
     def is_up_to_date(self) -> bool:
         """Whether there is nothing to install, and no reason to doubt that."""
-        return not self._describe_obstacle() and self.pending is not None and self.pending.count().get("updates") == 0
+        if self.pending is None or self._describe_obstacle():
+            return False
+        return self.pending.count().get("updates") == 0
 
     @property
     def packages(self) -> tuple[PackageUpdate, ...]:
@@ -109,10 +130,14 @@ class NodeUpdates:
 
     @property
     def broken(self) -> tuple[str, ...]:
-        return (self.pending and self.pending.system.broken) or ()
+        """The packages that an interrupted upgrade has left unconfigured."""
+        if self.pending is None:
+            return ()
+        return self.pending.system.broken or ()
 
     @property
     def blamed_units(self) -> tuple[str, ...]:
+        """The units that went down with the last upgrade, and are still down."""
         return self.last.failed_units if self.last else ()
 
     def count(self, state: str) -> int:
@@ -129,16 +154,21 @@ class NodeUpdates:
         return f"{count:.0f}?" if may_be_more else f"{count:.0f}"
 
     def format_age(self) -> str:
+        """Return the age of the package lists in its largest unit, or `none` if the node has no lists."""
         if self.pending is None:
             return ""
         age = self.pending.system.age
-        return "none" if age is None else " ".join(duration(age).split()[:2])
+        if age is None:
+            return "none"
+        number_and_unit = duration(age).split()[:2]
+        return " ".join(number_and_unit)
 
     def describe(self) -> str:
         """Return what matters most about the node."""
         return "up to date" if self.is_up_to_date else self._describe_obstacle()
 
     def _describe_obstacle(self) -> str:
+        """Return the most important reason to doubt the list of updates or the state of the node, or ""."""
         if self.pending is None or self.error:
             return self.error
         if self.last and self.last.state == "running":
@@ -160,13 +190,15 @@ class NodeUpdates:
 
 @dataclass(frozen=True, slots=True)
 class UpgradePlan:
+    """What an upgrade of one node will install, and what it leaves out."""
+
     before: NodeUpdates
     install: tuple[PackageUpdate, ...] = ()
-    """`new` is empty for an NVIDIA module that is removed together with its driver."""
+    """The packages that change. `new` is empty for an NVIDIA module that is removed together with its driver."""
     drivers: tuple[str, ...] = ()
     """GPU drivers that have an update. They are in `install` only together with a reboot."""
     left: tuple[PackageUpdate, ...] = ()
-    """Wanted, but held, kept back or a driver."""
+    """Updates that are wanted but left out, because they are held, kept back or a driver."""
     held_kernels: tuple[str, ...] = ()
     """New kernels that are left out, because they would boot without their NVIDIA module."""
     waits_for_reboot: bool = False
@@ -181,11 +213,12 @@ class UpgradePlan:
 
     @property
     def may_bring_module(self) -> bool:
-        """Whether it may help if the next kernel lacks its GPU's module."""
+        """Whether this upgrade may help, if the next kernel lacks its GPU's module."""
         return bool(self.before.broken) or self.kernels.may_bring_module(self.install, self.drivers)
 
     @property
     def is_repair(self) -> bool:
+        """Whether the last upgrade was left unfinished, so that this one must finish it."""
         last = self.before.last
         return bool(self.before.broken) or (last is not None and last.state in ("interrupted", "failed"))
 
@@ -195,14 +228,19 @@ class UpgradePlan:
 
     @property
     def has_only_drivers(self) -> bool:
+        """Whether there is nothing to do apart from the GPU drivers. That is also so if there is nothing at all."""
         return not self.is_repair and all(package.name in self.drivers for package in self.install)
 
 
 @dataclass(frozen=True, slots=True)
 class _Simulation:
+    """What the package manager would install, the kernels that it leaves out, and the node's kernels now."""
+
     install: tuple[PackageUpdate, ...]
     held_kernels: tuple[str, ...]
     kernels: Kernels
+    kept: Sequence[str]
+    """The names of the packages that it was told to leave as they are."""
 
 
 def describe_missing_module(kernel: str) -> str:
@@ -216,38 +254,54 @@ def describe_held_kernels(kernels: Sequence[str]) -> str:
 
 
 @cache
-def _read_script() -> str:
-    reboot = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
-    kernels = (shipped() / "roles/updates/files/kernels.sh").read_text("utf-8")
-    own = Path(__file__).with_suffix(".sh").read_text("utf-8")
+def _build_library() -> str:
+    """Return the shell functions of updates.sh, after those of the other scripts that it uses."""
+    reboot = read_script(shipped() / "roles/reboot/files/reboot.sh")
+    kernels = read_script(shipped() / "roles/updates/files/kernels.sh")
+    own = read_script(Path(__file__).with_suffix(".sh"))
     return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{own}"
+
+
+def _build_script() -> str:
+    """Return the whole script for a node. Its first argument is only a name for `ps`, and the others go to `main`."""
+    return f'{_build_library()}\nshift; main "$@"'
 
 
 @cache
 def _compile_packages(variable: str) -> re.Pattern[str]:
-    """Match a list of the role `updates`, so that automatic updates leave out the same packages."""
+    """Return a pattern for the package names that a variable of the role `updates` lists.
+
+    Sharing these lists lets automatic updates leave out the same packages.
+    """
     import yaml
 
-    patterns = yaml.safe_load((shipped() / "roles/updates/vars/main.yml").read_text("utf-8"))[variable]
-    are_wildcards = variable.startswith("updates_dnf_")
-    return re.compile("|".join(map(fnmatch.translate, patterns) if are_wildcards else patterns))
+    role_variables = yaml.safe_load((shipped() / "roles/updates/vars/main.yml").read_text("utf-8"))
+    patterns = role_variables[variable]
+    # The lists for dnf have wildcards, and those for apt have regular expressions.
+    if variable.startswith("updates_dnf_"):
+        patterns = [fnmatch.translate(pattern) for pattern in patterns]
+    return re.compile("|".join(patterns))
 
 
 def _select_packages(packages: Iterable[PackageUpdate], variable: str) -> tuple[PackageUpdate, ...]:
+    """Return the packages that a variable of the role `updates` lists. An architecture, as in `:i386`, is ignored."""
     pattern = _compile_packages(variable)
     return tuple(package for package in packages if pattern.match(package.name.partition(":")[0]))
 
 
 def _list_kernel_versions(kernels: Iterable[PackageUpdate]) -> tuple[str, ...]:
+    """Return each new version of these packages once, apart from the packages that the administrator holds."""
     return tuple(dict.fromkeys(package.new for package in kernels if package.state != "held"))
 
 
 def _read_held_kernels(sections: Mapping[str, str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(clean(release, 100) for release in sections.get("held_kernels", "").split()))
+    """Return each release in the section `held_kernels` once."""
+    releases = [clean(release, 100) for release in sections.get("held_kernels", "").split()]
+    return tuple(dict.fromkeys(releases))
 
 
 class ListUpdates(Operation[NodeUpdates]):
-    """`gridtui updates`: what the package lists show, however old they are."""
+    """Lists the updates that the package lists show, however old those are, for `gridtui updates`."""
 
     name = "updates"
     changes = False
@@ -279,160 +333,237 @@ class RefreshUpdates(Operation[NodeUpdates]):
 
 
 class Updater:
-    """The package manager of one node. Only `list` turns a failure into a result. The other methods raise GridtuiError."""
+    """The package manager of one node.
+
+    Only `list` turns a failure into a result. The other methods raise GridtuiError.
+    """
 
     def __init__(self, node: NodeHandle) -> None:
         self._node = node
 
-    async def _run(self, verb: str, *lists: Iterable[str], timeout: float = 400) -> bytes:
-        script = f'{_read_script()}\nshift; main "$@"'
+    async def _run(self, verb: str, *word_lists: Iterable[str], timeout: float = 400) -> bytes:
+        """Run a verb of updates.sh, and return its output. Each list of words becomes one argument."""
+        script = _build_script()
         if verb == "start":
-            script = f"program={quote(_read_script())}\n{script}"
-        arguments = "gridtui-updates", verb, *map(" ".join, lists)
-        done = await self._node.run(script, *arguments, root=verb != "list", timeout=timeout)
+            # The node stores this text, and runs it outside the login's session.
+            script = f"program={quote(_build_library())}\n{script}"
+        arguments = [" ".join(words) for words in word_lists]
+        needs_root = verb != "list"
+        done = await self._node.run(script, "gridtui-updates", verb, *arguments, root=needs_root, timeout=timeout)
         return done.stdout
 
     async def _refresh(self) -> GridtuiError | None:
-        """Download the package lists, and return why that has failed. Raises ScriptError if the node is unreachable."""
+        """Download the package lists. Return the error if that fails, but raise it if the node is unreachable."""
         try:
-            output = (await self._run("refresh", timeout=900)).decode("utf-8", "replace")
+            reply = await self._run("refresh", timeout=900)
         except ScriptError as failure:
             if failure.cause.is_connection:
                 raise
             return failure
-        return GridtuiError(find_error(output)) if re.search("^(E|Error): ", output, re.M) else None
+
+        output = reply.decode("utf-8", "replace")
+        if re.search("^(E|Error): ", output, re.M):
+            return GridtuiError(find_error(output))
+        return None
 
     async def list(self, *, refresh: bool = False) -> NodeUpdates:
-        """If the refresh fails, the old lists are read, and the status is FAILED."""
+        """Ask the node for its updates and its last upgrade. With `refresh`, download the package lists first.
+
+        If that download fails, the old lists are read, and the status is FAILED.
+        """
         try:
-            refusal = await self._refresh() if refresh else None
+            refresh_error = await self._refresh() if refresh else None
             sections = split_sections(await self._run("list"))
             pending = await asyncio.to_thread(probe.parse_updates, sections)
         except (ScriptError, ProbeError) as failure:
             return NodeUpdates.from_error(self._node.name, failure)
-        reboot = clean(sections.get("reboot", "").strip(), 200)
-        last = parse_upgrade(sections)
-        units = tuple(sections.get("failing", "").split())
-        needs_kmod = "kmod" in sections
-        held_kernels = _read_held_kernels(sections)
-        if needs_kmod:
-            held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
-        return NodeUpdates(
-            self._node.name,
-            Status.FAILED if refusal else Status.OK,
-            f"cannot refresh the package lists: {refusal.message}" if refusal else "",
-            pending,
-            reboot,
-            last,
-            units,
-            held_kernels=held_kernels,
-            kernel_without_gpu=clean(sections.get("no_gpu", "").strip(), 100),
-            needs_kmod=needs_kmod,
-            cause=refusal.cause if refusal else None,
-        )
+
+        report = _build_report(self._node.name, sections, pending)
+        if refresh_error is None:
+            return report
+        message = f"cannot refresh the package lists: {refresh_error.message}"
+        return replace(report, status=Status.FAILED, error=message, cause=refresh_error.cause)
 
     async def plan(self, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
+        """Simulate an upgrade of the packages that `before` lists, and return its plan.
+
+        With `security`, only security updates are wanted. With `drivers`, GPU drivers may change, because a reboot
+        follows.
+        """
         assert before.pending
         if security and not before.pending.knows_security:
-            raise GridtuiError(
-                before.error or "no package source marks its security updates; fix: leave out --security",
-                cause=before.cause,
-            )
-        manager = before.pending.system.manager
-        kernels = _select_packages(before.packages, "updates_dnf_kernels") if before.needs_kmod else ()
-        gpu_packages = _select_packages(before.packages, f"updates_{manager}_drivers") + kernels
-        gpu_names = tuple(package.name for package in gpu_packages)
-        wanted = [package for package in before.packages if package.security or not security]
-        waits_for_reboot = bool(gpu_names) and not drivers
-        keep = gpu_names if waits_for_reboot else ()
-        simulation = await self._simulate(before, wanted, keep)
-        if drivers and kernels and _leaves_out_kmod(before.packages, simulation.install):
-            keep = tuple(package.name for package in kernels)
-            simulation = await self._simulate(before, wanted, keep)
+            message = before.error or "no package source marks its security updates; fix: leave out --security"
+            raise GridtuiError(message, cause=before.cause)
 
+        manager = before.pending.system.manager
+        wanted = [package for package in before.packages if package.security or not security]
+        kmod_kernels = _select_kmod_kernels(before)
+        gpu_packages = _select_packages(before.packages, f"updates_{manager}_drivers") + kmod_kernels
+        gpu_names = tuple(package.name for package in gpu_packages)
+
+        waits_for_reboot = bool(gpu_names) and not drivers
         is_driver_held = False
         if drivers and gpu_names:
-            is_unsafe = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
-            wants_driver = has_module_driver(package for package in wanted if package.state != "held")
-            is_kept_back = wants_driver and not has_module_driver(simulation.install)
-            is_driver_held = is_unsafe or (is_kept_back and bool(simulation.kernels.packages))
-            if is_driver_held or simulation.held_kernels:
-                # Given the choice, apt prefers the new driver, and then drops the modules for the installed one.
-                with_old_driver = await self._simulate(before, wanted, gpu_names)
-                if is_unsafe or set(with_old_driver.install) - set(simulation.install):
-                    keep = gpu_names
-                    simulation = with_old_driver
+            simulation, is_driver_held = await self._simulate_with_drivers(before, wanted, gpu_names)
+        else:
+            simulation = await self._simulate(before, wanted, keep=gpu_names)
 
-        install = simulation.install
         held_kernels = simulation.held_kernels
-        if kernels and keep:
-            held_kernels = _list_kernel_versions(package for package in kernels if package in wanted)
-
-        def explain(package: PackageUpdate) -> PackageUpdate:
-            # apt has already said what is kept back, so the rest needs a driver. dnf has not.
-            needs_driver = waits_for_reboot and (manager == "apt" or package.name in keep)
-            return replace(package, state="kept-back") if package.state == "pending" and not needs_driver else package
-
-        planned = {package.name for package in install}
-        left = tuple(explain(package) for package in wanted if package.name not in planned)
+        if kmod_kernels and simulation.kept:
+            held_kernels = _list_kernel_versions(package for package in kmod_kernels if package in wanted)
         driver_hold = ""
         if is_driver_held:
-            driver_hold = simulation.kernels.explain_held_driver(install, before.packages, manager)
+            driver_hold = simulation.kernels.explain_held_driver(simulation.install, before.packages, manager)
+
         return UpgradePlan(
-            before, install, gpu_names, left, held_kernels, waits_for_reboot, driver_hold, simulation.kernels
+            before=before,
+            install=simulation.install,
+            drivers=gpu_names,
+            left=_list_left_out(wanted, simulation, manager, waits_for_reboot),
+            held_kernels=held_kernels,
+            waits_for_reboot=waits_for_reboot,
+            driver_hold=driver_hold,
+            kernels=simulation.kernels,
         )
 
+    async def _simulate_with_drivers(
+        self, before: NodeUpdates, wanted: Sequence[PackageUpdate], gpu_names: Sequence[str]
+    ) -> tuple[_Simulation, bool]:
+        """Simulate an upgrade that includes the GPU's packages, as far as the next kernel then has its module.
+
+        Return the simulation to use, and whether the driver must be held back.
+        """
+        simulation = await self._simulate(before, wanted, keep=())
+        kmod_kernels = _select_kmod_kernels(before)
+        if kmod_kernels and _leaves_out_kmod(before.packages, simulation.install):
+            kernel_names = tuple(package.name for package in kmod_kernels)
+            simulation = await self._simulate(before, wanted, keep=kernel_names)
+
+        loses_module = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
+        has_prebuilt_modules = bool(simulation.kernels.packages)
+        wants_driver = has_module_driver(package for package in wanted if package.state != "held")
+        is_kept_back = has_prebuilt_modules and wants_driver and not has_module_driver(simulation.install)
+        is_driver_held = loses_module or is_kept_back
+
+        if is_driver_held or simulation.held_kernels:
+            # Given the choice, apt prefers the new driver, and then drops the modules for the installed one.
+            # So see what is possible without that choice.
+            with_old_driver = await self._simulate(before, wanted, keep=gpu_names)
+            further_packages = set(with_old_driver.install) - set(simulation.install)
+            if loses_module or further_packages:
+                simulation = with_old_driver
+        return simulation, is_driver_held
+
     async def _simulate(self, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]) -> _Simulation:
-        """Return what the package manager would install, and the kernels that the node leaves out."""
+        """Simulate an upgrade of the `wanted` packages that leaves those named in `keep` as they are."""
         assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
         if list_held_metapackages(before.packages):  # the new module would pull in the kernel that is held
             possible = [name for name in possible if not is_module_metapackage(name)]
         sections = split_sections(await self._run("plan", keep, possible))
         kernels = parse_kernels(sections, before.pending.system.manager)
-        return _Simulation(parse_plan(sections, before.packages), _read_held_kernels(sections), kernels)
+        install = parse_plan(sections, before.packages)
+        return _Simulation(install, _read_held_kernels(sections), kernels, keep)
 
     async def start(self, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
+        """Start the planned upgrade, with or without its GPU `drivers`, and return while it runs.
+
+        If it `continues` the last upgrade, its outcome includes what that one has changed.
+        """
         keep = () if drivers else plan.drivers
         wanted = [package.name for package in plan.install if package.old and package.name not in keep]
-        await self._run("start", keep, wanted, plan.drivers, ["1"] * continues)
+        continuation = ["1"] if continues else []
+        await self._run("start", keep, wanted, plan.drivers, continuation)
 
     async def blame(self, before: NodeUpdates) -> None:
-        """Record the units that have failed since `before` as part of the last upgrade, so that the next run stops too."""
+        """Add the units that have failed since `before` to the last upgrade, so that the next run stops too."""
         await self._run("blame", before.failed_units)
 
     async def wait(self) -> NodeUpdates:
-        """Return once no upgrade runs on the node. Reconnects; raises GridtuiError if the node stays away."""
-        script = f'{_read_script()}\nshift; main "$@"'
-        attempts = 0
+        """Report each step of the running upgrade, and return the node's updates once it has ended.
+
+        This reconnects if the connection is lost, and raises GridtuiError if the node stays away.
+        """
+        script = _build_script()
+        loop = asyncio.get_running_loop()
+        failed_attempts = 0
         deadline = 0.0
 
         def on_lines(_: str, stream: str, lines: Sequence[bytes]) -> None:
-            nonlocal attempts
-            attempts = 0
+            nonlocal failed_attempts
+            failed_attempts = 0
             for line in lines:
                 if line.startswith(b"step "):
-                    self._node.report(clean(line[5:], 200))
+                    self._node.report(clean(line.removeprefix(b"step "), 200))
 
         while True:
             done = await self._node.run(
                 script, "gridtui-updates", "wait", check=False, timeout=None, limit=4096, on_lines=on_lines
             )
-            updates = await self.list() if done.status is not ExecStatus.UNREACHABLE else None
-            if (
-                updates
-                and updates.status is not Status.UNREACHABLE
-                and not (updates.last and updates.last.state == "running")
-            ):
-                return updates
-            if not attempts:
+            if done.status is not ExecStatus.UNREACHABLE:
+                report = await self.list()
+                is_running = report.last is not None and report.last.state == "running"
+                if report.status is not Status.UNREACHABLE and not is_running:
+                    return report
+
+            if not failed_attempts:
                 self._node.report("lost the connection; the upgrade goes on")
-                deadline = asyncio.get_running_loop().time() + RECONNECT
-            if done.layer == "login" or asyncio.get_running_loop().time() > deadline:
+                deadline = loop.time() + RECONNECT
+            is_login_rejected = done.layer == "login"
+            if is_login_rejected or loop.time() > deadline:
                 raise GridtuiError(f"outcome unknown: {done.error}", cause=Cause.UNREACHABLE)
-            attempts += 1
-            await asyncio.sleep(min(attempts, 10))
+
+            failed_attempts += 1
+            await asyncio.sleep(min(failed_attempts, 10))
             self._node.reconnect()
+
+
+def _build_report(node: str, sections: Mapping[str, str], pending: PendingUpdates) -> NodeUpdates:
+    """Return a node's report from its reply to `list`, whose `pending` updates are already parsed."""
+    needs_kmod = "kmod" in sections
+    if needs_kmod:
+        held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
+    else:
+        held_kernels = _read_held_kernels(sections)
+    return NodeUpdates(
+        node,
+        Status.OK,
+        pending=pending,
+        reboot=clean(sections.get("reboot", "").strip(), 200),
+        last=parse_upgrade(sections),
+        failed_units=tuple(sections.get("failing", "").split()),
+        held_kernels=held_kernels,
+        kernel_without_gpu=clean(sections.get("no_gpu", "").strip(), 100),
+        needs_kmod=needs_kmod,
+    )
+
+
+def _select_kmod_kernels(report: NodeUpdates) -> tuple[PackageUpdate, ...]:
+    """Return the updates of kernels if the node's NVIDIA module is a kmod. They then count as GPU drivers."""
+    if not report.needs_kmod:
+        return ()
+    return _select_packages(report.packages, "updates_dnf_kernels")
+
+
+def _list_left_out(
+    wanted: Iterable[PackageUpdate], simulation: _Simulation, manager: str, waits_for_reboot: bool
+) -> tuple[PackageUpdate, ...]:
+    """Return the wanted updates that the simulation does not install.
+
+    One that only waits for a GPU driver keeps the state `pending`. The other pending ones become `kept-back`.
+    """
+    planned_names = {package.name for package in simulation.install}
+    left_out = []
+    for package in wanted:
+        if package.name in planned_names:
+            continue
+        # apt has already marked what it keeps back, so the rest needs a driver. dnf has not.
+        needs_driver = waits_for_reboot and (manager == "apt" or package.name in simulation.kept)
+        if package.state == "pending" and not needs_driver:
+            left_out.append(replace(package, state="kept-back"))
+        else:
+            left_out.append(package)
+    return tuple(left_out)
 
 
 def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[PackageUpdate]) -> bool:
@@ -442,6 +573,7 @@ def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[Package
 
 
 def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
+    """Read the last upgrade from a node's reply to `list`. Return None if gridtui has never started one there."""
     started = re.match(r"\d{1,11}", sections.get("started", ""))
     if not started:
         return None
@@ -450,33 +582,77 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
         return Upgrade(time, "running", clean(sections["running"].strip(), 200))
     if "status" not in sections:
         return Upgrade(time, "interrupted", "the node went down, or it was killed")
-    rows = re.findall(r"^(\S+) (\S+) (\S+)$", sections.get("changes", ""), re.M)
-    changes = tuple(PackageChange(*("" if word == "-" else clean(word, 200) for word in row)) for row in rows)
-    kept = tuple(clean(line, 300) for line in dict.fromkeys(sections.get("kept", "").splitlines()))
-    failing = sections.get("failing", "").split()
-    stopped = tuple(clean(unit, 200) for unit in sections.get("stopped", "").split())
-    suspects = dict.fromkeys((*sections.get("units", "").split(), *stopped))
-    units = tuple(clean(unit, 200) for unit in suspects if unit in failing)
+
+    kept_files = dict.fromkeys(sections.get("kept", "").splitlines())
+    stopped_units = [clean(unit, 200) for unit in sections.get("stopped", "").split()]
+    went_down = dict.fromkeys(sections.get("units", "").split() + stopped_units)
+    down_now = sections.get("failing", "").split()
+    upgrade = Upgrade(
+        time,
+        "ok",
+        changes=_parse_changes(sections.get("changes", "")),
+        kept_files=tuple(clean(path, 300) for path in kept_files),
+        failed_units=tuple(clean(unit, 200) for unit in went_down if unit in down_now),
+        stopped_units=tuple(stopped_units),
+    )
+
     status = sections["status"].strip()
     if status == "0":
-        return Upgrade(time, "ok", "", changes, kept, units, stopped)
-    reason = sections.get("failure", "").strip().partition("\n")[0] or f"exit status {status}"
-    return Upgrade(time, "failed", f"{clean(reason, 300)}; see {LOG}", changes, kept, units, stopped)
+        return upgrade
+    first_line, _, _ = sections.get("failure", "").strip().partition("\n")
+    reason = first_line or f"exit status {status}"
+    return replace(upgrade, state="failed", text=f"{clean(reason, 300)}; see {LOG}")
+
+
+def _parse_changes(text: str) -> tuple[PackageChange, ...]:
+    """Parse lines of the form `NAME OLD NEW`, in which `-` stands for a missing version."""
+
+    def read_word(word: str) -> str:
+        return "" if word == "-" else clean(word, 200)
+
+    changes = []
+    for name, old, new in re.findall(r"^(\S+) (\S+) (\S+)$", text, re.M):
+        changes.append(PackageChange(read_word(name), read_word(old), read_word(new)))
+    return tuple(changes)
 
 
 def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) -> tuple[PackageUpdate, ...]:
-    """Read a simulation of apt-get or dnf. Raises ProbeError if it fails, or if dnf would remove a package."""
+    """Return the packages that a simulation of apt-get or dnf changes, sorted by name.
+
+    Raises ProbeError if the simulation has failed, or if dnf would remove or downgrade a package.
+    """
     if "refused" in sections:
         raise ProbeError(f"cannot plan the upgrade: {find_error(sections['refused'])}")
     text = sections.get("plan", "")
     known = {package.name: package for package in pending}
-    rows = _INST.findall(text) + [(name, old, "") for name, old in _REMV.findall(text)]
-    for title, table in re.findall(r"^(\w[\w ]*):\n((?: .*\n)+)", text, re.M):
+
+    packages = []
+    for name, old, new in sorted(_parse_apt_plan(text) | _parse_dnf_plan(text, known)):
+        is_security = name in known and known[name].security
+        packages.append(PackageUpdate(name, clean(old, 100), clean(new, 100), is_security))
+    return tuple(packages)
+
+
+def _parse_apt_plan(text: str) -> set[tuple[str, str, str]]:
+    """Return the name, the old version and the new version of each package in a simulation of apt-get."""
+    changes = set(_APT_INSTALL.findall(text))
+    for name, old in _APT_REMOVAL.findall(text):
+        changes.add((name, old, ""))
+    return changes
+
+
+def _parse_dnf_plan(text: str, known: Mapping[str, PackageUpdate]) -> set[tuple[str, str, str]]:
+    """Return the name, the old version and the new version of each package in a simulation of dnf.
+
+    dnf does not print the old versions, so they come from the `known` updates. Raises ProbeError like `parse_plan`.
+    """
+    changes = set()
+    for title, table in _DNF_TABLE.findall(text):
         if title.startswith(("Removing", "Downgrading")):
-            raise ProbeError(f"cannot upgrade without {title.lower()}: {clean(table.split()[0], 100)}")
+            first_package = clean(table.split()[0], 100)
+            raise ProbeError(f"cannot upgrade without {title.lower()}: {first_package}")
         if title.startswith(("Upgrading", "Installing")):
-            rows += [(name, known[name].old if name in known else "", new) for name, new in _DNF_ROW.findall(table)]
-    return tuple(
-        PackageUpdate(name, clean(old, 100), clean(new, 100), name in known and known[name].security)
-        for name, old, new in sorted(set(rows))
-    )
+            for name, new in _DNF_ROW.findall(table):
+                old = known[name].old if name in known else ""
+                changes.add((name, old, new))
+    return changes

@@ -1,211 +1,176 @@
-# Refreshes, plans and installs updates. It follows monitor/probes/updates.sh and kernels.sh of the role `updates`.
-# `main` is called with these arguments:
+# Refresh, plan and install the updates of a node, with apt or dnf. updates.py runs this for `gridtui updates`.
 #
-#   list | wait                  need no root; `wait` prints each step of a running upgrade until it ends
-#   refresh
-#   plan KEEP WANTED             upgrade the packages WANTED, and leave those in KEEP as they are; both are lists of words
-#   start KEEP WANTED DRIVERS [1]   a change of one of the DRIVERS needs a reboot; 1 continues the last upgrade
-#   blame UNITS                  add the failed units, apart from these, to the outcome
+# It puts other scripts in front of this one, which define what this file does not:
+#   monitor/probes/updates.sh          list_updates, list_installed_rpms. It also runs `set -f`, so that lists of words
+#                                      can be used without quotes.
+#   kernels.sh of the role `updates`   list_dpkg_packages, list_kernels_without_module, needs_module_packages and
+#                                      needs_kmod_packages. They are about NVIDIA's prebuilt kernel modules.
+#   reboot.sh of the role `reboot`     as the function ask_reboot_script
+#
+# Then it calls `main` with one of these. KEEP, WANTED, DRIVERS and UNITS are each one argument with a list of names.
+#   list                            print the node's state; needs no root
+#   wait                            print each step of a running upgrade until it ends; needs no root
+#   refresh                         download the package lists
+#   plan KEEP WANTED                simulate an upgrade of the packages WANTED that leaves those in KEEP as they are
+#   start KEEP WANTED DRIVERS [1]   start that upgrade. A change of one of the DRIVERS needs a reboot. With 1, it
+#                                   continues the last upgrade.
+#   blame UNITS                     add the failed units, apart from these, to the last upgrade's outcome
+# Replies consist of sections, each of which begins with a line `@NAME`.
 #
 # `start` stores $program, which is this whole script, and runs it outside the login's session. It leaves in $STATE:
-#   owner     its process id, the boot, and the start time
-#   step      what it is doing
-#   outcome   the sections that `run_upgrade` writes at its end
+#   owner             the upgrade's process id, the boot, and the start time
+#   step              what it is doing
+#   outcome           the sections that write_outcome writes at its end
+#   earlier           the outcome's sections from the upgrade that this one continues
 #   blamed, stopped   the units that were down after the upgrade before it
-#   failed    `failed TIME` if it has failed, for the monitor
-#   log       the package manager's output, for root only
+#   failed            `failed TIME` if it has failed, for the monitor
+#   log               the package manager's output, for root only
+#
+# `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
 # shellcheck disable=SC2016,SC2086,SC2154,SC3043
 STATE=/var/lib/gridtui-upgrade
+
+# Patterns for the package manager's output.
 LOCKED='Could not get lock|lock was locked by|is locked by another process'
-NEEDS_REBOOT='^(linux-image-[0-9]|linux-image-unsigned-[0-9]|kernel(-core)? |(intel|amd64)-microcode |microcode_ctl )'
+REFRESH_FAILED='^(E: |W: Failed|W: Some index)'
 SCRIPT_FAILED='^(error|warning|>>>).*(scriptlet|lua script) failed'
+# Matches `NAME VERSION` of kernels and microcode.
+NEEDS_REBOOT='^(linux-image-[0-9]|linux-image-unsigned-[0-9]|kernel(-core)? |(intel|amd64)-microcode |microcode_ctl )'
+
+# Never ask, keep edited configuration files, and remove nothing.
 DPKG_OPTIONS='--force-confdef --force-confold'
-APT_OPTIONS='-q -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o APT::Get::AutomaticRemove=0'
+APT_OPTIONS='-q -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold'
+APT_OPTIONS="$APT_OPTIONS -o Dpkg::Use-Pty=0 -o APT::Get::AutomaticRemove=0"
 DNF_OPTIONS='--setopt=best=0 --setopt=obsoletes=0 --setopt=installonly_limit=0 --setopt=*.metadata_expire=-1'
 export DEBIAN_FRONTEND=noninteractive APT_LISTCHANGES_FRONTEND=none APT_LISTBUGS_FRONTEND=none UCF_FORCE_CONFFOLD=1
 
-uses_apt() { [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; }
+# Seconds to wait for another program that holds the package manager's lock.
+REFRESH_LOCK_SECONDS=300
+INSTALL_LOCK_SECONDS=3600
 
-# A container keeps the boot id of its host.
-identify_boot() { echo "$(cat /proc/sys/kernel/random/boot_id)-$(stat -c %Z /run/gridtui-upgrade 2>/dev/null)"; }
+# --- the state of the node
 
-is_running() {
+# Succeed if this node's packages are managed by apt. Otherwise, dnf is used.
+uses_apt() {
+    [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null
+}
+
+# Print a word that changes with each boot.
+# A container keeps the boot id of its host. So add the time of a file in /run, which each boot empties.
+identify_boot() {
+    echo "$(cat /proc/sys/kernel/random/boot_id)-$(stat -c %Z /run/gridtui-upgrade 2>/dev/null)"
+}
+
+# Succeed if an upgrade is running: it has no outcome yet, has started in this boot, and its process exists.
+is_upgrade_running() {
     local pid boot
-    [ ! -e $STATE/outcome ] && [ -r $STATE/owner ] && read -r pid boot _ <$STATE/owner && [ "$boot" = "$(identify_boot)" ] || return
-    case $(kill -0 "$pid" 2>&1) in '' | *permitted*) ;; *) return 1 ;; esac
+    [ ! -e $STATE/outcome ] || return 1
+    [ -r $STATE/owner ] || return 1
+    read -r pid boot _ <$STATE/owner || return 1
+    [ "$boot" = "$(identify_boot)" ] || return 1
+    # Without root, kill says "not permitted" for a process that exists.
+    case $(kill -0 "$pid" 2>&1) in
+        '' | *permitted*) return 0 ;;
+        *) return 1 ;;
+    esac
 }
 
+# Print the names of the units that have failed, or that wait for an automatic restart.
 list_failed_units() {
-    systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager 2>/dev/null | sed 's/^[^A-Za-z0-9]* *//; s/ .*//'
+    # sed removes a marker in front of the name, and the columns after it.
+    systemctl list-units --state=failed,auto-restart --all --full --plain --no-legend --no-pager 2>/dev/null |
+        sed 's/^[^A-Za-z0-9]* *//; s/ .*//'
 }
 
+# Print the names of the active services and sockets, without instances of templates such as getty@tty1.service.
 list_running_services() {
-    systemctl list-units --type=service,socket --state=running,listening,activating,reloading --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
+    systemctl list-units --type=service,socket --state=running,listening,activating,reloading \
+        --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
 }
 
-# Enabled services that the last upgrade has stopped, and that nobody has started since.
+# Print the enabled services that the last upgrade has stopped, and that nobody has started since.
 list_stopped_services() {
+    local unit stopped_at
+    # sed prints the lines of the outcome's section `stopped`.
     sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | while read -r unit; do
-        [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" = 'enabled inactive' ] || continue
-        since=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
-        [ "$(date -d "${since:-@0}" +%s)" -gt "$(stat -c %Y $STATE/outcome)" ] || echo "$unit"
+        if [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ]; then
+            continue
+        fi
+        stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
+        # If it has stopped after the upgrade's end, it has run in between.
+        if [ "$(date -d "${stopped_at:-@0}" +%s)" -gt "$(stat -c %Y $STATE/outcome)" ]; then
+            continue
+        fi
+        echo "$unit"
     done
 } 2>/dev/null
 
+# Print when each service in $work/running has started. The output changes if one of them is restarted.
 list_start_times() {
     xargs -r systemctl show -p ExecMainStartTimestampMonotonic -- <"$work/running"
 } 2>/dev/null
 
-list_installed() {
-    uses_apt || { list_installed_rpms && return; }
-    dpkg-query -W -f '${db:Status-Status} ${Package}:${Architecture} ${Version}\n' |
-        sed -n "/^config-files /d; /^not-installed /d; s/:\(all\|$(dpkg --print-architecture)\) / /; s/^[^ ]* //p"
+# list_unit_files STATE
+# Print the names of the services and sockets that are `enabled`, or of those that are `disabled`.
+list_unit_files() {
+    local state="$1"
+    systemctl list-unit-files --type=service,socket --state="$state" --no-legend --no-pager 2>/dev/null |
+        awk '{ print $1 }'
 }
 
-describe_last() {
+# Print `NAME VERSION` for each installed package. The name of a package for a foreign architecture is like libc6:i386.
+list_installed() {
+    if ! uses_apt && list_installed_rpms; then
+        return 0
+    fi
+    # sed drops removed packages, the node's own architecture, and the first column.
+    dpkg-query -W -f '${db:Status-Status} ${Package}:${Architecture} ${Version}\n' | sed -n \
+        -e '/^config-files /d' \
+        -e '/^not-installed /d' \
+        -e "s/:\(all\|$(dpkg --print-architecture)\) / /" \
+        -e 's/^[^ ]* //p'
+}
+
+# --- list, wait and blame
+
+# Print when the last upgrade has started, and then its current step or its outcome. Print nothing if there was none.
+describe_last_upgrade() {
     [ -r $STATE/owner ] || return 0
-    echo @started && cut -d ' ' -f 3 $STATE/owner
-    if is_running; then echo @running && cat $STATE/step; else cat $STATE/outcome; fi
+    echo @started
+    cut -d ' ' -f 3 $STATE/owner
+    if is_upgrade_running; then
+        echo @running
+        cat $STATE/step
+    else
+        cat $STATE/outcome
+    fi
 } 2>/dev/null
 
-blame_upgrade() {
-    umask 022
-    [ -e $STATE/outcome ] || { mkdir -p $STATE && echo "0 - $(date +%s)" >$STATE/owner && printf '@status\n0\n' >$STATE/outcome; }
-    { echo @units && list_failed_units | awk -v known=" $1 " '!index(known, " " $0 " ")'; } >>$STATE/outcome
-}
-
-wait_for_upgrade() {
-    local last='' step
-    while is_running; do
-        step=$(cat $STATE/step)
-        if [ "$step" != "$last" ]; then echo "step $step"; else echo; fi # a write ends this loop when the controller has gone
-        last=$step
-        sleep 1
-    done
-}
-
-set_step() { [ -z "$is_detached" ] || { echo "$1" >$STATE/step.new && mv $STATE/step.new $STATE/step; }; }
-
-# retry_locked SECONDS COMMAND...: run it again while another program holds a lock. Its output ends in $work/output.
-retry_locked() {
-    local deadline=$(($(date +%s) + $1)) status holder
-    shift
-    while :; do
-        set_step installing
-        "$@" >"$work/output" 2>&1 && status=0 || status=$?
-        if [ $status = 0 ] || ! grep -qE "^(E|dpkg): .*($LOCKED)" "$work/output" || [ "$(date +%s)" -gt $deadline ]; then return $status; fi
-        holder=$(sed -n 's/.*It is held by \(process .*\)/, which \1 holds/p' "$work/output" | sed q)
-        set_step "waiting for the package lock$holder"
-        sleep 3
-    done
-}
-
-refresh_lists() {
-    if ! uses_apt; then
-        # The second run refreshes the sources that can be reached.
-        dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=0 2>&1 ||
-            { echo 'Error: dnf makecache failed' && dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=1 2>&1; }
-        return 0
-    fi
-    # A source that cannot be reached is only a warning for apt.
-    if retry_locked 300 apt-get -q update && ! grep -qE '^(E: |W: Failed|W: Some index)' "$work/output"; then
-        : >/var/lib/apt/lists/gridtui-refreshed
-    else
-        grep -E '^(E: |W: Failed|W: Some index)' "$work/output" | sed 's/^W:/E:/' | grep . || echo 'E: apt-get update failed'
-    fi
-}
-
-# pin_packages 1|0 NAMES: let apt keep these installed packages as they are, or all others. It never installs the $held_kernels.
-pin_packages() {
-    local release
-    list_installed | awk -v inside="$1" -v names=" $2 " '(index(names, " " $1 " ") > 0) == inside {
-        printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }' >"$work/pins"
-    for release in $held_kernels; do
-        printf 'Package: linux-image-%s linux-image-unsigned-%s\nPin: version *\nPin-Priority: -1\n\n' "$release" "$release"
-    done >>"$work/pins"
-    [ ! -f /etc/apt/preferences ] || cat /etc/apt/preferences >>"$work/pins"
-}
-
-# choose_arguments KEEP WANTED: set $arguments for the package manager, or leave it empty if it has nothing to do.
-# $held_kernels gets the releases that are left out, because they would lack their NVIDIA module.
-choose_arguments() {
-    local name
-    arguments=''
-    held_kernels=''
-    if ! uses_apt; then
-        [ -z "$2" ] || arguments="$DNF_OPTIONS $(for name in $1; do echo "--exclude=$name"; done) upgrade $2"
-        return 0
-    fi
-    if ! needs_module_packages; then
-        choose_apt_arguments "$1" "$2" ''
-        return
-    fi
-    if [ -z "$1" ] && choose_driver_replacement "$2"; then
-        return 0
-    fi
-    choose_apt_arguments "$1" "$2" '' || return
-    [ -n "$arguments" ] || return 0
-    apt-get -s $arguments >"$work/output" 2>&1 || return
-    held_kernels=$(list_kernels_without_module <"$work/output")
-    [ -z "$held_kernels" ] || choose_apt_arguments "$1" "$2" ''
-}
-
-# choose_apt_arguments KEEP WANTED REMOVALS. Each of the REMOVALS is a name with a `-` at its end, as apt-get takes it.
-choose_apt_arguments() {
-    local options names
-    arguments=''
-    options="$APT_OPTIONS --fix-broken -o Dir::Etc::Preferences=$work/pins"
-    [ -n "$3" ] || options="$options --no-remove"
-    # `upgrade` knows what is possible without a removal, and `install` what these packages need.
-    pin_packages 1 "$1"
-    apt-get -s $options upgrade --with-new-pkgs $3 >"$work/output" 2>&1 || return
-    names=$(awk -v wanted=" $2 " '$1 == "Inst" && index(wanted, " " $2 " ") { print $2 }' "$work/output")
-    apt-get -s $options --only-upgrade install $names $3 >"$work/output" 2>&1 || return
-    names=$(awk '$1 == "Inst" { printf "%s ", $2 }' "$work/output")
-    # Not `install`, which would mark each package as manually installed.
-    pin_packages 0 "$names"
-    [ -z "$names" ] || arguments="$options upgrade --with-new-pkgs $3"
-}
-
-# choose_driver_replacement WANTED: Ubuntu's modules for earlier kernels need the old driver, so a new one must remove them.
-# Fails unless that brings the new driver and a complete kernel, and removes nothing else.
-choose_driver_replacement() {
-    local removals
-    removals=$(apt-get -s $APT_OPTIONS dist-upgrade 2>/dev/null |
-        awk '$1 == "Remv" && $2 ~ /^linux-modules-nvidia-[0-9].*-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-/ { printf "%s- ", $2 }')
-    [ -n "$removals" ] || return 1
-    choose_apt_arguments '' "$1" "$removals" || return 1
-    [ -n "$arguments" ] || return 1
-    apt-get -s $arguments >"$work/output" 2>&1 || return 1
-    [ -z "$(list_kernels_without_module <"$work/output")" ] || return 1
-    # A module pulls in its kernel's image. Only the kernel's metapackage also brings the drivers for networks and disks.
-    awk -v removals=" $removals" '
-        $1 == "Remv" && !index(removals, " " $2 "- ") { removes_more = 1 }
-        $1 != "Inst" { next }
-        $2 ~ /^nvidia-kernel-common-/ && $3 ~ /^[[]/ { upgrades_driver = 1 }
-        $2 ~ /^linux-modules-nvidia-[0-9]/ { has_module = 1 }
-        $2 ~ /^linux-image-(unsigned-)?[0-9]/ { has_image = 1; next }
-        $2 ~ /^linux-image-/ { has_metapackage = 1 }
-        END { exit !(upgrades_driver && has_module && !removes_more && (has_metapackage || !has_image)) }' "$work/output"
-}
-
-# Print the kernels that wait for their NVIDIA module, and whether dnf's kernels depend on a prebuilt one.
-describe_kernels() {
+# With apt, print the new kernels that wait for their NVIDIA module. With dnf, print `@kmod` if that module is prebuilt.
+describe_held_kernels() {
     local release
     if ! uses_apt; then
-        ! needs_kmod_packages || echo @kmod
+        if needs_kmod_packages; then
+            echo @kmod
+        fi
         return 0
     fi
+
     needs_module_packages || return 0
     echo @held_kernels
     apt-get -s -q upgrade --with-new-pkgs | list_kernels_without_module
+    # Add those that automatic updates have held back (hold.sh of the role `updates`), unless they are installed by now.
     sed -n 's|^// held: ||p' /etc/apt/apt.conf.d/61gridtui-kernel | tr ' ' '\n' | while read -r release; do
-        list_dpkg_packages | grep -qxE "linux-image-(unsigned-)?$release" || echo "$release"
+        if ! list_dpkg_packages | grep -qxE "linux-image-(unsigned-)?$release"; then
+            echo "$release"
+        fi
     done
 } 2>/dev/null
 
+# Print the reply to `list`: the last upgrade, the units that are down, why the node needs a reboot, the kernel that
+# would boot without its GPU, the held kernels, and the pending updates.
 describe_node() {
-    describe_last
+    describe_last_upgrade
     echo @failing
     list_failed_units
     list_stopped_services
@@ -213,180 +178,628 @@ describe_node() {
     ask_reboot_script why 2>/dev/null
     echo @no_gpu
     ask_reboot_script gpu 2>/dev/null
-    describe_kernels
+    describe_held_kernels
     list_updates all
 }
 
-print_plan() {
-    if ! choose_arguments "$1" "$2"; then
+# Print `step TEXT` for each new step of the running upgrade, and return when that upgrade has ended.
+wait_for_upgrade() {
+    local last_step='' step
+    while is_upgrade_running; do
+        step=$(cat $STATE/step)
+        if [ "$step" != "$last_step" ]; then
+            echo "step $step"
+        else
+            # Any write ends this script when the controller has gone.
+            echo
+        fi
+        last_step=$step
+        sleep 1
+    done
+}
+
+# blame_upgrade KNOWN_UNITS
+# Add the failed units, apart from KNOWN_UNITS, to the last upgrade's outcome. Without one, create an empty outcome.
+blame_upgrade() {
+    local known_units="$1"
+    umask 022
+    if [ ! -e $STATE/outcome ]; then
+        mkdir -p $STATE &&
+            echo "0 - $(date +%s)" >$STATE/owner &&
+            printf '@status\n0\n' >$STATE/outcome
+    fi
+    {
+        echo @units || return
+        list_failed_units | awk -v known=" $known_units " '!index(known, " " $0 " ")'
+    } >>$STATE/outcome
+}
+
+# --- running the package manager
+
+# set_step TEXT
+# Record what the upgrade is doing. It does nothing outside run_upgrade, which sets `is_detached`.
+set_step() {
+    local text="$1"
+    [ -n "$is_detached" ] || return 0
+    echo "$text" >$STATE/step.new || return
+    mv $STATE/step.new $STATE/step
+}
+
+# retry_locked SECONDS COMMAND...
+# Run the command, and repeat it for up to SECONDS while it fails because another program holds the package lock.
+# Return its last status. Its output is in $work/output.
+retry_locked() {
+    local seconds="$1" deadline status holder
+    shift
+    deadline=$(($(date +%s) + seconds))
+    while true; do
+        set_step installing
+        "$@" >"$work/output" 2>&1
+        status=$?
+        if [ $status = 0 ]; then
+            return 0
+        fi
+        if ! grep -qE "^(E|dpkg): .*($LOCKED)" "$work/output" || [ "$(date +%s)" -gt $deadline ]; then
+            return $status
+        fi
+
+        # For example: `, which process 812 (apt-get) holds`.
+        holder=$(sed -n 's/.*It is held by \(process .*\)/, which \1 holds/p' "$work/output" | sed q)
+        set_step "waiting for the package lock$holder"
+        sleep 3
+    done
+}
+
+# Download dnf's package lists. If a source fails, print a line that begins with `Error:`.
+refresh_dnf_lists() {
+    if ! dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=0 2>&1; then
+        echo 'Error: dnf makecache failed'
+        # Refresh at least the sources that can be reached.
+        dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=1 2>&1
+    fi
+    return 0
+}
+
+# Download apt's package lists, and record the time. If a source fails, print lines that begin with `E:`.
+refresh_apt_lists() {
+    # A source that cannot be reached is only a warning for apt.
+    if retry_locked $REFRESH_LOCK_SECONDS apt-get -q update && ! grep -qE "$REFRESH_FAILED" "$work/output"; then
+        : >/var/lib/apt/lists/gridtui-refreshed
+        return
+    fi
+    # The last grep fails if apt has given no reason.
+    if ! grep -E "$REFRESH_FAILED" "$work/output" | sed 's/^W:/E:/' | grep .; then
+        echo 'E: apt-get update failed'
+    fi
+}
+
+# Download the package lists, and print the errors.
+refresh_lists() {
+    if uses_apt; then
+        refresh_apt_lists
+    else
+        refresh_dnf_lists
+    fi
+}
+
+# --- planning
+
+# pin_packages only|except NAMES
+# Write apt's preferences to $work/pins. They freeze `only` the installed packages in NAMES, or all `except` those.
+# They also forbid the kernels in `held_kernels`, and include the node's own preferences.
+pin_packages() {
+    local mode="$1" names="$2" release
+    list_installed | awk -v mode="$mode" -v names=" $names " '
+        {
+            is_named = index(names, " " $1 " ") > 0
+            is_frozen = (mode == "only") ? is_named : !is_named
+            if (is_frozen) printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2
+        }' >"$work/pins"
+
+    for release in $held_kernels; do
+        printf 'Package: linux-image-%s linux-image-unsigned-%s\n' "$release" "$release"
+        printf 'Pin: version *\nPin-Priority: -1\n\n'
+    done >>"$work/pins"
+    if [ -f /etc/apt/preferences ]; then
+        cat /etc/apt/preferences >>"$work/pins"
+    fi
+}
+
+# choose_arguments KEEP WANTED
+# Set `arguments` to the package manager's arguments that upgrade WANTED but not KEEP, or to '' if it has nothing to do.
+# Set `held_kernels` to the releases that are left out, because they would lack their NVIDIA module.
+# Fails if a simulation fails, whose output is then in $work/output.
+choose_arguments() {
+    local keep="$1" wanted="$2"
+    arguments=''
+    held_kernels=''
+    if ! uses_apt; then
+        choose_dnf_arguments "$keep" "$wanted"
+        return 0
+    fi
+    if ! needs_module_packages; then
+        choose_apt_arguments "$keep" "$wanted" ''
+        return
+    fi
+    if [ -z "$keep" ] && choose_driver_replacement "$wanted"; then
+        return 0
+    fi
+
+    # Simulate the plain upgrade. If it brings kernels without their module, plan again without them.
+    choose_apt_arguments "$keep" "$wanted" '' || return
+    [ -n "$arguments" ] || return 0
+    apt-get -s $arguments >"$work/output" 2>&1 || return
+    held_kernels=$(list_kernels_without_module <"$work/output")
+    if [ -n "$held_kernels" ]; then
+        choose_apt_arguments "$keep" "$wanted" ''
+    fi
+}
+
+# choose_dnf_arguments KEEP WANTED
+# Set `arguments` for dnf, unless WANTED is empty.
+choose_dnf_arguments() {
+    local keep="$1" wanted="$2" exclusions='' name
+    [ -n "$wanted" ] || return 0
+    for name in $keep; do
+        exclusions="$exclusions --exclude=$name"
+    done
+    arguments="$DNF_OPTIONS $exclusions upgrade $wanted"
+}
+
+# choose_apt_arguments KEEP WANTED REMOVALS
+# Set `arguments` for apt-get, or to '' if it has nothing to do. Fails if a simulation fails.
+# REMOVALS are the packages to remove, each with a `-` at its end, as apt-get takes them.
+#
+# A simulation (-s) prints `Inst NAME ...` for each package that it would install or upgrade.
+choose_apt_arguments() {
+    local keep="$1" wanted="$2" removals="$3" options possible needed
+    arguments=''
+    options="$APT_OPTIONS --fix-broken -o Dir::Etc::Preferences=$work/pins"
+    if [ -z "$removals" ]; then
+        options="$options --no-remove"
+    fi
+
+    # `upgrade` knows which of the wanted packages are possible without a removal.
+    pin_packages only "$keep"
+    apt-get -s $options upgrade --with-new-pkgs $removals >"$work/output" 2>&1 || return
+    possible=$(awk -v wanted=" $wanted " '$1 == "Inst" && index(wanted, " " $2 " ") { print $2 }' "$work/output")
+
+    # `install` knows what else these packages need.
+    apt-get -s $options --only-upgrade install $possible $removals >"$work/output" 2>&1 || return
+    needed=$(awk '$1 == "Inst" { printf "%s ", $2 }' "$work/output")
+
+    # The real run is an `upgrade` with all others frozen. `install` would mark each package as manually installed.
+    pin_packages except "$needed"
+    if [ -n "$needed" ]; then
+        arguments="$options upgrade --with-new-pkgs $removals"
+    fi
+}
+
+# choose_driver_replacement WANTED
+# Set `arguments` for an upgrade of NVIDIA's driver that removes Ubuntu's modules for earlier kernels. Those modules
+# need the old driver, so the new one cannot come while they stay.
+# Fails unless that upgrade brings the new driver and a complete kernel, and removes nothing else.
+choose_driver_replacement() {
+    local wanted="$1" removals
+    # A module's package is named like linux-modules-nvidia-550-6.8.0-45-generic.
+    removals=$(apt-get -s $APT_OPTIONS dist-upgrade 2>/dev/null | awk '
+        $1 == "Remv" && $2 ~ /^linux-modules-nvidia-[0-9].*-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-/ { printf "%s- ", $2 }')
+    [ -n "$removals" ] || return 1
+
+    choose_apt_arguments '' "$wanted" "$removals" || return 1
+    [ -n "$arguments" ] || return 1
+
+    apt-get -s $arguments >"$work/output" 2>&1 || return 1
+    [ -z "$(list_kernels_without_module <"$work/output")" ] || return 1
+    is_complete_replacement "$removals"
+}
+
+# is_complete_replacement REMOVALS
+# Succeed if the simulation in $work/output upgrades NVIDIA's driver, installs a module, and removes only REMOVALS.
+#
+# A module pulls in its kernel's image. That image must come with the kernel's metapackage, because only the metapackage
+# also brings the drivers for networks and disks.
+is_complete_replacement() {
+    local removals="$1"
+    # The lines are `Remv NAME ...` and `Inst NAME [OLD_VERSION] (NEW_VERSION ...)`. A new package has no old version.
+    awk -v removals=" $removals" '
+        $1 == "Remv" && !index(removals, " " $2 "- ") { removes_more = 1 }
+        $1 != "Inst" { next }
+        $2 ~ /^nvidia-kernel-common-/ && $3 ~ /^[[]/ { upgrades_driver = 1 }
+        $2 ~ /^linux-modules-nvidia-[0-9]/ { has_module = 1 }
+        $2 ~ /^linux-image-(unsigned-)?[0-9]/ {
+            has_image = 1
+            next
+        }
+        $2 ~ /^linux-image-/ { has_metapackage = 1 }
+        END {
+            is_complete = upgrades_driver && has_module && !removes_more && (has_metapackage || !has_image)
+            exit !is_complete
+        }' "$work/output"
+}
+
+# Simulate the package manager's run with `arguments`, and succeed if it would work. The output is in $work/output.
+simulate_upgrade() {
+    if uses_apt; then
+        apt-get -s $arguments >"$work/output" 2>&1
+    else
+        # With --assumeno, dnf's status does not tell whether it has found a plan.
+        dnf --assumeno $arguments >"$work/output" 2>&1
+        grep -qE '^(Transaction Summary|Nothing to do)' "$work/output"
+    fi
+}
+
+# print_simulation KEEP WANTED
+# Print the output of a simulated upgrade, as the section `plan`, or as `refused` if it has failed.
+# Print nothing if there is nothing to do. Sets `held_kernels`.
+print_simulation() {
+    local keep="$1" wanted="$2"
+    if ! choose_arguments "$keep" "$wanted"; then
         echo @refused
     elif [ -z "$arguments" ]; then
         return 0
-    elif uses_apt; then
-        if apt-get -s $arguments >"$work/output" 2>&1; then echo @plan; else echo @refused; fi
+    elif simulate_upgrade; then
+        echo @plan
     else
-        dnf --assumeno $arguments >"$work/output" 2>&1
-        if grep -qE '^(Transaction Summary|Nothing to do)' "$work/output"; then echo @plan; else echo @refused; fi
+        echo @refused
     fi
     cat "$work/output"
 }
 
-start_upgrade() {
-    local scope='' count=0
-    umask 022
-    mkdir -p $STATE && command exec 9>>$STATE/log && chmod 600 $STATE/log || exit
-    flock 9
-    ! is_running || { echo 'another upgrade is running' >&2 && exit 1; }
-    printf '%s\nmain "$@"\n' "$program" >$STATE/program || { echo "cannot write to $STATE; is its disk full?" >&2 && exit 1; }
-    { [ -z "$4" ] || sed -n '/^@units/q; /^@changes/,$p' $STATE/outcome; } >$STATE/earlier
+# print_plan KEEP WANTED
+# Print the reply to `plan`: the simulation, the kernels that it leaves out, the kernel that boots next, and the
+# installed packages of kernels and of NVIDIA's modules.
+print_plan() {
+    print_simulation "$@"
+    printf '@held_kernels\n%s\n' "$held_kernels"
+    ask_reboot_script boot 2>/dev/null
+    echo @kernel_packages
+    if uses_apt && needs_module_packages; then
+        list_dpkg_packages | grep -E '^linux-(image|modules-nvidia)-'
+    fi
+    echo @end
+}
+
+# --- starting an upgrade
+
+# refuse_upgrade MESSAGE
+# Print why the upgrade cannot start, and exit.
+refuse_upgrade() {
+    echo "$1" >&2
+    exit 1
+}
+
+# carry_over_outcome CONTINUES
+# Copy what the next upgrade needs from the last one's outcome. CONTINUES is 1 if it continues that one, or empty.
+carry_over_outcome() {
+    local continues="$1"
+    if [ -n "$continues" ]; then
+        # Print the sections from `changes` up to, but without, `units`.
+        sed -n '/^@units/q; /^@changes/,$p' $STATE/outcome
+    fi >$STATE/earlier
+
     # Units that went down with an earlier upgrade count against this one, too.
-    [ ! -e $STATE/outcome ] || { sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed && list_stopped_services >$STATE/stopped; }
-    rm -f $STATE/owner $STATE/outcome
-    echo installing >$STATE/step && : >$STATE/log && : >/run/gridtui-upgrade || exit
-    # Unlike a service, a scope is not restarted by needrestart.
-    if systemd-run --quiet --scope true 2>/dev/null; then scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"; fi
-    setsid $scope /bin/sh $STATE/program upgrade "$1" "$2" "$3" >/dev/null 2>>$STATE/log 9>&- &
+    if [ -e $STATE/outcome ]; then
+        sed -n '/^@units/,/^@stopped/p' $STATE/outcome >$STATE/blamed || return
+        list_stopped_services >$STATE/stopped
+    fi
+}
+
+# Wait until the upgrade has written the file `owner`. Exit if that takes 30 seconds.
+wait_for_start() {
+    local attempts=0
     until [ -s $STATE/owner ]; do
-        [ $((count += 1)) -lt 300 ] || { echo "the upgrade did not start; see $STATE/log" >&2 && exit 1; }
+        attempts=$((attempts + 1))
+        if [ $attempts -ge 300 ]; then
+            refuse_upgrade "the upgrade did not start; see $STATE/log"
+        fi
         sleep 0.1
     done
 }
 
-install_updates() {
-    if uses_apt && [ "$(dpkg --audit)$(ls /var/lib/dpkg/updates)" ]; then
-        # If a script fails again, a newer version may still repair it.
-        retry_locked 3600 dpkg $DPKG_OPTIONS --configure -a && repaired=0 || repaired=$?
-        cat "$work/output" >>$STATE/log
+# start_upgrade KEEP WANTED DRIVERS CONTINUES
+# Start run_upgrade in a session of its own, so that it survives the login, and return once it runs. Exits on failure.
+# Reads `program`, the text of this whole script, which updates.py sets.
+start_upgrade() {
+    local keep="$1" wanted="$2" drivers="$3" continues="$4" in_scope=''
+    umask 022
+    mkdir -p $STATE || exit
+    # Descriptor 9 locks the log until this script ends, so that only one upgrade can start at a time.
+    command exec 9>>$STATE/log || exit
+    chmod 600 $STATE/log || exit
+    flock 9
+    if is_upgrade_running; then
+        refuse_upgrade 'another upgrade is running'
     fi
-    choose_arguments "$1" "$2" && if [ -z "$arguments" ]; then
-        return "${repaired:-0}"
-    elif uses_apt; then
-        retry_locked 3600 apt-get -y $arguments
-    else
-        # Once a package's files are in place, its failed script is only a warning for dnf.
-        retry_locked 0 dnf -y $arguments && ! grep -qE "$SCRIPT_FAILED" "$work/output"
+
+    printf '%s\nmain "$@"\n' "$program" >$STATE/program || refuse_upgrade "cannot write to $STATE; is its disk full?"
+    carry_over_outcome "$continues"
+    rm -f $STATE/owner $STATE/outcome
+    echo installing >$STATE/step || exit
+    : >$STATE/log || exit
+    : >/run/gridtui-upgrade || exit
+
+    # Unlike a service, a scope of systemd is not restarted by needrestart.
+    if systemd-run --quiet --scope true 2>/dev/null; then
+        in_scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"
     fi
-    set -- $?
-    cat "$work/output" >>$STATE/log
-    return "$1"
+    setsid $in_scope /bin/sh $STATE/program upgrade "$keep" "$wanted" "$drivers" >/dev/null 2>>$STATE/log 9>&- &
+    wait_for_start
 }
 
-# rpm replaces an edited file unless its package says `noreplace`.
-list_kept_files() {
+# --- the upgrade itself
+
+# Run the package manager with `arguments`, and succeed if it has installed everything. The output is in $work/output.
+run_package_manager() {
+    if uses_apt; then
+        retry_locked $INSTALL_LOCK_SECONDS apt-get -y $arguments
+    else
+        retry_locked 0 dnf -y $arguments || return
+        # Once a package's files are in place, its failed script is only a warning for dnf.
+        ! grep -qE "$SCRIPT_FAILED" "$work/output"
+    fi
+}
+
+# install_updates KEEP WANTED
+# Finish an interrupted run of dpkg, and upgrade WANTED but not KEEP. Append the output to the log.
+# Return the upgrade's status, or that of the repair if there is nothing to upgrade.
+install_updates() {
+    local keep="$1" wanted="$2" repair_status=0 status
+    # Either command prints something if dpkg has left work undone.
+    if uses_apt && [ -n "$(dpkg --audit)$(ls /var/lib/dpkg/updates)" ]; then
+        # Go on even if a package's script fails again, because a newer version may still repair it.
+        retry_locked $INSTALL_LOCK_SECONDS dpkg $DPKG_OPTIONS --configure -a
+        repair_status=$?
+        cat "$work/output" >>$STATE/log
+    fi
+
+    choose_arguments "$keep" "$wanted"
+    status=$?
+    if [ $status = 0 ]; then
+        [ -n "$arguments" ] || return $repair_status
+        run_package_manager
+        status=$?
+    fi
+    cat "$work/output" >>$STATE/log
+    return $status
+}
+
+# Put back the edited configuration files that rpm has replaced, and name the package's versions FILE.rpmnew.
+# rpm replaces an edited file unless its package says `noreplace`. It then logs `warning: FILE saved as FILE.rpmsave`.
+restore_edited_files() {
     local file
     sed -n 's/^.*warning: \(\/.*\) saved as \/.*\.rpmsave$/\1/p' $STATE/log | while read -r file; do
-        [ ! -e "$file" ] || { mv "$file" "$file.rpmnew" && mv "$file.rpmsave" "$file"; }
+        if [ -e "$file" ]; then
+            mv "$file" "$file.rpmnew" && mv "$file.rpmsave" "$file"
+        fi
     done
-    sed -n "s/^Configuration file '\(.*\)'$/\1.dpkg-dist/p; s/^.*warning: \(\/.*\) \(created\|saved\) as \/.*\.rpm[a-z]*$/\1.rpmnew/p" $STATE/log |
-        while read -r file; do [ ! -e "$file" ] || printf '%s\n' "$file"; done
+}
+
+# Print the new versions of edited configuration files, which the upgrade has put beside those files.
+list_kept_files() {
+    local file
+    # dpkg logs `Configuration file 'FILE'`, and rpm logs `warning: FILE created as FILE.rpmnew`, or `saved as`.
+    sed -n \
+        -e "s/^Configuration file '\(.*\)'$/\1.dpkg-dist/p" \
+        -e 's/^.*warning: \(\/.*\) \(created\|saved\) as \/.*\.rpm[a-z]*$/\1.rpmnew/p' \
+        $STATE/log | while read -r file; do
+        if [ -e "$file" ]; then
+            printf '%s\n' "$file"
+        fi
+    done
+    # Debian's ucf has its own suffix. $STATE/program is as old as this upgrade.
     find /etc -xdev -name '*.ucf-dist' -cnewer $STATE/program
 }
 
-# A failed script's last words come just before dpkg's error.
+# Read the log, and print dpkg's error about a package, with its cause. Then print the first error of any other kind.
+# The caller uses only the first line.
 find_failure() {
-    awk '/^dpkg: error processing/ { getline detail; sub(/^ */, "", detail); print $0, (words == "" ? detail : words); exit }
-        /^(dpkg: error|E: |[Ee]rror)/ && first == "" { first = $0; if (/:$/ && (getline) > 0) first = first $0 }
-        { words = /^(Setting up|Preparing|Unpacking|Installing|Processing|Selecting|.Reading| )/ ? "" : $0 }
-        END { print first }'
+    awk '
+        # The last words of a failed script come just before this line. The next line has only its exit status.
+        /^dpkg: error processing/ {
+            getline detail
+            sub(/^ */, "", detail)
+            print $0, (last_words == "" ? detail : last_words)
+            exit
+        }
+        /^(dpkg: error|E: |[Ee]rror)/ && first_error == "" {
+            first_error = $0
+            # After a colon, the error continues on the next line.
+            if ($0 ~ /:$/ && (getline) > 0) first_error = first_error $0
+        }
+        {
+            is_progress = $0 ~ /^(Setting up|Preparing|Unpacking|Installing|Processing|Selecting|.Reading| )/
+            last_words = is_progress ? "" : $0
+        }
+        END { print first_error }'
 }
 
-# Print the first error of an rpm package's script with its last words, from the output of dnf 4 or 5.
+# Read the output of dnf 4 or 5, and print the first error of a package's script, with the script's last words.
 find_script_failure() {
+    # dnf 5 puts `>>>` in front of the lines about scripts.
     awk -v failed="$SCRIPT_FAILED" '
         $0 ~ failed {
             sub(/^(error:|warning:|>>>( .RPM.)?) */, "")
-            print $0 (words == "" ? "" : ": " words)
+            print $0 (last_words == "" ? "" : ": " last_words)
             exit
         }
-        /^>>> (Running|Scriptlet output)/ { words = ""; next }
-        /^  [A-Z][a-z ]*: / { words = ""; sub(/^.* [0-9]+[/][0-9]+/, "") } # a script may write on the line of the progress
+        /^>>> (Running|Scriptlet output)/ {
+            last_words = ""
+            next
+        }
+        # A line of progress, such as `  Running scriptlet: app-2-1.noarch  1/2`. A script may write at its end.
+        /^  [A-Z][a-z ]*: / {
+            last_words = ""
+            sub(/^.* [0-9]+[/][0-9]+/, "")
+        }
         { sub(/^>>> */, "") }
-        /[^ ]/ { words = $0 }'
+        /[^ ]/ { last_words = $0 }'
 }
 
-# Print the units that ran before the upgrade, but no longer do. Some start on demand, and stop by themselves.
+# Print the units in $work/running that no longer run, apart from those that start on demand and stop by themselves.
 list_ended_units() {
     local unit
     list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
-        systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)' || echo "$unit"
+        if ! systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)'; then
+            echo "$unit"
+        fi
     done
 }
 
-# list_unit_files STATE
-list_unit_files() {
-    systemctl list-unit-files --type=service,socket --state="$1" --no-legend --no-pager 2>/dev/null | awk '{ print $1 }'
+# Write the node's state before the upgrade to $work: its packages (`before`), and its `failed`, `running` and `enabled`
+# units. Units that went down with an earlier upgrade count as healthy, so that this upgrade is blamed for them too.
+record_state_before() {
+    list_installed >"$work/before"
+    # Create these two files if there was no earlier upgrade.
+    : >>$STATE/blamed
+    list_failed_units | grep -vxFf $STATE/blamed >"$work/failed"
+    : >>$STATE/stopped
+    list_running_services | sort -u - $STATE/stopped >"$work/running"
+    list_unit_files enabled >"$work/enabled"
 }
 
-# run_upgrade KEEP WANTED DRIVERS
-run_upgrade() {
-    local status starts disabled
-    trap '' HUP
-    is_detached=1
-    echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
-    list_installed >"$work/before"
-    : >>$STATE/blamed && list_failed_units | grep -vxFf $STATE/blamed >"$work/units"
-    : >>$STATE/stopped && list_running_services | sort -u - $STATE/stopped >"$work/running"
-    list_unit_files enabled >"$work/enabled"
-    starts=$(list_start_times)
-    install_updates "$1" "$2"
-    status=$?
-    set_step 'reading the versions back'
-    list_installed | awk 'NR == FNR { old[$1] = $2; next } { new[$1] = $2 }
-        END { for (name in new) if (new[name] "" != old[name] "") print name, (old[name] == "" ? "-" : old[name]), new[name]
-              for (name in old) if (!(name in new)) print name, old[name], "-" }' "$work/before" - | sort >"$work/changes"
-    # Debian and Red Hat leave no sign that every login can read.
-    if grep -qE "$NEEDS_REBOOT" "$work/changes" || awk -v drivers=" $3 " 'index(drivers, " " $1 " ") { found = 1 } END { exit !found }' "$work/changes"; then
-        : >>/run/reboot-required
+# Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
+list_changed_packages() {
+    list_installed | awk '
+        NR == FNR {
+            old[$1] = $2
+            next
+        }
+        { new[$1] = $2 }
+        END {
+            for (name in new) {
+                # Appending "" compares them as text: as numbers, 1.1 and 1.10 would be equal.
+                if (new[name] "" != old[name] "") print name, (old[name] == "" ? "-" : old[name]), new[name]
+            }
+            for (name in old) {
+                if (!(name in new)) print name, old[name], "-"
+            }
+        }' "$work/before" - | sort
+}
+
+# changes_need_reboot DRIVERS
+# Succeed if the packages in $work/changes include a kernel, microcode or one of the DRIVERS.
+changes_need_reboot() {
+    local drivers="$1"
+    if grep -qE "$NEEDS_REBOOT" "$work/changes"; then
+        return 0
     fi
-    sleep 2 # a new service may fail at once
-    [ "$starts" = "$(list_start_times)" ] || { set_step 'watching the restarted services' && sleep 20; }
-    list_ended_units >"$work/ended"
-    disabled=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
-    [ $status != 0 ] || [ -z "$disabled" ] || status=1
-    if [ $status = 0 ]; then
-        rm -f $STATE/failed
-    else
-        echo "failed $(date +%s)" >$STATE/failed
+    awk -v drivers=" $drivers " '
+        index(drivers, " " $1 " ") { has_driver = 1 }
+        END { exit !has_driver }' "$work/changes"
+}
+
+# watch_services START_TIMES
+# Give the services time to fail. START_TIMES is the output of list_start_times before the upgrade.
+watch_services() {
+    local start_times="$1"
+    # A new service may fail at once.
+    sleep 2
+    if [ "$start_times" != "$(list_start_times)" ]; then
+        set_step 'watching the restarted services' || return
+        sleep 20
     fi
+}
+
+# print_failure DISABLED_UNITS
+# Print the reasons for a failed upgrade, the most precise one first. Only the first line counts.
+print_failure() {
+    local disabled_units="$1"
+    # grep drops empty lines.
+    { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
+    if [ -n "$disabled_units" ]; then
+        echo "it has stopped and disabled $disabled_units"
+    fi
+}
+
+# write_outcome STATUS DISABLED_UNITS
+# Write the file `outcome`, which ends the upgrade. It appears atomically. The other facts come from the files in $work.
+write_outcome() {
+    local status="$1" disabled_units="$2"
     {
         cat $STATE/earlier
-        printf '@status\n%s\n@changes\n' $status && cat "$work/changes"
-        echo @kept && list_kept_files
-        echo @units && list_failed_units | grep -vxFf "$work/units"
-        echo @stopped && cat "$work/ended"
+        printf '@status\n%s\n@changes\n' "$status"
+        cat "$work/changes"
+        # On a full disk, echo fails, and the files stay as they are.
+        if echo @kept; then
+            restore_edited_files
+            list_kept_files
+        fi
+        echo @units
+        list_failed_units | grep -vxFf "$work/failed"
+        echo @stopped
+        cat "$work/ended"
         echo @failure
-        if [ $status != 0 ]; then # only the first line counts
-            { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
-            [ -z "$disabled" ] || echo "it has stopped and disabled $disabled"
+        if [ "$status" != 0 ]; then
+            print_failure "$disabled_units"
         fi
     } >$STATE/outcome.new
     mv $STATE/outcome.new $STATE/outcome
 }
 
+# run_upgrade KEEP WANTED DRIVERS
+# Install the updates, see what has changed, and write the outcome. This is the process that start_upgrade starts.
+run_upgrade() {
+    local keep="$1" wanted="$2" drivers="$3" status start_times disabled_units
+    trap '' HUP
+    is_detached=1
+    echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
+    record_state_before
+    start_times=$(list_start_times)
+
+    install_updates "$keep" "$wanted"
+    status=$?
+
+    set_step 'reading the versions back'
+    list_changed_packages >"$work/changes"
+    # Debian and Red Hat leave no sign of a needed reboot that every login can read.
+    if changes_need_reboot "$drivers"; then
+        : >>/run/reboot-required
+    fi
+
+    watch_services "$start_times"
+    list_ended_units >"$work/ended"
+    # The upgrade has failed if a unit that was enabled and running is now disabled and stopped.
+    disabled_units=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
+    if [ $status = 0 ] && [ -n "$disabled_units" ]; then
+        status=1
+    fi
+
+    if [ $status = 0 ]; then
+        rm -f $STATE/failed
+    else
+        echo "failed $(date +%s)" >$STATE/failed
+    fi
+    write_outcome $status "$disabled_units"
+}
+
+# Set `work` to a new directory, which is removed when this script ends. /run has room even if the disk is full.
+create_work_directory() {
+    work=$(mktemp -d /run/gridtui-upgrade.XXXXXX) || exit
+    trap 'rm -rf "$work"' EXIT
+}
+
+# main VERB ARGUMENT...
+# Do what the head of this file says. Only start_upgrade uses the verb `upgrade`.
 main() {
     is_detached=''
     cd / || exit
     case $1 in
-    list) describe_node; return ;;
-    wait) wait_for_upgrade; return ;;
-    start) start_upgrade "$2" "$3" "$4" "$5"; return ;;
-    blame) blame_upgrade "$2"; return ;;
-    esac
-    # /run has room even if the disk is full.
-    work=$(mktemp -d /run/gridtui-upgrade.XXXXXX) || exit
-    trap 'rm -rf "$work"' EXIT
-    case $1 in
-    refresh) refresh_lists ;;
-    plan)
-        print_plan "$2" "$3"
-        printf '@held_kernels\n%s\n' "$held_kernels"
-        ask_reboot_script boot 2>/dev/null
-        echo @kernel_packages
-        if uses_apt && needs_module_packages; then
-            list_dpkg_packages | grep -E '^linux-(image|modules-nvidia)-'
-        fi
-        echo @end
-        ;;
-    upgrade) run_upgrade "$2" "$3" "$4" ;;
+        list) describe_node ;;
+        wait) wait_for_upgrade ;;
+        start) start_upgrade "$2" "$3" "$4" "$5" ;;
+        blame) blame_upgrade "$2" ;;
+        refresh)
+            create_work_directory
+            refresh_lists
+            ;;
+        plan)
+            create_work_directory
+            print_plan "$2" "$3"
+            ;;
+        upgrade)
+            create_work_directory
+            run_upgrade "$2" "$3" "$4"
+            ;;
     esac
 }

@@ -13,6 +13,12 @@ from .reboots import RebootOutcome, RebootResult
 from .updates import NodeUpdates, PackageChange, Upgrade, UpgradePlan, describe_held_kernels, describe_missing_module
 
 _MAX_NAMES = 5
+_REASONS_BY_STATE = {
+    "held": "held",
+    "kept-back": "kept back",
+    "pending": "GPU drivers and what needs them change only with --reboot",
+}
+"""Why a package in each state is left out of a plan."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +33,10 @@ class UpgradeState:
 
     @property
     def may_reboot(self) -> bool:
-        """A node that is in use may be free at its turn."""
-        return self.reboot is not None and (
-            self.reboot.status is not Status.SKIPPED or self.reboot.cause is Cause.IN_USE
-        )
+        """Whether a reboot is planned. That includes a node that is in use, because it may be free at its turn."""
+        if self.reboot is None:
+            return False
+        return self.reboot.status is not Status.SKIPPED or self.reboot.cause is Cause.IN_USE
 
 
 UpgradeOutcome = Outcome[UpgradeState]
@@ -67,11 +73,15 @@ class UpgradeResult:
     @property
     def outcome(self) -> Upgrade:
         """What the node has recorded of this upgrade; empty if none has ended."""
-        return (self.after and self.after.last) or Upgrade(0.0, "ok")
+        if self.after and self.after.last:
+            return self.after.last
+        return Upgrade(0.0, "ok")
 
     @property
     def ok(self) -> bool:
-        return self.status in ("ok", "planned", "upgraded") and not self.error and (not self.reboot or self.reboot.ok)
+        if self.error or (self.reboot and not self.reboot.ok):
+            return False
+        return self.status in ("ok", "planned", "upgraded")
 
     @property
     def may_reboot(self) -> bool:
@@ -90,12 +100,14 @@ class UpgradeResult:
         return undone if self.status == "ok" else f"upgraded but {undone}"
 
     def describe(self) -> str:
+        """Return one line about the node: what it will get, or what has happened there."""
         if self.status == "planned" and self.plan:
             return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
         parts = [self._describe_status(), *self._list_surprises(), self._describe_reboot()]
-        return "; ".join(filter(None, parts))
+        return "; ".join(part for part in parts if part)
 
     def _describe_status(self) -> str:
+        """Return what was installed. For any other status, return that with its error and the changed packages."""
         if self.status in ("ok", "upgraded") and self.plan:
             installed = _describe_installation(self.plan, self.outcome.changes)
             return f"{installed}, but {self.error}" if self.error else installed
@@ -106,13 +118,18 @@ class UpgradeResult:
         return f"{status}; changed {', '.join(names)}" if names else status
 
     def _list_surprises(self) -> Iterable[str]:
+        """Yield what the plan did not announce: other versions, kept files, stopped units and removed packages."""
         outcome = self.outcome
-        planned = {package.name: package.new for package in self.plan.install} if self.plan else {}
+        planned_packages = self.plan.install if self.plan else ()
+        planned_versions = {package.name: package.new for package in planned_packages}
         for change in outcome.changes:
-            if change.new and planned.get(change.name, change.new) != change.new:
-                yield f"got {change.name} {change.new}, not the planned {planned[change.name]}"
+            planned_version = planned_versions.get(change.name)
+            if change.new and planned_version not in (None, change.new):
+                yield f"got {change.name} {change.new}, not the planned {planned_version}"
+
         for path in outcome.kept_files:
-            yield f"kept your {path.rpartition('.')[0]} (new: {path})"
+            edited_path = path.rpartition(".")[0]  # without a suffix such as .dpkg-dist
+            yield f"kept your {edited_path} (new: {path})"
         if outcome.stopped_units:
             yield f"no longer running: {', '.join(outcome.stopped_units)}"
         for change in outcome.changes:
@@ -137,9 +154,9 @@ def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) 
 
 
 def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: str, install: str) -> str:
-    """Return `upgrade 12 packages, install 1 new`."""
-    upgraded = sum(bool(package.old and package.new) for package in packages)
-    new = sum(not package.old for package in packages)
+    """Return a text like `upgrade 12 packages, install 1 new`, with the two given verbs, or "" for none."""
+    upgraded = sum(1 for package in packages if package.old and package.new)
+    new = sum(1 for package in packages if not package.old)
     parts = []
     if upgraded:
         noun = "package" if upgraded == 1 else "packages"
@@ -159,7 +176,8 @@ def group_packages(reports: Iterable[NodeUpdates]) -> list[tuple[PackageUpdate, 
     for report in reports:
         for package in report.packages:
             groups.setdefault(package, []).append(report.node)
-    return sorted(groups.items(), key=lambda group: (not group[0].security, group[0].name))
+    packages = sorted(groups, key=lambda package: (not package.security, package.name))
+    return [(package, groups[package]) for package in packages]
 
 
 def list_plan_lines(result: UpgradeResult) -> list[PlanLine]:
@@ -180,6 +198,7 @@ def _describe_package(package: PackageUpdate) -> str:
 
 
 def _explain_held_kernels(plan: UpgradePlan) -> str:
+    """Return why the NVIDIA module of the held kernels cannot come with this upgrade."""
     metapackage = plan.kernels.find_missing_metapackage()
     if metapackage:
         return f"no installed package brings that module; fix: apt install {metapackage}"
@@ -191,36 +210,42 @@ def _explain_held_kernels(plan: UpgradePlan) -> str:
 
 
 def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
+    """Yield what the user should know about a plan, apart from its packages."""
     before = plan.before
     if before.broken:
         yield f"finishes configuring {', '.join(before.broken)}"
     if before.last and before.last.state != "ok" and plan.has_work:
         yield f"last upgrade: {before.last.describe()}"
-    titles = {
-        "held": "held",
-        "kept-back": "kept back",
-        "pending": "GPU drivers and what needs them change only with --reboot",
-    }
-    for state, title in titles.items():
-        names = [name_package(package) for package in plan.left if package.state == state]
-        if names:
-            yield f"not upgraded ({title}): {', '.join(names)}"
-    if plan.driver_hold:
-        yield f"the GPU driver is held: {plan.driver_hold}"
-    if plan.held_kernels:
-        yield f"{describe_held_kernels(plan.held_kernels)}, and {_explain_held_kernels(plan)}"
+    yield from _list_omissions(plan)
+
     is_reboot_refused = result.reboot is not None and not result.may_reboot
     if before.kernel_without_gpu and not is_reboot_refused:
         yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
     if before.pending and before.pending.system.has_old_lists:
-        yield f"there may be more: the package lists are {'missing' if before.pending.system.age is None else 'old'}"
+        state = "missing" if before.pending.system.age is None else "old"
+        yield f"there may be more: the package lists are {state}"
     if result.error and result.status == "planned":
         yield result.error
-    if result.reboot and (note := _describe_planned_reboot(result, result.reboot, plan)):
-        yield note
+    if result.reboot:
+        reboot_note = _describe_planned_reboot(result, result.reboot, plan)
+        if reboot_note:
+            yield reboot_note
+
+
+def _list_omissions(plan: UpgradePlan) -> Iterable[str]:
+    """Yield the packages, drivers and kernels that a plan leaves out, with the reasons."""
+    for state, reason in _REASONS_BY_STATE.items():
+        names = [name_package(package) for package in plan.left if package.state == state]
+        if names:
+            yield f"not upgraded ({reason}): {', '.join(names)}"
+    if plan.driver_hold:
+        yield f"the GPU driver is held: {plan.driver_hold}"
+    if plan.held_kernels:
+        yield f"{describe_held_kernels(plan.held_kernels)}, and {_explain_held_kernels(plan)}"
 
 
 def _describe_planned_reboot(result: UpgradeResult, reboot: RebootResult, plan: UpgradePlan) -> str:
+    """Return whether the node will reboot, or why not. Return "" if it gets neither a reboot nor an upgrade."""
     if reboot.ok:
         text = "reboots" if plan.before.reboot else "reboots if needed"
         return f"{text}, and {reboot.warning}" if reboot.warning else text

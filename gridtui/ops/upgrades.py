@@ -1,4 +1,8 @@
-"""Install the updates of many nodes: on one node first, then in batches, until a node gains a problem."""
+"""Install the updates of many nodes: on one node first, then in batches, until a node gains a problem.
+
+GPU drivers are installed only directly before a reboot, because GPU programs may fail in between. A unit is blamed on
+an upgrade if it went down with that upgrade, and is still down. `updates.py` has the steps on a single node.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,22 @@ from .handles import NodeBatch, NodeHandle
 from .operation import Operation, PlanLine
 from .outcome import Outcome, Status, choose_status
 from .reboots import Reboot, RebootNotes, RebootOutcome, select_new_problems
-from .updates import NodeUpdates, RefreshUpdates, Updater, Upgrade, UpgradePlan, describe_missing_module
+from .updates import NodeUpdates, RefreshUpdates, Updater, UpgradePlan, describe_missing_module
 from .upgrade_results import UpgradeOutcome, UpgradeResult, UpgradeState, list_plan_lines, name_package
 
 BATCHES = ("1", "25%")
 SETTLE = (2.0, 5.0, 10.0)
 """Seconds before each repeated check, until a new problem counts."""
 AUDIT_TAIL = 4 << 20
+"""The bytes at the end of each audit log that are searched for failed upgrades."""
 _SEE_OUTCOME = "`gridtui updates` shows the outcome"
 
 
 class InstallUpdates(Operation[UpgradeState]):
-    """`gridtui updates --apply`. A real run downloads the package lists first, and a dry run only with `refresh`."""
+    """Upgrades nodes, for `gridtui updates --apply`.
+
+    A real run downloads the package lists first. A dry run does that only with `refresh`.
+    """
 
     name = "updates"
     changes = True
@@ -44,13 +52,16 @@ class InstallUpdates(Operation[UpgradeState]):
     # The plan
 
     async def inspect_all(self, batch: NodeBatch[UpgradeState]) -> Sequence[UpgradeOutcome]:
+        """Plan the upgrades. While a node still suffers from its last upgrade, skip all others."""
         if self._reboot:
             invocation.find_ansible()
         if self._refresh or not batch.is_dry_run:
             outcomes = await batch.include(RefreshUpdates())
             self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
+
         plans = await batch.inspect(self.inspect)
-        self._dependents = await batch.find_dependents([plan.node for plan in plans if plan.status is Status.PLANNED])
+        due_names = [plan.node for plan in plans if plan.status is Status.PLANNED]
+        self._dependents = await batch.find_dependents(due_names)
         culprit = await _find_culprit(plans)
         if culprit is None:
             return plans
@@ -66,6 +77,7 @@ class InstallUpdates(Operation[UpgradeState]):
         return [hold_back(plan) for plan in plans]
 
     async def inspect(self, node: NodeHandle) -> UpgradeOutcome:
+        """Plan the upgrade of one node, and its reboot. A real run first waits for an upgrade that is running."""
         updater = Updater(node)
         before = self._refreshed.get(node.name) or await updater.list()
         if _is_upgrading(before) and not node.is_dry_run:
@@ -82,14 +94,21 @@ class InstallUpdates(Operation[UpgradeState]):
             reboot = await self._reboot.look_at(node, after_upgrade=True, may_get_module=plan.may_bring_module)
             state = replace(state, reboot=reboot)
         is_due = plan.has_work or state.may_reboot
-        return _build_outcome(node, Status.PLANNED if is_due else Status.OK, state)
+        status = Status.PLANNED if is_due else Status.OK
+        return _build_outcome(node, status, state)
 
     def sort_plans(self, plans: Sequence[UpgradeOutcome]) -> list[UpgradeOutcome]:
-        """Nodes on which the last upgrade went wrong come first, so that a fault does not spread. Gateways come last."""
+        """Return the plans in the order of the upgrades, followed by those without work.
+
+        Nodes whose last upgrade went wrong come first, so that a fault does not spread. Gateways come last.
+        """
 
         def rank(outcome: UpgradeOutcome) -> tuple[bool, int, bool]:
             plan = outcome.require_value().plan
-            return not _has_gone_wrong(plan.before), len(self._dependents[outcome.node]), not plan.has_work
+            is_healthy = not _has_gone_wrong(plan.before)
+            nodes_behind = len(self._dependents[outcome.node])
+            only_reboots = not plan.has_work
+            return is_healthy, nodes_behind, only_reboots
 
         others = [plan for plan in plans if plan.status is not Status.PLANNED]
         return sorted(self.list_due(plans), key=rank) + others
@@ -116,10 +135,16 @@ class InstallUpdates(Operation[UpgradeState]):
         return outcome
 
     async def _reboot_if_needed(self, node: NodeHandle, upgraded: UpgradeOutcome) -> UpgradeOutcome:
-        """The drivers are installed only once the node is drained and free."""
-        plan = upgraded.require_value().plan
-        if self._reboot is None or not (plan.has_drivers or upgraded.require_value().needs_reboot):
+        """Reboot an upgraded node at its turn, if that was asked for and is needed.
+
+        Its GPU drivers are installed just before, once the node has no jobs and no users.
+        """
+        state = upgraded.require_value()
+        plan = state.plan
+        needs_reboot = plan.has_drivers or state.needs_reboot
+        if self._reboot is None or not needs_reboot:
             return upgraded
+
         latest = upgraded
 
         async def install_drivers() -> None:
@@ -128,11 +153,14 @@ class InstallUpdates(Operation[UpgradeState]):
             if latest.status is not Status.CHANGED:
                 raise GridtuiError(latest.message, cause=latest.cause)
 
-        reboot = await self._reboot.reboot_in_turn(node, install_drivers if plan.has_drivers else None)
+        prepare = install_drivers if plan.has_drivers else None
+        reboot = await self._reboot.reboot_in_turn(node, prepare)
+
         state = latest.require_value()
         if plan.has_drivers and not reboot.ok:
             reboot = _warn_of_drivers(reboot, state)
         state = replace(state, reboot=reboot, needs_reboot=state.needs_reboot and not reboot.ok)
+
         if reboot.has_failed or reboot.status is Status.RUNNING:
             with suppress(GridtuiError):  # the outcome already says that it is unreachable
                 await Updater(node).blame(plan.before)
@@ -165,7 +193,10 @@ class InstallUpdates(Operation[UpgradeState]):
 
 
 def _build_outcome(node: NodeHandle, status: Status, state: UpgradeState) -> UpgradeOutcome:
-    """Return the outcome of a step that has worked. Lists that are not fresh, or a missing reboot, still give it a cause."""
+    """Return the outcome of a step that has worked.
+
+    It still has a cause if the package lists could not be refreshed, or if the reboot did not happen.
+    """
     before = state.plan.before
     reboot_cause = state.reboot.cause if state.reboot else None
     return Outcome(node.name, status, before.cause or reboot_cause, before.error, state)
@@ -183,8 +214,10 @@ def _has_gone_wrong(report: NodeUpdates) -> bool:
 
 async def _find_culprit(plans: Sequence[UpgradeOutcome]) -> UpgradeOutcome | None:
     """Return the outcome of a node that still suffers from its last upgrade, and that no new one would repair."""
-    is_any_down = any(plan.status is Status.UNREACHABLE for plan in plans)
-    lost = await asyncio.to_thread(_find_lost_nodes) if is_any_down else set()
+    lost: set[str] = set()
+    if any(plan.status is Status.UNREACHABLE for plan in plans):
+        lost = await asyncio.to_thread(_find_lost_nodes)
+
     for outcome in plans:
         plan = outcome.value.plan if outcome.value else None
         if plan and plan.has_only_drivers and plan.before.blamed_units:
@@ -197,12 +230,17 @@ async def _find_culprit(plans: Sequence[UpgradeOutcome]) -> UpgradeOutcome | Non
 
 
 def _find_lost_nodes() -> set[str]:
-    """Return the nodes that have not answered since their upgrade failed or was interrupted, by the audit log. Blocks."""
+    """Return the nodes that have not answered since their upgrade failed or was interrupted.
+
+    This replays the audit log: such an upgrade adds a node, and a later change that has reached it removes it. Blocks.
+    """
     lost: set[str] = set()
     for record in audit.read_records(AUDIT_TAIL):
         results = record.results
         if record.kind == "updates" and "apply" in record.what.split():
-            lost.update(*(names for status, names in results.items() if status not in ("ok", "skipped")))
+            for status, names in results.items():
+                if status not in ("ok", "skipped"):
+                    lost.update(names)
         elif record.kind == "updates":
             lost.difference_update(results.get("ok", ()), results.get("failed", ()))
         elif record.kind == "sleep":  # release 0.4 has logged only the request
@@ -218,7 +256,10 @@ def _describe_blame(units: Iterable[str]) -> str:
 
 
 async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> UpgradeOutcome:
-    """Start an upgrade on the node, and wait for its end. The status is CHANGED if the run may go on."""
+    """Start an upgrade on the node, with or without its GPU `drivers`, and wait for its end.
+
+    The status is CHANGED if the run may go on.
+    """
     node.raise_if_stopped()
     updater = Updater(node)
     has_started = False
@@ -232,8 +273,10 @@ async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> U
         return Outcome(node.name, choose_status(error.cause), error.cause, message, state)
     if after is None:
         return Outcome(node.name, Status.RUNNING, Cause.STOPPED, f"it goes on; {_SEE_OUTCOME}", state)
+
     state = replace(state, needs_reboot=bool(after.reboot), after=after)
-    failure = _explain_failure(state.plan, after, is_complete=drivers or not state.plan.has_drivers)
+    is_complete = drivers or not state.plan.has_drivers
+    failure = _explain_failure(state.plan, after, is_complete=is_complete)
     if failure:
         return Outcome(node.name, Status.FAILED, Cause.FAILED, failure, state)
     return _build_outcome(node, Status.CHANGED, state)
@@ -241,9 +284,13 @@ async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> U
 
 def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool) -> str:
     """Return what has gone wrong in an installation, or "". If it `is_complete`, no planned package may be left."""
-    last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
-    if last.text:
+    last = after.last
+    if last is None:
+        reason = after.error or "it is missing"
+        return f"cannot read the outcome: {reason}"
+    if last.text:  # only an upgrade that has not ended well has one
         return last.text
+
     unchanged = {package.name for package in plan.install} - {change.name for change in last.changes}
     left = [package.name for package in after.packages if package.name in unchanged]
     if is_complete and left:
@@ -278,4 +325,5 @@ def _warn_of_drivers(reboot: RebootOutcome, state: UpgradeState) -> RebootOutcom
         warning = "the GPU drivers changed, so GPU programs may fail until the reboot"
     else:
         warning = f"not upgraded: {', '.join(map(name_package, left))}"
-    return replace(reboot, value=replace(reboot.value or RebootNotes(), warning=warning))
+    notes = replace(reboot.value or RebootNotes(), warning=warning)
+    return replace(reboot, value=notes)

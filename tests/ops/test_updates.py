@@ -28,7 +28,8 @@ def describe_lists(manager, days):
 def read_ubuntu(versions, days=1, **sections):
     """`versions` has the suite of each, from the newest; version 2 is installed."""
     table = "".join(
-        f" {'***' if version[0] == '2' else '   '} {version}\n        500 http://mirror/ubuntu noble-{suite}/main amd64 Packages\n"
+        f" {'***' if version[0] == '2' else '   '} {version}\n"
+        f"        500 http://mirror/ubuntu noble-{suite}/main amd64 Packages\n"
         for version, suite in versions.items()
     )
     text = f"app:\n  Installed: 2\n  Candidate: {table.split()[0]}\n  Version table:\n{table}" if versions else ""
@@ -82,7 +83,9 @@ def test_dnf_4_and_5(advisory):
     wrapped = "a-very-long-name.noarch\n          0:2-1.el9   appstream\n"
     sections = {
         "packages": describe_lists("dnf", 0),
-        "available": f"\nvim-common.x86_64   2:9.1-3.el9   baseos\n{wrapped}Obsoleting Packages\nother.noarch 1-1 baseos\n",
+        "available": (
+            f"\nvim-common.x86_64   2:9.1-3.el9   baseos\n{wrapped}Obsoleting Packages\nother.noarch 1-1 baseos\n"
+        ),
         "allowed": wrapped,
         "advisories": advisory,
         "installed": "vim-common 2:9.1-2.el9\na-very-long-name 1-1.el9\n",
