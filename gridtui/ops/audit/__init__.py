@@ -1,4 +1,7 @@
-"""The audit log: every change on a node, chained by hash, signed with an SSH key and witnessed by nodes. See docs/reference/trust.md."""
+"""The audit log, which records every change on a node. See docs/reference/trust.md.
+
+Its entries are chained by hash, signed with an SSH key, and witnessed by nodes.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""The log files. All functions block and raise StateError.
+"""Read and append to the files of the audit logs. All functions block and raise StateError.
 
 <state>/audit/<log>.log            written here; the name changes with the login, host name or machine id
 <state>/audit/imported/<log>.log   copies of other users' logs
+
+A log's head is the number and the hash of its latest entry. Witnesses are the nodes that store such heads.
 """
 
 from __future__ import annotations
@@ -31,13 +33,13 @@ def own_user() -> str:
         login = getpass.getuser()
     except (KeyError, OSError):
         login = str(os.getuid())
-    return "@".join(
-        re.sub(r"\W", "_", part, flags=re.ASCII)[:50] for part in (login, os.uname().nodename.split(".")[0])
-    )
+    host = os.uname().nodename.split(".")[0]
+    parts = [re.sub(r"\W", "_", part, flags=re.ASCII)[:50] for part in (login, host)]
+    return "@".join(parts)
 
 
 def own_path() -> Path:
-    """The name is not random, so that witnesses also reveal a deleted log."""
+    """Return the file of this user's log. Its name is not random, so that witnesses also reveal a deleted log."""
     machine = b""
     with contextlib.suppress(OSError):
         machine = Path("/etc/machine-id").read_bytes()
@@ -61,18 +63,21 @@ def read_lines(path: Path, tail: int = 0) -> Iterator[bytes]:
     """Yield the lines of a log, or of its last `tail` bytes. Omits a last line that is still being written."""
     with files.translate_errors(path, "be read"), contextlib.suppress(FileNotFoundError), path.open("rb") as file:
         if tail:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - tail))
+            size = file.seek(0, os.SEEK_END)
+            file.seek(max(0, size - tail))
         yield from (line for line in file if line.endswith(b"\n"))
 
 
 def read_records(tail: int = 0) -> list[AuditRecord]:
     """Return the changes of all logs, oldest first, without verifying them. `tail` limits the bytes read per log."""
-    records = [record for path in list_logs() for record in parse_records(read_lines(path, tail))]
+    records: list[AuditRecord] = []
+    for path in list_logs():
+        records += parse_records(read_lines(path, tail))
     return sorted(records, key=lambda record: (record.time, record.log, record.number))
 
 
 def append(records: Sequence[AuditRecord], sign: Callable[[bytes], str] | None = None) -> LogHead:
-    """Append entries to this user's log, and sign the last one."""
+    """Append entries to this user's log, sign the last one if `sign` can, and return the log's new head."""
     files.ensure_state_dir()
     path = own_path()
     user = own_user()
@@ -80,16 +85,30 @@ def append(records: Sequence[AuditRecord], sign: Callable[[bytes], str] | None =
         path.parent.mkdir(mode=0o700, exist_ok=True)
         with files.lock("audit", path.parent, LOCK_TIMEOUT), open(path, "a+b", opener=_open_private) as file:
             head = _read_head(file, path.stem)
-            bodies = []
-            for record in records:
-                entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
-                bodies.append(encode_entry(entry, head.hash))
-                head = LogHead(head.log, entry.number, split_line(bodies[-1])[1])
-            head = replace(head, signature=(sign and sign(head.statement)) or UNSIGNED)
-            file.write(f"\t{UNSIGNED}\n".encode().join(bodies) + f"\t{head.signature}\n".encode())
+            lines, head = _encode_lines(records, user, head, sign)
+            file.write(lines)
             file.flush()
             os.fsync(file.fileno())  # a witness must never be ahead of the log
     return head
+
+
+def _encode_lines(
+    records: Sequence[AuditRecord], user: str, head: LogHead, sign: Callable[[bytes], str] | None
+) -> tuple[bytes, LogHead]:
+    """Return the lines that continue a log after `head`, and its new head. Only the last line is signed."""
+    bodies = []
+    for record in records:
+        entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
+        body = encode_entry(entry, head.hash)
+        bodies.append(body)
+        _, digest, _ = split_line(body)
+        head = LogHead(head.log, entry.number, digest)
+
+    signature = sign(head.statement) if sign else ""
+    head = replace(head, signature=signature or UNSIGNED)
+    unsigned_end = f"\t{UNSIGNED}\n".encode()
+    last_end = f"\t{head.signature}\n".encode()
+    return unsigned_end.join(bodies) + last_end, head
 
 
 def _open_private(path: str, flags: int) -> int:
@@ -99,6 +118,7 @@ def _open_private(path: str, flags: int) -> int:
 def _read_head(file: BinaryIO, log: str) -> LogHead:
     """Return the last complete entry's head, and remove what an interrupted write left after it."""
     size = file.seek(0, os.SEEK_END)
+    # Read more and more of the end, until it has a whole line. The first of `lines` may lack its start.
     length = 4096
     while True:
         file.seek(max(0, size - length))
@@ -106,13 +126,17 @@ def _read_head(file: BinaryIO, log: str) -> LogHead:
         if len(lines) > 1 or length >= size:
             break
         length *= 8
+
     if partial:
         file.truncate(size - len(partial))
     if not lines:
         return LogHead(log, 0, "")
+
     body, digest, _ = split_line(lines[-1])
     parsed = parse_entry(body)
     if parsed:
-        return LogHead(log, parsed[0].number, digest)
+        record, _ = parsed
+        return LogHead(log, record.number, digest)
+    # The last line is damaged, so count the lines instead.
     file.seek(0)
     return LogHead(log, sum(1 for _ in file), digest)

@@ -1,4 +1,8 @@
-"""`Fleet.audit`: record changes, and have them witnessed."""
+"""Record changes in the audit log, and have them witnessed. This is `Fleet.audit`.
+
+A log's head is the number and the hash of its latest entry. A witness is a node that stores the head after a change,
+so that a later rewrite of the log can be detected.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,9 @@ if TYPE_CHECKING:
     from .verification import AuditReport, LogReport
 
 _NOT_REACHED = ("unreachable", "skipped", "cancelled", "timeout", "locked-out", "lost", "unknown")
+"""A node with one of these statuses is not asked to be a witness."""
+_MAX_IDENTITIES = 3
+"""How many of the inventory's key files are tried for signing."""
 
 
 @renamed_keywords(fleet="access")
@@ -41,8 +48,9 @@ class AuditTrail:
         self._on_warning = on_warning or (lambda text: access.alarm(None, text))
         self._access = access
         self._list_login_keys = list_login_keys
-        identities = (node.identity for node in access.nodes.values() if "identity" not in node.encrypted)
-        self._signer = SshSigner(access.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
+        identities = [node.identity for node in access.nodes.values() if "identity" not in node.encrypted]
+        key_files = [identity for identity in dict.fromkeys(identities) if identity]
+        self._signer = SshSigner(access.settings.audit.key, key_files[:_MAX_IDENTITIES])
         self._warning = ""
         self.written: set[int] = set()
         """The numbers of the last entry of each of this process's writes."""
@@ -59,33 +67,38 @@ class AuditTrail:
     ) -> AsyncIterator[dict[str, object]]:
         """Record a change before and after the block, which puts each node's status in the yielded mapping.
 
-        The first entry remains if this process is killed. It is not signed, because the second one's signature covers it.
-        `_masters` are the logins of the change, if it does not use the pool.
+        The first entry remains if this process is killed. It is not signed, because the second one's signature covers
+        it. `_masters` are the logins of the change, if it does not use the pool.
         """
         statuses: dict[str, object] = dict.fromkeys((node.name for node in nodes), "unknown")
         if not nodes:
             yield statuses
             return
-        what = f"[agent] {what}" if self.for_agent else what
+
+        if self.for_agent:
+            what = f"[agent] {what}"
         start = await self._append([AuditRecord(kind, what, {STARTED: list(statuses)})], signed=False)
         if self.for_agent and start is None:
             raise StateError("cannot write the audit log", hint="nothing was changed; the server's log has the reason")
 
-        def describe() -> list[AuditRecord]:
-            return [AuditRecord(kind, what, group_by_status(statuses), start=start.number if start else 0)]
+        def build_result_entry() -> AuditRecord:
+            start_number = start.number if start else 0
+            return AuditRecord(kind, what, group_by_status(statuses), start=start_number)
 
+        # If only a login through the pool can tell which key signs, prepare for it while the change runs.
         will_log_in = _masters and self._access.settings.audit.witness and self._signer.needs_login()
         loading = asyncio.create_task(_load_pool()) if will_log_in else None
         try:
             yield statuses
         except BaseException:
-            await self._append(describe())
+            await self._append([build_result_entry()])
             raise
         finally:
             if loading:
                 loading.cancel()
+
         reached = [node for node in nodes if witness and statuses[node.name] not in _NOT_REACHED]
-        await self.add(describe(), reached, _masters)
+        await self.add([build_result_entry()], reached, _masters)
 
     async def add(
         self, records: Sequence[AuditRecord], nodes: Sequence[Node] = (), _masters: ControlMasters | None = None
@@ -93,7 +106,8 @@ class AuditTrail:
         """Record changes that have happened, with some of `nodes` as witnesses. Return whether they were stored."""
         async with contextlib.AsyncExitStack() as stack:
             try:
-                # First, because a push has logged in only through ssh, and the key of our own login signs.
+                # Connect before the entry is written, because the key of our own login signs it. So far, a push
+                # has logged in only through ssh.
                 connections = await self._connect_witnesses(nodes, stack, _masters)
             finally:
                 head = await self._append(records)
@@ -105,12 +119,14 @@ class AuditTrail:
         """Record that an interactive session is about to open. Blocks."""
         self._signer.login_keys |= self._list_login_keys()
         with contextlib.suppress(GridtuiError):
-            self.written.add(log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign).number)
+            head = log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign)
+            self.written.add(head.number)
 
     async def verify(self, nodes: Sequence[Node]) -> AuditReport:
-        """Check the chains and signatures of all logs, and compare them with the heads on `nodes`. Raises StateError or SettingsError.
+        """Check the chains and signatures of all logs, and compare them with the heads on `nodes`.
 
-        Unless in read-only mode, each node then stores the heads of the intact logs.
+        Unless in read-only mode, each node then stores the heads of the intact logs. Raises StateError or
+        SettingsError.
         """
         from .verification import verify_logs
 
@@ -128,23 +144,27 @@ class AuditTrail:
     def export_log(self) -> bytes:
         """Sign this user's log up to its end if necessary, and return it. Blocks. Raises StateError."""
         lines = list(log.read_lines(log.own_path()))
-        if lines and lines[-1].endswith(f"\t{UNSIGNED}\n".encode()) and self._signer.sign(b"test"):
+        ends_unsigned = lines and lines[-1].endswith(f"\t{UNSIGNED}\n".encode())
+        if ends_unsigned and self._signer.sign(b"test"):  # only if a key can sign now
             log.append([AuditRecord("export", "sign the earlier entries")], self._signer.sign)
             lines = list(log.read_lines(log.own_path()))
         return b"".join(lines)
 
     async def _append(self, records: Sequence[AuditRecord], signed: bool = True) -> LogHead | None:
+        """Append to the log, and return its new head. If that fails, warn the user, and return None."""
         head = None
         warning = ""
         self._signer.login_keys |= self._list_login_keys()
+        sign = self._signer.sign if signed else None
         try:
             # Shielded, so that a cancelled run still gets its entry.
-            head = await asyncio.shield(asyncio.to_thread(log.append, records, self._signer.sign if signed else None))
+            head = await asyncio.shield(asyncio.to_thread(log.append, records, sign))
             self.written.add(head.number)
             if signed and head.signature == UNSIGNED and self._signer.key not in ("", DISABLED):
                 warning = f"cannot sign the audit log with {self._signer.key}; fix: ssh-add, or correct audit.key"
         except GridtuiError as error:
             warning = f"change missing from the audit log: {error}"
+
         if warning and warning != self._warning:
             self._warning = warning
             self._on_warning(warning)
@@ -153,18 +173,28 @@ class AuditTrail:
     async def _connect_witnesses(
         self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack, masters: ControlMasters | None
     ) -> list[Connection | MasterConnection | None]:
+        """Choose witnesses among `nodes`, and return a connection to each, or None if it cannot be reached.
+
+        The change's own logins, `masters`, are used again where possible. The others stay open until `stack` closes.
+        """
+
         async def connect(node: Node, may_reuse: bool) -> Connection | MasterConnection | None:
-            if may_reuse and masters and (link := masters.find(node)):
-                return link
-            return await witnesses.connect(await stack.enter_async_context(self._access.hold_connections()), node)
+            if may_reuse and masters:
+                master = masters.find(node)
+                if master:
+                    return master
+            pool = await stack.enter_async_context(self._access.hold_connections())
+            return await witnesses.connect(pool, node)
 
         nodes = [node for node in nodes if node.name in self._access.nodes]  # the inventory may have been reloaded
         chosen = witnesses.choose_witnesses(nodes) if self._access.settings.audit.witness else []
-        has_key = not (masters and self._signer.needs_login())
-        return await asyncio.gather(*(connect(node, has_key or node is not chosen[0]) for node in chosen))
+        # If the signer does not know its key yet, the first witness gets a login through the pool, which shows the key.
+        knows_key = not (masters and self._signer.needs_login())
+        attempts = [connect(node, may_reuse=knows_key or node is not chosen[0]) for node in chosen]
+        return await asyncio.gather(*attempts)
 
 
 async def _load_pool() -> None:
-    """Import what a login needs, while the change waits for its own."""
+    """Import the modules that a login through the pool needs, while the change waits for its own logins."""
     await asyncio.sleep(0.05)
     await import_in_steps("asyncssh", "gridtui.ssh.pool")

@@ -1,13 +1,19 @@
-"""Store the heads of logs on nodes, and read them back. A node only appends, so later entries cannot hide a rewrite."""
+"""Store the heads of audit logs on nodes, and read them back.
+
+A head is the number and the hash of a log's latest entry. A node that stores heads is a witness: if the log is
+rewritten, it no longer has those hashes. A node only appends, so later entries cannot hide a rewrite.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import random
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base.cancellation import time_limit
+from ..._base.scripts import read_stripped_script
 from ...errors import ShellError, SshError
 from ...model import Node, clean
 from .entries import LogHead
@@ -17,30 +23,31 @@ if TYPE_CHECKING:
     from ...ssh.masters import MasterConnection
 
 PER_CHANGE = 3
+"""The number of witnesses for each change."""
 STORE_TIMEOUT = 3.0
 """Seconds by which witnesses may delay a command."""
 READ_TIMEOUT = 30.0
 MAX_BYTES = 16 << 20
-"""Per node: the latest 40,000 heads with Ed25519 signatures."""
+"""The bytes that are read from each node. They hold the latest 40,000 heads with Ed25519 signatures."""
 
-_FILE = ".local/state/gridtui/witness"
-_STORE = f'umask 077; f="$HOME/{_FILE}"; [ -f "$f" ] || mkdir -p "${{f%/*}}" && exec cat >>"$f"'
-# Root also reads what other logins have stored.
-_READ = (
-    f'own="$HOME/{_FILE}"; for f in /root/{_FILE} /home/*/{_FILE}; do [ "$f" = "$own" ] || [ ! -f "$f" ] || set -- "$@" "$f"; done; '
-    f'cat "$@" "$own" 2>/dev/null | tail -c {MAX_BYTES}'
-)
+_STORE_SCRIPT = Path(__file__).with_name("store_heads.sh")
+_READ_SCRIPT = Path(__file__).with_name("read_heads.sh")
 
 
 def choose_witnesses(nodes: Sequence[Node]) -> list[Node]:
     """Choose a few nodes at random, of as many owners as possible. This machine is no witness to its own log."""
     shuffled = [node for node in random.sample(nodes, len(nodes)) if not node.local]
     one_per_owner = {node.owner: node for node in shuffled}
-    return list({node.name: node for node in (*one_per_owner.values(), *shuffled)}.values())[:PER_CHANGE]
+    # Those come first, and the others fill the remaining places.
+    candidates = {node.name: node for node in [*one_per_owner.values(), *shuffled]}
+    return list(candidates.values())[:PER_CHANGE]
 
 
 async def connect(pool: Pool, node: Node) -> Connection | None:
-    """Return the connection to a witness. Failures here and in `store_heads` are ignored: `audit verify` counts the witnesses."""
+    """Return the connection to a witness, or None if it cannot be reached in time.
+
+    Failures here and in `store_heads` are ignored, because `audit verify` counts the witnesses.
+    """
     with contextlib.suppress(SshError, TimeoutError):
         async with time_limit(STORE_TIMEOUT):
             return await pool.connect(node)
@@ -51,19 +58,25 @@ async def store_heads(connection: Connection | MasterConnection | None, heads: S
     """Append the heads to the node's file."""
     from ...ssh import portable
 
+    if connection is None:
+        return
+    lines = b"".join(head.encode() for head in heads)
     with contextlib.suppress(SshError, OSError):
-        if connection:
-            lines = b"".join(head.encode() for head in heads)
-            await connection.run(f"exec {portable(_STORE)}", input=lines, timeout=STORE_TIMEOUT, limit=1024)
+        command = "exec " + portable(read_stripped_script(_STORE_SCRIPT))
+        await connection.run(command, input=lines, timeout=STORE_TIMEOUT, limit=1024)
 
 
 async def read_heads(pool: Pool, node: Node) -> list[LogHead]:
     """Return the heads that one login of a node has stored. Raises SshError."""
     from ...ssh import portable
 
-    done = await (await pool.connect(node)).run(f"exec {portable(_READ)}", timeout=READ_TIMEOUT, limit=MAX_BYTES)
+    command = "exec " + portable(read_stripped_script(_READ_SCRIPT), str(MAX_BYTES))
+    connection = await pool.connect(node)
+    done = await connection.run(command, timeout=READ_TIMEOUT, limit=MAX_BYTES)
     if done.exit_status:
-        raise ShellError(
-            f"cannot read the witness file: {clean(done.stderr, 200) or f'exit status {done.exit_status}'}"
-        )
-    return list(filter(None, map(LogHead.parse, dict.fromkeys(done.stdout.splitlines()))))
+        reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
+        raise ShellError(f"cannot read the witness file: {reason}")
+
+    distinct_lines = dict.fromkeys(done.stdout.splitlines())
+    heads = [LogHead.parse(line) for line in distinct_lines]
+    return [head for head in heads if head is not None]

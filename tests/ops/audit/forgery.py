@@ -1,4 +1,7 @@
-"""What a user can do to their own log. Follows the manual's description of the format, and uses none of gridtui's code."""
+"""What a user can do to their own log.
+
+This follows the manual's description of the format, and uses none of gridtui's code.
+"""
 
 import hashlib
 import json
