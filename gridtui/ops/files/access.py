@@ -7,10 +7,10 @@ import re
 import secrets
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from ..._base.scripts import read_stripped_script
 from ...errors import Cause
 from ...exec import ExecResult, Task
 from ...exec.scripts import SudoSession, is_sudo_failure
@@ -39,14 +39,16 @@ class SavedEdit(NamedTuple):
     base: str
 
 
-@cache
 def load_script(name: str) -> str:
-    lines = Path(__file__).with_name(f"{name}.sh").read_text(encoding="utf-8").splitlines()
-    return "\n".join(line for line in map(str.strip, lines) if line and not line.startswith("#"))
+    """Return the script `read` or `write`. It is stripped, because it travels on the command line."""
+    return read_stripped_script(Path(__file__).with_name(f"{name}.sh"))
 
 
 class ReadFile(Operation[DirectoryListing | FileContent | FileError]):
-    """Lists a directory, or reads a part of a file. The verb `stat` omits the data, and `hash` replaces it with its SHA-256."""
+    """Lists a directory, or reads a part of a file. After a failure, the value is a FileError.
+
+    The verb `stat` omits the data, and `hash` replaces it with its SHA-256.
+    """
 
     name = "file"
     changes = False
@@ -59,20 +61,23 @@ class ReadFile(Operation[DirectoryListing | FileContent | FileError]):
         self._verb = verb
 
     async def inspect(self, node: NodeHandle) -> Outcome[DirectoryListing | FileContent | FileError]:
+        """Run read.sh on the node, and parse its reply."""
         separator = secrets.token_hex(6)
         length = model.MAX_HASHED if self._verb == "hash" else model.PART_SIZE
-        numbers = map(str, (self._part * length, length, model.MAX_ENTRIES + 1))
-        command = _build_command("read", self._verb, self._path, *numbers, separator)
+        offset = self._part * length
+        max_entries = model.MAX_ENTRIES + 1  # one more shows that the listing is incomplete
+        command = _build_command("read", self._verb, self._path, str(offset), str(length), str(max_entries), separator)
         limit = MAX_REPLY if self._verb == "open" else SHORT_REPLY
         done = await node.execute(Task(command, b"", self.needs_root, TIMEOUT, limit))
+
         try:
             model.raise_reported_error(done.stdout)
             if done.truncated or not done.ok:
                 raise _explain_failure(done)
-            found = await asyncio.to_thread(model.parse_reply, node.name, done.stdout, self._part, separator)
+            content = await asyncio.to_thread(model.parse_reply, node.name, done.stdout, self._part, separator)
         except FileError as error:
             return Outcome(node.name, choose_status(error.cause), error.cause, error.message, error)
-        return Outcome(node.name, Status.OK, value=found)
+        return Outcome(node.name, Status.OK, value=content)
 
 
 class WriteFile(Operation[bool | FileError]):
@@ -96,18 +101,23 @@ class WriteFile(Operation[bool | FileError]):
         return f"sudo {text}" if self.needs_root else text
 
     async def apply(self, node: NodeHandle, plan: Outcome[bool | FileError]) -> Outcome[bool | FileError]:
+        """Run write.sh on the node. If it does not reply, the status is RUNNING: the file may have been saved."""
         before = self._before
         entry = before.entry
         attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
         arguments = "write", before.path, hash_content(before.data), attributes, hash_content(self._data)
         task = Task(_build_command("write", *arguments), self._data, self.needs_root, TIMEOUT, SHORT_REPLY)
         done = await node.execute(task)
+
         if done.stdout.startswith(b"saved\0"):
-            return Outcome(node.name, Status.CHANGED, value=done.stdout == b"saved\0atomic\0")
+            was_atomic = done.stdout == b"saved\0atomic\0"
+            return Outcome(node.name, Status.CHANGED, value=was_atomic)
         try:
             model.raise_reported_error(done.stdout)
         except FileError as refusal:
             return Outcome(node.name, Status.FAILED, refusal.cause, refusal.message, refusal)
+
+        # The script has not replied. The file is certainly unchanged only if the script has never started.
         error = _explain_failure(done)
         has_not_started = is_sudo_failure(done) or (error.cause.is_connection and not done.left)
         if has_not_started:
@@ -126,6 +136,7 @@ def _build_command(script: str, *arguments: str) -> str:
 
 
 def _explain_failure(done: ExecResult) -> FileError:
+    """Return the error for a script that has ended without a proper reply."""
     last_line = clean(done.stderr.strip().rpartition(b"\n")[2])
     reason = done.error or last_line or "unexpected reply from the node"
     cause = done.cause or Cause.FAILED
@@ -135,24 +146,27 @@ def _explain_failure(done: ExecResult) -> FileError:
 
 
 class NodeFiles:
-    """The dashboard's access to files. Methods for one node raise FileError. Relative paths start at the home directory."""
+    """The dashboard's access to files on nodes.
+
+    Methods for one node raise FileError. Relative paths start at the home directory. With `sudo`, they act as root.
+    """
 
     def __init__(self, access: NodeAccess, live: LiveState, executor: OperationExecutor) -> None:
         self._access = access
         self._live = live
         self._executor = executor
         self.edits: deque[SavedEdit] = deque(maxlen=MAX_UNDO)
-        """Oldest first. In memory only, because files may contain secrets."""
+        """The saved edits, oldest first. They are kept only in memory, because files may contain secrets."""
 
     async def open(
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
     ) -> DirectoryListing | FileContent:
         """List a directory, or read a part of a file, as `ReadFile` does."""
         operation = ReadFile(path, sudo=sudo is not None, part=part, verb=verb)
-        found = await self._run_on_node(operation, node, sudo)
-        if isinstance(found, FileError):
-            raise found
-        return found
+        result = await self._run_on_node(operation, node, sudo)
+        if isinstance(result, FileError):
+            raise result
+        return result
 
     async def read(
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
@@ -164,9 +178,9 @@ class NodeFiles:
         return content
 
     async def write(self, before: FileContent, data: bytes, sudo: SudoSession | None = None) -> bool:
-        """Replace a file's content unless it has changed since `before`. Return whether that was atomic, rather than in place.
+        """Replace a file's content, unless it has changed since `before`. Raises UsageError in read-only mode.
 
-        Raises UsageError in read-only mode.
+        Return True if the file was replaced atomically, and False if it was written in place.
         """
         operation = WriteFile(before, data, sudo=sudo is not None)
         result = await self._run_on_node(operation, before.node, sudo)
@@ -201,7 +215,7 @@ class NodeFiles:
         _forget_refused_password(outcomes.values(), sudo)
 
     def _find_obstacle(self, node: str) -> FileError | None:
-        """The monitor already knows a node that is down, so that nobody has to wait for it."""
+        """Return an error if the node is known to be down or gone, so that nobody has to wait for it."""
         if node not in self._access.nodes:
             return FileError("unreachable", f"{node} is no longer in the inventory")
         reach = self._live.status(node).reach
@@ -210,6 +224,7 @@ class NodeFiles:
         return None
 
     async def _run_on_node(self, operation: Operation[Value], node: str, sudo: SudoSession | None) -> Value | FileError:
+        """Run an operation on one node, and return its value or its error."""
         obstacle = self._find_obstacle(node)
         if obstacle:
             return obstacle
@@ -219,22 +234,25 @@ class NodeFiles:
 
 
 def _get_value(outcome: Outcome[Value]) -> Value | FileError:
+    """Return an outcome's value. If it has none, return its message as a FileError."""
     if outcome.value is None:
         return FileError("failed", outcome.message, outcome.cause)
     return outcome.value
 
 
 def _forget_refused_password(outcomes: Iterable[Outcome[Value]], sudo: SudoSession | None) -> None:
+    """If sudo has failed on a node, forget its password, so that the user is asked again."""
     if sudo and any(outcome.cause and outcome.cause.is_sudo for outcome in outcomes):
         sudo.reset()
 
 
-def _build_version(node: str, found: DirectoryListing | FileContent | FileError) -> FileVersion:
-    if isinstance(found, FileError):
-        state = found.code if found.code in ("missing", "unreachable") else "unreadable"
-        return FileVersion(node, state=state, reason=found.message)
-    if isinstance(found, DirectoryListing):
+def _build_version(node: str, result: DirectoryListing | FileContent | FileError) -> FileVersion:
+    """Turn a node's reply to the verb `hash` into its side of a comparison."""
+    if isinstance(result, FileError):
+        state = result.code if result.code in ("missing", "unreachable") else "unreadable"
+        return FileVersion(node, state=state, reason=result.message)
+    if isinstance(result, DirectoryListing):
         return _build_version(node, FileError("directory"))
-    if not re.fullmatch(rb"[0-9a-f]{64}  -\n", found.data):
+    if not re.fullmatch(rb"[0-9a-f]{64}  -\n", result.data):
         return _build_version(node, FileError("failed", "unexpected reply from the node"))
-    return FileVersion(node, found.data[:64].decode(), found.entry)
+    return FileVersion(node, result.data[:64].decode(), result.entry)

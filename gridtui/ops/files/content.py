@@ -7,60 +7,108 @@ from difflib import Match, SequenceMatcher
 
 HEX = "hex"
 ENCODINGS = ("utf-8", "cp1252", "cp1251", "shift_jis", "gb18030", "utf-16-le", "utf-16-be", HEX)
+_HEX_ROW = 16
+"""The bytes in each line of a hex dump."""
 _MAX_EXACT_COST = 4_000_000
+"""The product of the numbers of lines up to which two files are compared by difflib."""
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
+"""A table for `bytes.translate` that turns all but printable ASCII into dots."""
 
 
 def detect_encoding(data: bytes) -> str:
     """Guess one of `ENCODINGS`. A few invalid bytes, as in logs or at the end of a part, do not rule out UTF-8."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16-le" if data.startswith(codecs.BOM_UTF16_LE) else "utf-16-be"
+    if data.startswith(codecs.BOM_UTF16_LE):
+        return "utf-16-le"
+    if data.startswith(codecs.BOM_UTF16_BE):
+        return "utf-16-be"
     if b"\0" in data[:8192]:
         return HEX
-    return "cp1252" if not data.isascii() and data.decode("utf-8", "ignore").isascii() else "utf-8"
+    if data.isascii():
+        return "utf-8"
+    has_valid_utf8 = not data.decode("utf-8", "ignore").isascii()
+    return "utf-8" if has_valid_utf8 else "cp1252"
 
 
 def decode_lines(data: bytes, encoding: str, offset: int = 0) -> list[bytes]:
-    """Return unsanitised UTF-8 lines. `offset` is the first address of a hex dump."""
+    """Return the lines of `data` in UTF-8, not yet sanitised. `offset` is the first address of a hex dump."""
     if encoding == HEX:
-        rows = ((offset + at, data[at : at + 16]) for at in range(0, len(data), 16))
-        return [f"{at:08x}  {row.hex(' '):47}  ".encode() + row.translate(_PRINTABLE) for at, row in rows]
+        return _dump_hex(data, offset)
     decoded = data.decode(encoding, "replace").removeprefix("\ufeff").encode()
-    return decoded.removesuffix(b"\n").split(b"\n") if decoded else []
+    if not decoded:
+        return []
+    return decoded.removesuffix(b"\n").split(b"\n")
+
+
+def _dump_hex(data: bytes, offset: int) -> list[bytes]:
+    """Return lines that have an address, 16 bytes in hexadecimal, and the same bytes as text."""
+    lines = []
+    for start in range(0, len(data), _HEX_ROW):
+        row = data[start : start + _HEX_ROW]
+        digits = row.hex(" ")
+        lines.append(f"{offset + start:08x}  {digits:47}  ".encode() + row.translate(_PRINTABLE))
+    return lines
 
 
 def escape_text(text: str) -> str:
-    r"""Show invisible characters and invalid bytes as `\n` or `\xff`, so that different names and lines look different."""
+    r"""Show invisible characters and invalid bytes as `\n` or `\xff`, so that different texts look different."""
     if text.isprintable():
         return text
-    escaped = (char if char.isprintable() else ascii(char)[1:-1].replace("\\udc", "\\x") for char in text)
-    return "".join(escaped)
+    return "".join(char if char.isprintable() else _escape_character(char) for char in text)
+
+
+def _escape_character(char: str) -> str:
+    escape = ascii(char)[1:-1]  # without the quotes
+    # The invalid byte 0xff was decoded as the surrogate \udcff.
+    return escape.replace("\\udc", "\\x")
 
 
 def diff_contents(before: bytes, after: bytes) -> list[str]:
     """Return a unified diff that also shows changes of line endings and encoding."""
-    encodings = {detect_encoding(before), detect_encoding(after)}
-    common = HEX if HEX in encodings else encodings.pop() if len(encodings) == 1 else "utf-8"
+    encoding = _choose_common_encoding(before, after)
+    old = _split_for_diff(before, encoding)
+    new = _split_for_diff(after, encoding)
 
-    def split(data: bytes) -> list[str]:
-        if common == HEX:
-            return [line.decode() for line in decode_lines(data, HEX)]
-        *lines, last = data.decode(common, "backslashreplace").split("\n")
-        return [*lines, f"{last} (no newline at the end)"] if last else lines
+    def mark(sign: str, lines: list[str]) -> list[str]:
+        return [sign + escape_text(line.expandtabs()) for line in lines]
 
-    old = split(before)
-    new = split(after)
-    lines = []
+    diff = []
     for hunk in BoundedMatcher(old, new).get_grouped_opcodes():
-        lines.append(f"@@ line {hunk[0][3] + 1}")
-        for tag, a, b, c, d in hunk:
-            sides = [(" ", old[a:b])] if tag == "equal" else [("-", old[a:b]), ("+", new[c:d])]
-            lines += [sign + escape_text(line.expandtabs()) for sign, side in sides for line in side]
+        _, _, _, first_new_line, _ = hunk[0]
+        diff.append(f"@@ line {first_new_line + 1}")
+        for tag, old_start, old_end, new_start, new_end in hunk:
+            if tag == "equal":
+                diff += mark(" ", old[old_start:old_end])
+            else:
+                diff += mark("-", old[old_start:old_end])
+                diff += mark("+", new[new_start:new_end])
+    return diff
+
+
+def _choose_common_encoding(before: bytes, after: bytes) -> str:
+    """Return the encoding in which two contents are compared. If theirs differ, UTF-8 makes the difference visible."""
+    old_encoding = detect_encoding(before)
+    new_encoding = detect_encoding(after)
+    if HEX in (old_encoding, new_encoding):
+        return HEX
+    return old_encoding if old_encoding == new_encoding else "utf-8"
+
+
+def _split_for_diff(data: bytes, encoding: str) -> list[str]:
+    """Return the lines to compare. Invalid bytes and a missing last newline stay visible."""
+    if encoding == HEX:
+        return [line.decode() for line in decode_lines(data, HEX)]
+    *lines, unfinished_line = data.decode(encoding, "backslashreplace").split("\n")
+    if unfinished_line:
+        lines.append(f"{unfinished_line} (no newline at the end)")
     return lines
 
 
 class BoundedMatcher(SequenceMatcher[str]):
-    """difflib can take minutes on long files. For those, this resumes at the nearest common line: correct, but not always minimal."""
+    """Compares two lists of lines in a limited time, although difflib can take minutes on long files.
+
+    For long files, it resumes at the nearest common line after each difference. The diff is then correct, but may be
+    longer than necessary.
+    """
 
     def __init__(self, old: list[str], new: list[str]) -> None:
         super().__init__(None, old, new)
@@ -68,32 +116,41 @@ class BoundedMatcher(SequenceMatcher[str]):
         self._new = new
 
     def get_matching_blocks(self) -> list[Match]:
+        """Return the runs of equal lines, in the form that difflib uses."""
         old = self._old
         new = self._new
         if len(old) * len(new) <= _MAX_EXACT_COST:
             return super().get_matching_blocks()
+
         blocks = []
-        a = 0
-        b = 0
-        while start := self._find_common_line(a, b):
-            a, b = start
-            while a < len(old) and b < len(new) and old[a] == new[b]:
-                a = a + 1
-                b = b + 1
-            blocks.append(Match(*start, a - start[0]))
+        old_at = 0
+        new_at = 0
+        while common_line := self._find_common_line(old_at, new_at):
+            old_start, new_start = common_line
+            old_at, new_at = common_line
+            while old_at < len(old) and new_at < len(new) and old[old_at] == new[new_at]:
+                old_at += 1
+                new_at += 1
+            blocks.append(Match(old_start, new_start, old_at - old_start))
+        # difflib expects an empty block at the end.
         return [*blocks, Match(len(old), len(new), 0)]
 
-    def _find_common_line(self, a: int, b: int) -> tuple[int, int] | None:
-        # Pairs of lines are compared, because single ones such as `}` match by accident.
+    def _find_common_line(self, old_at: int, new_at: int) -> tuple[int, int] | None:
+        """Return the nearest positions, from these on, at which the old and the new lines agree again, or None.
+
+        Pairs of lines are compared, because single ones such as `}` match by accident.
+        """
+        # Where each pair of lines was first seen.
         in_old: dict[tuple[str, ...], int] = {}
         in_new: dict[tuple[str, ...], int] = {}
-        while a < len(self._old) or b < len(self._new):
-            pairs = tuple(self._old[a : a + 2]), tuple(self._new[b : b + 2])
-            in_old.setdefault(pairs[0], a)
-            in_new.setdefault(pairs[1], b)
-            for pair in pairs:
+        while old_at < len(self._old) or new_at < len(self._new):
+            old_pair = tuple(self._old[old_at : old_at + 2])
+            new_pair = tuple(self._new[new_at : new_at + 2])
+            in_old.setdefault(old_pair, old_at)
+            in_new.setdefault(new_pair, new_at)
+            for pair in (old_pair, new_pair):
                 if pair in in_old and pair in in_new:
                     return in_old[pair], in_new[pair]
-            a = a + 1
-            b = b + 1
+            old_at += 1
+            new_at += 1
         return None

@@ -1,4 +1,8 @@
-"""Download one path from many nodes to `DESTINATION/NODE/NAME`. An existing name is never overwritten: the new one gets a number."""
+"""Download one path from many nodes to `DESTINATION/NODE/NAME`.
+
+An existing name is never overwritten: the new one gets a number. Each download first arrives in a hidden staging
+directory inside DESTINATION.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,9 @@ from .access import NodeFiles
 from .model import DirectoryListing, FileContent, FileError
 
 Pull = Callable[..., Awaitable[Mapping[str, push.TransferResult]]]
-"""`Changes.push`."""
+"""Runs a transfer. It is the method `Changes.push`, which also pulls."""
+_SMALL_FILE = 1 << 20
+"""Up to this size, a file is read over the existing connection."""
 
 
 @dataclass(slots=True)
@@ -36,7 +42,7 @@ class NodeDownload:
 
 
 class DownloadRun:
-    """Call `finish` once; cancel it to stop. `downloads` shows the progress."""
+    """One download from many nodes. Call `finish` once, and cancel it to stop. `downloads` shows the progress."""
 
     def __init__(
         self, files: NodeFiles, pull: Pull, nodes: Sequence[str], path: str, destination: str, sudo: SudoSession | None
@@ -55,6 +61,7 @@ class DownloadRun:
                 group.create_task(self._run_node(download))
 
     async def _run_node(self, download: NodeDownload) -> None:
+        """Download from one node, and store the result or the error in `download`."""
         try:
             source = await self._files.open(download.node, self.path, self._sudo, verb="stat")
             async with self._slots:
@@ -73,34 +80,60 @@ class DownloadRun:
             raise
 
     async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
+        """Copy `source` into the directory `staging`, and then move it to its place. Raises FileError."""
         real_name = posixpath.basename(source.path)
         if real_name in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
-        # Other matches of the `?` are deleted with `staging`.
+        # A backslash in the path becomes the wildcard `?`. What else that matches is deleted with `staging`.
         pattern = escape_wildcards(source.path).replace("\\", "?")
         plan = push.TransferPlan((pattern,), staging, push.Direction.PULL, push.TransferOptions(sudo=bool(self._sudo)))
         arrived = Path(pull_directory(plan, download.node), real_name)
 
-        def on_progress(progress: push.TransferProgress) -> None:
-            download.bytes = progress.bytes
-
-        error = ""
-        # Small files need no second login, and rsync would trust the false sizes in /proc and /sys.
-        direct = isinstance(source, FileContent) and source.entry.size <= 1 << 20
-        if not direct:
-            result = (await self._pull(plan, names=[download.node], on_progress=on_progress))[download.node]
-            download.bytes, error = result.size, "" if result.ok else result.error or str(result.status)
-        if isinstance(source, FileContent) and (direct or error):  # this needs no rsync or SFTP, and sudo may ask
-            await self._copy_parts(download, source, arrived)
+        if isinstance(source, DirectoryListing):
+            error = await self._transfer(download, plan)
+            if error and not await asyncio.to_thread(arrived.exists):
+                raise FileError("failed", error)
+        else:
+            await self._fetch_file(download, source, plan, arrived)
             error = ""
-        if error and not await asyncio.to_thread(arrived.exists):
-            raise FileError("failed", error)
-        name = posixpath.basename(self.path) + (".incomplete" if error else "")
+
+        name = posixpath.basename(self.path)
+        if error:
+            name += ".incomplete"
         target = Path(self.destination, arrived.parent.name, name)
         download.saved = await asyncio.to_thread(_move_to_free_name, arrived, target)
         download.error = error
 
+    async def _fetch_file(
+        self, download: NodeDownload, source: FileContent, plan: push.TransferPlan, target: Path
+    ) -> None:
+        """Copy a file to `target`: a large one by the transfer `plan` if that works, and otherwise part by part."""
+        # Small files need no second login, and rsync would trust the false sizes in /proc and /sys.
+        if source.entry.size > _SMALL_FILE:
+            error = await self._transfer(download, plan)
+            if not error:
+                return
+        await self._copy_parts(download, source, target)
+
+    async def _transfer(self, download: NodeDownload, plan: push.TransferPlan) -> str:
+        """Run the transfer from one node, as `gridtui pull` does. Return its error, or ""."""
+
+        def on_progress(progress: push.TransferProgress) -> None:
+            download.bytes = progress.bytes
+
+        results = await self._pull(plan, names=[download.node], on_progress=on_progress)
+        result = results[download.node]
+        download.bytes = result.size
+        if result.ok:
+            return ""
+        return result.error or str(result.status)
+
     async def _copy_parts(self, download: NodeDownload, source: FileContent, target: Path) -> None:
+        """Read a file part by part into `target`. Raises FileError, also if the file changes meanwhile.
+
+        Unlike a transfer, this needs no rsync or SFTP, and sudo may ask for its password.
+        """
+
         def store(content: FileContent) -> None:
             target.parent.mkdir(exist_ok=True)
             if not content.part:
@@ -108,23 +141,31 @@ class DownloadRun:
             with target.open("ab") as file:
                 file.write(content.data)
             if not content.more:
+                # We can always read it, nobody else can write to it, and it has no set-user-ID bit.
                 target.chmod(content.entry.mode & 0o755 | 0o400)
 
         read = partial(self._files.read, source.node, source.path, self._sudo)
-        first = content = await read()
+        first = await read()
+        content = first
         while True:
             await asyncio.to_thread(store, content)
             download.bytes = content.part * len(first.data) + len(content.data)
             if not content.more:
                 break
             content = await read(content.part + 1)
+
+        if content.entry == first.entry:
+            return
         # Logs may grow meanwhile. Any other change would mix two versions.
-        has_grown = content.entry.size > first.entry.size
-        if content.entry != first.entry and (not has_grown or (await read()).data != first.data):
+        if content.entry.size <= first.entry.size:
+            raise FileError("changed")
+        first_again = await read()
+        if first_again.data != first.data:
             raise FileError("changed")
 
 
 def _move_to_free_name(source: Path, wanted: Path) -> Path:
+    """Move `source` to `wanted`, or to `wanted.1`, `wanted.2` and so on if that exists. Return the new path."""
     wanted.parent.mkdir(mode=0o700, exist_ok=True)
     target = wanted
     numbers = itertools.count(1)

@@ -1,6 +1,7 @@
-"""Local copies for the editor: `edits/FILE_KEY-BASE_HASH-RANDOM/NAME` in the state directory.
+"""Drafts: the local copies of files on nodes that the user edits.
 
-A draft stays until it is saved or discarded, so it survives a crash. These functions block, and raise StateError.
+A draft is `edits/FILE_KEY-BASE_HASH-RANDOM/NAME` in the state directory. It stays until it is saved or discarded, so it
+survives a crash. These functions block, and raise StateError.
 """
 
 from __future__ import annotations
@@ -19,14 +20,18 @@ from .model import FileContent, short_hash
 
 
 class Draft:
-    """A locked draft, which other dashboards leave alone. `base` is the hash of the content that the edit started from."""
+    """A draft that this process has locked, so that other dashboards leave it alone.
+
+    `base` is the hash of the content that the edit started from.
+    """
 
     def __init__(self, path: Path) -> None:
+        """Lock the draft. Raises BlockingIOError if another dashboard has it."""
         self.path = path
         self.base = path.parent.name.split("-")[1]
         lock = os.open(path.parent, os.O_RDONLY)
         self.release = weakref.finalize(self, os.close, lock)
-        """Keep the draft for later."""
+        """Call this to unlock the draft, and to keep it for later."""
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -40,8 +45,14 @@ class Draft:
         with files.translate_errors(self.path, "be read"), self.path.open("rb") as file:
             return file.read(model.PART_SIZE + 1)
 
+    def has_edits(self) -> bool:
+        return self.base != short_hash(self.read())
+
     def discard(self) -> None:
-        """Delete the draft. Other files stay: the editor may have put unsaved text there. Its plain backup is deleted."""
+        """Delete the draft, and its directory unless that has more than the editor's plain backup, `NAME~`.
+
+        Other files stay, because the editor may have put unsaved text there.
+        """
         with files.translate_errors(self.path, "be deleted"):
             self.path.unlink(missing_ok=True)
             if all(other.name == f"{self.path.name}~" for other in self.path.parent.iterdir()):
@@ -62,9 +73,12 @@ def open_draft(content: FileContent) -> Draft:
                 draft = Draft(path)
             except BlockingIOError:
                 continue
-            if draft.base == short_hash(content.data) or draft.base != short_hash(draft.read()):
+            is_current = draft.base == short_hash(content.data)
+            if is_current or draft.has_edits():
                 return draft
             draft.discard()  # an unedited copy of an older version
-        draft = Draft(Path(tempfile.mkdtemp(prefix=f"{key}-{short_hash(content.data)}-", dir=root), name))
+
+        directory = tempfile.mkdtemp(prefix=f"{key}-{short_hash(content.data)}-", dir=root)
+        draft = Draft(Path(directory, name))
     files.write(draft.path, content.data)
     return draft

@@ -1,4 +1,7 @@
-"""Listings, contents and errors, and the parsers of the node's replies. Names are untrusted, with surrogates for non-UTF-8 bytes."""
+"""Listings, contents and errors of files on nodes, and the parsers for the replies of read.sh.
+
+Names are untrusted. Bytes in them that are not UTF-8 become surrogates, as in `os.fsdecode`.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,10 @@ class FileError(GridtuiError):
 
 
 class FileEntry(NamedTuple):
-    """A name and its attributes. Network mounts are not examined, and have no `links`."""
+    """A name in a directory, with its attributes.
+
+    The mount point of a network file system is not examined, because it may hang. Its `links` is 0.
+    """
 
     name: str
     mode: int
@@ -48,6 +54,7 @@ class FileEntry(NamedTuple):
     owner: str = ""
     group: str = ""
     target: str = ""
+    """Where a symbolic link points."""
 
     @property
     def is_directory(self) -> bool:
@@ -60,6 +67,8 @@ class FileEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DirectoryListing:
+    """The entries of a directory. `path` has no symbolic links."""
+
     path: str
     entries: Sequence[FileEntry] = ()
     warning: str = ""
@@ -76,7 +85,9 @@ class FileContent:
     writable: bool
     data: bytes = field(repr=False)
     part: int = 0
+    """The number of this part, from 0."""
     more: bool = False
+    """Whether further parts follow."""
 
     def require_editable(self) -> None:
         """Raise FileError if the file cannot be written back."""
@@ -89,7 +100,10 @@ class FileContent:
 
 
 class FileVersion(NamedTuple):
-    """One node's side of a comparison: a hash and attributes, or a state (`missing`, `unreadable`, `unreachable`) and its reason."""
+    """One node's side in the comparison of a file.
+
+    It has either a hash and attributes, or a `state` (`missing`, `unreadable` or `unreachable`) and its reason.
+    """
 
     node: str
     digest: str = ""
@@ -116,23 +130,27 @@ def short_hash(data: bytes) -> str:
 
 
 def raise_reported_error(reply: bytes) -> None:
-    if reply.startswith(b"error\0"):
-        word = clean(reply.split(b"\0")[1])
-        raise FileError(word) if word in _REASONS else FileError("failed", word[:1].lower() + word[1:])
+    """Raise FileError if a script has replied with an error, which is a key of `_REASONS` or a program's message."""
+    if not reply.startswith(b"error\0"):
+        return
+    reason = clean(reply.split(b"\0")[1])
+    if reason in _REASONS:
+        raise FileError(reason)
+    raise FileError("failed", reason[:1].lower() + reason[1:])
 
 
 def parse_reply(node: str, reply: bytes, part: int, separator: str) -> DirectoryListing | FileContent:
-    """Parse the output of read.sh. Raises FileError."""
+    """Parse the output of read.sh, which was asked for this `part` with this `separator`. Raises FileError."""
     try:
         kind, path, rest = reply.split(b"\0", 2)
         if kind == b"directory" and path.startswith(b"/"):
             return _parse_listing(_decode(path), _decode(rest), separator)
         if kind == b"file" and path.startswith(b"/"):
             attributes, writable, data = rest.split(b"\0", 2)
-            entry = _parse_entry(_decode(attributes + path.rpartition(b"/")[2]))
-            return FileContent(
-                node, _decode(path), entry, bool(writable), data[:PART_SIZE], part, len(data) > PART_SIZE
-            )
+            name = path.rpartition(b"/")[2]
+            entry = _parse_entry(_decode(attributes + name))
+            has_more = len(data) > PART_SIZE
+            return FileContent(node, _decode(path), entry, bool(writable), data[:PART_SIZE], part, has_more)
     except ValueError:
         pass
     raise FileError("failed", f"unexpected reply from the node: {clean(reply, 60)}")
@@ -148,34 +166,63 @@ def _parse_entry(
     users: Mapping[str, str] = NOTHING,
     groups: Mapping[str, str] = NOTHING,
 ) -> FileEntry:
+    """Parse `MODE/SIZE/MODIFIED/LINKS/OWNER/GROUP/NAME`, whose mode is hexadecimal. Raises ValueError.
+
+    `targets` has the target of each symbolic link. `users` and `groups` have the names of numeric ids.
+    """
     mode, length, modified, links, owner, group, name = record.split("/")
     if max(len(length), len(modified), len(links)) > 20:
         raise ValueError(record)
-    numbers = int(mode, 16) & 0xFFFF, int(length), int(modified), int(links)
-    return FileEntry(name, *numbers, users.get(owner, owner), groups.get(group, group), targets.get(name, ""))
+    return FileEntry(
+        name,
+        int(mode, 16) & 0xFFFF,
+        int(length),
+        int(modified),
+        int(links),
+        users.get(owner, owner),
+        groups.get(group, group),
+        targets.get(name, ""),
+    )
 
 
 def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
-    mounts, _, reply = reply.partition("\0")
-    if not reply:
+    """Parse the fields that follow a directory's path in the reply of read.sh. Raises ValueError."""
+    mounts, _, details = reply.partition("\0")
+    if not details:  # the verb was `stat`
         return DirectoryListing(path)
-    records, status, *accounts, links = reply.split("\0")
-    users, groups = (
-        {number: name for name, _, number in (line.partition(":") for line in reversed(table.split("\n")))}
-        for table in accounts
-    )
-    targets = {}
-    for link in links.split(f"{separator}\n")[:-1]:
-        name, _, described = link.removeprefix("./").partition("/")
-        target = described.replace(f"./{name}", "", 1).partition(" -> ")[2]
-        targets[name] = target if described.startswith("./") else target[1:-1]  # busybox adds quotes
-    # Names contain no slash, so `//` occurs only at the end of a record.
-    entries = [
-        _parse_entry(record.replace("/./", "/", 1), targets, users, groups) for record in records.split("//\n")[:-1]
-    ]
-    warning = "" if status == "0" else "some entries vanished or cannot be read"
+    records, stat_status, user_table, group_table, links = details.split("\0")
+    users = _parse_account_names(user_table)
+    groups = _parse_account_names(group_table)
+    targets = _parse_link_targets(links, separator)
+
+    # Names contain no slash, so `//` occurs only at the end of a record. Each name has `./` in front of it.
+    complete_records = records.split("//\n")[:-1]
+    entries = [_parse_entry(record.replace("/./", "/", 1), targets, users, groups) for record in complete_records]
+
+    warning = "" if stat_status == "0" else "some entries vanished or cannot be read"
     if len(entries) > MAX_ENTRIES:
         entries = entries[:MAX_ENTRIES]
         warning = f"only the first {MAX_ENTRIES:,} entries are listed"
     entries += [FileEntry(name, stat.S_IFDIR) for name in set(mounts.split("/")) if name]
     return DirectoryListing(path, entries, warning)
+
+
+def _parse_account_names(table: str) -> dict[str, str]:
+    """Return the names by id, from lines of the form `NAME:ID`. Of several names for one id, the first counts."""
+    names: dict[str, str] = {}
+    for line in table.split("\n"):
+        name, _, number = line.partition(":")
+        names.setdefault(number, name)
+    return names
+
+
+def _parse_link_targets(links: str, separator: str) -> dict[str, str]:
+    """Return the target of each symbolic link, from records of the form `./NAME/./NAME -> TARGET`."""
+    targets = {}
+    for link in links.split(f"{separator}\n")[:-1]:
+        name, _, description = link.removeprefix("./").partition("/")
+        # Remove the name first, because it may contain an arrow itself.
+        _, _, target = description.replace(f"./{name}", "", 1).partition(" -> ")
+        has_quotes = not description.startswith("./")  # busybox adds them
+        targets[name] = target[1:-1] if has_quotes else target
+    return targets

@@ -1,72 +1,178 @@
-# Usage: gridtui-files open|stat|hash PATH OFFSET LIMIT MAX_ENTRIES SEPARATOR
-# The reply is a word and its fields, each ended by NUL, and then the data: see model.py.
-verb=$2 path=$3 offset=$4 limit=$5 left=$6 separator=$7
+# Read a file or list a directory, for the dashboard's file browser. access.py sends this without its comments.
+#
+# Usage: gridtui-files VERB PATH OFFSET LIMIT MAX_ENTRIES SEPARATOR
+#   open   print a listing, or LIMIT + 1 bytes of a file. They begin at OFFSET, which is a multiple of LIMIT.
+#   stat   print only what PATH is
+#   hash   print the SHA-256 of a file of at most LIMIT bytes
+# The reply is a word (`error`, `directory` or `file`) and its fields, each ended by NUL, and then the data.
+# model.py parses it. SEPARATOR is a random word, which ends each symbolic link of a listing.
+#
+# The simulated nodes (sim/file_tree.py) recognise this script by its first assignment.
+verb=$2
+path=$3
+offset=$4
+limit=$5
+max_entries=$6
+separator=$7
 export LC_ALL=C QUOTING_STYLE=literal
-fail() { printf 'error\0%s\0' "$1"; exit 0; }
-case $path in
-    /*) ;;
-    \~ | \~/*) path=$HOME${path#?} ;;
-    *) path=$HOME/$path ;;
-esac
 
-# A shell that waits for a dead file server would occupy one of sshd's sessions forever.
-{ timeout -s KILL 8 stat -f "$path"; } >/dev/null 2>&1
-case $? in 124 | 137) fail hung ;; esac
-problem=$(stat -L -c '' "$path" 2>&1) || case $problem in
-    *'No such file or directory' | *'Not a directory') fail missing ;;
-    *'Permission denied') fail denied ;;
-    *) fail "${problem##*: }" ;;
-esac
-[ -r "$path" ] || fail denied
+# Descriptor 3 holds the open file.
+OPEN_FILE=/proc/self/fd/3
+# The types of file systems that hang if their server is dead.
+NETWORK_TYPES='nfs4?|cifs|smb3|fuse[^ ]*|autofs|ceph|lustre|gpfs|beegfs|afs|9p'
 
-names() {
-    for name in .* *; do
-        case $skipped in *"/$name/"*) continue ;; esac
-        case $name in '*' | '.*') [ -e "$name" ] || [ -L "$name" ] || continue ;; esac
-        [ $((left -= 1)) -ge 0 ] || break
-        "$@" "$name" && printf './%s\0' "$name"
+# fail REASON
+# Reply with an error, and exit. REASON is a key of _REASONS in model.py, or a message.
+fail() {
+    printf 'error\0%s\0' "$1"
+    exit 0
+}
+
+# Exit with an error unless `path` exists and can be read.
+require_readable() {
+    local problem
+    # A shell that waits for a dead file server would occupy one of sshd's sessions forever.
+    { timeout -s KILL 8 stat -f "$path"; } >/dev/null 2>&1
+    # These are the statuses of timeout when the time is up.
+    case $? in
+        124 | 137) fail hung ;;
+    esac
+
+    if ! problem=$(stat -L -c '' "$path" 2>&1); then
+        case $problem in
+            *'No such file or directory' | *'Not a directory') fail missing ;;
+            *'Permission denied') fail denied ;;
+            # The reason follows the message's last colon.
+            *) fail "${problem##*: }" ;;
+        esac
+    fi
+    [ -r "$path" ] || fail denied
+}
+
+# Print the path of each mount point of a network file system, one per line.
+list_network_mounts() {
+    local point
+    # /proc/mounts writes a space as \040, which `printf %b` needs as \0040.
+    grep -E "^[^ ]+ [^ ]+ ($NETWORK_TYPES) " /proc/mounts | sed 's/\\/\\0/g' | while read -r _ point _; do
+        printf '%b\n' "$point"
     done
 }
 
-# stat would look up the names again for every entry, which takes most of its time.
-accounts() {
-    { printf %s "$records" | cut -s -d/ -f"$1" | sort -u | xargs -r getent "$2" || cat "/etc/$2"; } | cut -d: -f1,3
+# Read paths, one per line. Print `NAME/` for each that is directly in the current directory.
+select_children() {
+    local child
+    while IFS= read -r child; do
+        # Compare the path without its last name. For the root directory, both sides are empty.
+        if [ "${child%/*}" = "${PWD%/}" ]; then
+            printf %s/ "${child##*/}"
+        fi
+    done
 }
 
-if [ -d "$path" ]; then
-    [ "$verb" = hash ] && fail directory
+# list_names COMMAND...
+# Print `./NAME` and a NUL for each name in the current directory for which `COMMAND... NAME` succeeds.
+# Look at no more than `max_entries` names, and leave out those in `skipped_names`, which is like /./../NAME/.
+list_names() {
+    local remaining="$max_entries" name
+    for name in .* *; do
+        case $skipped_names in
+            *"/$name/"*) continue ;;
+        esac
+        # A pattern that matches nothing stays as it is.
+        case $name in
+            '*' | '.*')
+                if [ ! -e "$name" ] && [ ! -L "$name" ]; then
+                    continue
+                fi
+                ;;
+        esac
+
+        [ $((remaining -= 1)) -ge 0 ] || break
+        if "$@" "$name"; then
+            printf './%s\0' "$name"
+        fi
+    done
+}
+
+# list_account_names FIELD passwd|group
+# Print `NAME:ID` for the ids in this field of `records`, whose fields are separated by slashes.
+# stat would look up the names again for every entry, which takes most of its time.
+list_account_names() {
+    local field="$1" database="$2"
+    if ! printf %s "$records" | cut -s -d/ -f"$field" | sort -u | xargs -r getent "$database"; then
+        cat "/etc/$database"
+    fi | cut -d: -f1,3
+}
+
+# Print the reply for the directory `path`. Its fields are the real path and the network mounts in the directory.
+# Unless `verb` is stat, the entries follow, then the status of stat, the users, the groups and the symbolic links.
+print_directory() {
+    local mounts status
     cd -P "$path" || fail denied
     # Mount points that may hang are listed without touching them.
-    skipped=/./../
-    mounts=$(grep -E '^[^ ]+ [^ ]+ (nfs4?|cifs|smb3|fuse[^ ]*|autofs|ceph|lustre|gpfs|beegfs|afs|9p) ' /proc/mounts |
-        sed 's/\\/\\0/g' | while read -r _ point _; do printf '%b\n' "$point"; done |
-        while IFS= read -r point; do [ "${point%/*}" = "${PWD%/}" ] && printf %s/ "${point##*/}"; done)
-    skipped=$skipped$mounts
+    mounts=$(list_network_mounts | select_children)
+    skipped_names=/./../$mounts
     printf '%s\0' directory "$PWD" "$mounts"
-    [ "$verb" = stat ] && exit 0
-    records=$(names : | xargs -0 -r stat -c %f/%s/%Y/%h/%u/%g/%n//)
-    printf '%s\n\0%s\0' "$records" $?
-    printf '%s\0' "$(accounts 5 passwd)" "$(accounts 6 group)"
-    names test -L | xargs -0 -r stat -c "%n/%N$separator"
+    [ "$verb" != stat ] || return 0
+
+    # Each record is MODE/SIZE/MODIFIED/LINKS/UID/GID/./NAME//.
+    records=$(list_names true | xargs -0 -r stat -c %f/%s/%Y/%h/%u/%g/%n//)
+    status=$?
+    printf '%s\n\0%s\0' "$records" "$status"
+    printf '%s\0' "$(list_account_names 5 passwd)" "$(list_account_names 6 group)"
+    # Each link is ./NAME/./NAME -> TARGET, and the separator.
+    list_names test -L | xargs -0 -r stat -c "%n/%N$separator"
+}
+
+# Print `limit` + 1 bytes of the file on descriptor 3, from `offset` on. The extra byte shows that more follows.
+print_part() {
+    if [ "$offset" != 0 ]; then
+        # With count=0, dd only moves the descriptor's position.
+        dd bs="$limit" skip=$((offset / limit)) count=0 <&3 || exit
+    fi
+    head -c $((limit + 1)) <&3
+}
+
+# Print the reply for the file `path`. Its fields are the real path, the attributes, and `yes` if the file is writable.
+# The data that `verb` asks for follows.
+print_file() {
+    local real_path writable=''
+    # Name, attributes and content all come from one descriptor, so they belong to the same file.
+    exec 3<"$path"
+    # The dot protects newlines at the end of the name. It is removed again, with the newline that readlink adds.
+    real_path=$(readlink $OPEN_FILE && echo .) || fail '/proc is not mounted'
+    real_path=${real_path%??}
+    # Reading these blocks, and takes the data away from its real reader.
+    case $real_path in
+        /proc/kmsg | /sys/*/trace_pipe*) fail special ;;
+    esac
+
+    if [ -w $OPEN_FILE ]; then
+        writable=yes
+    fi
+    if [ "$verb" = hash ] && [ "$(stat -L -c %s $OPEN_FILE)" -gt "$limit" ]; then
+        fail large
+    fi
+    # The attributes are MODE/SIZE/MODIFIED/LINKS/OWNER/GROUP/.
+    printf '%s\0' file "$real_path" "$(stat -L -c %f/%s/%Y/%h/%U/%G/ $OPEN_FILE)" "$writable"
+    case $verb in
+        hash) sha256sum <&3 ;;
+        open) print_part ;;
+    esac
+}
+
+# A relative path, with or without a tilde, starts at the home directory.
+case $path in
+    /*) ;;
+    \~ | \~/*) path=$HOME${path#\~} ;;
+    *) path=$HOME/$path ;;
+esac
+require_readable
+
+if [ -d "$path" ]; then
+    [ "$verb" != hash ] || fail directory
+    print_directory
     exit 0
 fi
-
 [ -f "$path" ] || fail special
-# Name, attributes and content all come from one descriptor, so they belong to the same file.
-exec 3<"$path"
-file=/proc/self/fd/3
-real=$(readlink $file && echo .) || fail '/proc is not mounted'
-real=${real%??}
-# Reading these blocks, and takes the data away from its real reader.
-case $real in /proc/kmsg | /sys/*/trace_pipe*) fail special ;; esac
-writable=
-[ -w $file ] && writable=yes
-if [ "$verb" = hash ] && [ "$(stat -L -c %s $file)" -gt "$limit" ]; then fail large; fi
-printf '%s\0' file "$real" "$(stat -L -c %f/%s/%Y/%h/%U/%G/ $file)" "$writable"
-case $verb in
-    hash) sha256sum <&3 ;;
-    open)
-        [ "$offset" = 0 ] || dd bs="$limit" skip=$((offset / limit)) count=0 <&3 || exit
-        head -c $((limit + 1)) <&3
-        ;;
-esac
+print_file
