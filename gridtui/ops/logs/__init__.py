@@ -1,7 +1,9 @@
 """The logs of many nodes as one stream: see `Queries.logs`.
 
-`stream` connects and reconnects, and `merge` orders lines by time. `readers` (journal, containers) and `files` remember their position in a
-source. They call the functions of `node.sh` through `shell`. `timestamps` finds the time in a line.
+- `stream` connects and reconnects, and `merge` orders the lines by time.
+- `readers` (the journal and containers) and `files` read one source each, and remember their position in it.
+- `shell` calls the functions of `node.sh` for them.
+- `timestamps` finds the time in a line.
 """
 
 from .model import LogLine, LogNotice, LogQuery

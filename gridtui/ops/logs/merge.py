@@ -14,15 +14,19 @@ from .model import LogLine
 
 MAX_WAITING = 2 << 20
 """Bytes above which busy sources must wait. Their lines stay on the node meanwhile."""
+_LINE_OVERHEAD = 150
+"""The bytes that a line needs apart from its text."""
 
 
 def measure(lines: Sequence[LogLine]) -> int:
     """The approximate memory of lines, in bytes."""
-    return sum(len(line.text) for line in lines) + 150 * len(lines)
+    return sum(len(line.text) for line in lines) + _LINE_OVERHEAD * len(lines)
 
 
 @dataclass(slots=True)
 class _Arrival:
+    """Lines of one source that have arrived together, at a monotonic time. `size` is their memory at that time."""
+
     at: float
     lines: Sequence[LogLine]
     size: int
@@ -43,30 +47,47 @@ class LogMerger:
             self._size += arrival.size
 
     async def wait_for_space(self, source: Hashable) -> None:
-        """A source without waiting lines may always continue, so a flood delays no other source."""
+        """Wait while too many lines are held.
+
+        A source without waiting lines may always continue, so a flood delays no other source.
+        """
         while self._size > MAX_WAITING and source in self._waiting:
             self._taken.clear()
             await self._taken.wait()
 
     def take(self, until: float) -> Iterator[LogLine]:
-        """Remove the lines that arrived until this monotonic time, and later arrivals that belong before them."""
-        due = (
-            arrival.lines[-1].time for arrivals in self._waiting.values() for arrival in arrivals if arrival.at <= until
-        )
-        newest = max(due, default=-1.0)
-        runs = []
-        for source, arrivals in list(self._waiting.items()):
-            run: list[LogLine] = []
-            while arrivals:
-                first = arrivals[0]
-                some = first.lines if first.at <= until else [*takewhile(lambda line: line.time <= newest, first.lines)]
-                run += some
-                first.lines = first.lines[len(some) :]
-                if first.lines:
-                    break
-                self._size -= arrivals.pop(0).size
-            else:
-                del self._waiting[source]
-            runs.append(run)
+        """Remove and return, ordered by time, the lines that arrived until this monotonic time.
+
+        Lines that arrived later are taken too if they belong before those.
+        """
+        newest_time = self._find_newest_due_time(until)
+        runs = [self._take_from(source, until, newest_time) for source in list(self._waiting)]
         self._taken.set()
         return iter(heapq.merge(*runs, key=attrgetter("time")))
+
+    def _find_newest_due_time(self, until: float) -> float:
+        """Return the time of the newest line that has arrived until this monotonic time, or -1 if there is none."""
+        times = []
+        for arrivals in self._waiting.values():
+            times += [arrival.lines[-1].time for arrival in arrivals if arrival.at <= until]
+        return max(times, default=-1.0)
+
+    def _take_from(self, source: Hashable, until: float, newest_time: float) -> list[LogLine]:
+        """Remove and return a source's first lines, while they arrived by `until` or were written by `newest_time`."""
+        arrivals = self._waiting[source]
+        taken: list[LogLine] = []
+        while arrivals:
+            arrival = arrivals[0]
+            if arrival.at <= until:
+                due = arrival.lines
+            else:
+                due = list(takewhile(lambda line: line.time <= newest_time, arrival.lines))
+            taken += due
+            arrival.lines = arrival.lines[len(due) :]
+            if arrival.lines:
+                return taken
+            del arrivals[0]
+            self._size -= arrival.size
+
+        del self._waiting[source]
+        return taken

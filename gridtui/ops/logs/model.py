@@ -1,4 +1,8 @@
-"""Log queries, lines and notices, and their limits."""
+"""Log queries, lines and notices, and their limits.
+
+A source is a node's journal, its files, or one of its containers. The backlog of a source is its earlier lines: those
+that were written before the reading began.
+"""
 
 from __future__ import annotations
 
@@ -6,30 +10,39 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from ...errors import UsageError
 from ...model import clean
 
 PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
-"""By number: syslog(3)."""
+"""The names of the priorities, in the order of their numbers: see syslog(3)."""
 DEFAULT_LINES = 100
 MAX_LINES = 100_000
-"""Earlier lines per source."""
+"""The most earlier lines of one source."""
 MAX_TOTAL_LINES = 500_000
-"""Earlier lines of all nodes, which are held in memory to sort them."""
+"""The most earlier lines of all nodes, which are held in memory to sort them."""
 MAX_TIME = 1e11
 """Seconds since the epoch. Much later times cannot be formatted."""
 MAX_FILES = 100
 MAX_CONTAINERS = 4
-"""Per node: each one needs an SSH session."""
+"""The most containers per node. Each one needs an SSH session."""
 _MAX_BOOTS = 100_000
 VOLATILE = "the journal is only in memory, so each reboot erases it"
 
-_NAMES = {
-    "unit": (r"[\w:.@\\*?\[\]-]{1,255}", 100, "`nginx` or `php*`"),
-    "file": (r"[^\x00-\x1f]{1,4096}", MAX_FILES, "`/var/log/nginx/*.log`"),
-    "container": (r"[\w*?][\w.*?-]{0,254}", MAX_CONTAINERS, "`web` or `web-*`"),
+
+class _NameRule(NamedTuple):
+    """What a query may have as the names of one kind of source."""
+
+    pattern: str
+    max_count: int
+    example: str
+
+
+_NAME_RULES = {
+    "unit": _NameRule(r"[\w:.@\\*?\[\]-]{1,255}", 100, "`nginx` or `php*`"),
+    "file": _NameRule(r"[^\x00-\x1f]{1,4096}", MAX_FILES, "`/var/log/nginx/*.log`"),
+    "container": _NameRule(r"[\w*?][\w.*?-]{0,254}", MAX_CONTAINERS, "`web` or `web-*`"),
 }
 
 NoticeKind = Literal["ready", "failed", "unreachable", "info"]
@@ -37,7 +50,10 @@ NoticeKind = Literal["ready", "failed", "unreachable", "info"]
 
 @dataclass(frozen=True, slots=True)
 class LogQuery:
-    """What to read; the whole journal without units, files and containers. Names may contain `*` and `?`. Raises UsageError."""
+    """Which logs to read. Raises UsageError.
+
+    Without units, files and containers, it means the whole journal. Names may contain `*` and `?`.
+    """
 
     units: Sequence[str] = ()
     files: Sequence[str] = ()
@@ -57,27 +73,13 @@ class LogQuery:
     """Read only the journal's lines before this time."""
 
     def __post_init__(self) -> None:
-        for noun, (pattern, most, example) in _NAMES.items():
-            given = getattr(self, f"{noun}s")
-            names = (given,) if isinstance(given, str) else tuple(dict.fromkeys(given))
-            object.__setattr__(self, f"{noun}s", names)
-            if len(names) > most:
-                raise UsageError(f"too many {noun}s: {len(names)}", hint=f"the maximum is {most}")
-            for name in names:
-                if not re.fullmatch(pattern, name, re.ASCII):
-                    raise UsageError(f"invalid {noun} name `{clean(name, 60)}`", hint=f"try {example}")
-        if self.priority not in ("", *PRIORITIES, *"01234567"):
-            raise UsageError(f"invalid priority `{clean(str(self.priority), 40)}`", hint=f"try {', '.join(PRIORITIES)}")
-        if self.priority and not reads_journal(self):
-            raise UsageError("files and containers have no priority", hint="remove it, or add a unit")
-        if self.boot is not None:
-            if self.boot not in range(-_MAX_BOOTS, 1):
-                hint = "try 0 for the current boot, or -1 for the one before"
-                raise UsageError(f"invalid boot `{clean(str(self.boot), 40)}`", hint=hint)
-            if self.files or self.containers:
-                raise UsageError("cannot select a boot of files or containers", hint="use --since instead")
-            if self.boot and self.follow:
-                raise UsageError("cannot follow an earlier boot", hint="remove --follow")
+        # The class is frozen, so fields are normalised through `object.__setattr__`.
+        object.__setattr__(self, "units", _check_names("unit", self.units))
+        object.__setattr__(self, "files", _check_names("file", self.files))
+        object.__setattr__(self, "containers", _check_names("container", self.containers))
+        _check_priority(self)
+        _check_boot(self)
+
         if self.until is not None:
             if self.files or self.containers or self.follow:
                 raise UsageError("cannot use `until` with files, containers or `follow`")
@@ -88,9 +90,43 @@ class LogQuery:
             object.__setattr__(self, "since", min(max(0.0, self.since), MAX_TIME))
 
 
+def _check_names(noun: str, given: Sequence[str]) -> tuple[str, ...]:
+    """Return the names of units, files or containers, each once. A string is one name. Raises UsageError."""
+    rule = _NAME_RULES[noun]
+    names = (given,) if isinstance(given, str) else tuple(dict.fromkeys(given))
+    if len(names) > rule.max_count:
+        raise UsageError(f"too many {noun}s: {len(names)}", hint=f"the maximum is {rule.max_count}")
+    for name in names:
+        if not re.fullmatch(rule.pattern, name, re.ASCII):
+            raise UsageError(f"invalid {noun} name `{clean(name, 60)}`", hint=f"try {rule.example}")
+    return names
+
+
+def _check_priority(query: LogQuery) -> None:
+    """Raise UsageError if the query's priority is invalid, or if the query does not read the journal."""
+    numbers = [str(number) for number in range(len(PRIORITIES))]
+    if query.priority not in ("", *PRIORITIES, *numbers):
+        raise UsageError(f"invalid priority `{clean(str(query.priority), 40)}`", hint=f"try {', '.join(PRIORITIES)}")
+    if query.priority and not reads_journal(query):
+        raise UsageError("files and containers have no priority", hint="remove it, or add a unit")
+
+
+def _check_boot(query: LogQuery) -> None:
+    """Raise UsageError if the query's boot is invalid, or does not fit its other fields."""
+    if query.boot is None:
+        return
+    if query.boot not in range(-_MAX_BOOTS, 1):
+        hint = "try 0 for the current boot, or -1 for the one before"
+        raise UsageError(f"invalid boot `{clean(str(query.boot), 40)}`", hint=hint)
+    if query.files or query.containers:
+        raise UsageError("cannot select a boot of files or containers", hint="use --since instead")
+    if query.boot and query.follow:
+        raise UsageError("cannot follow an earlier boot", hint="remove --follow")
+
+
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """One line. Text is sanitised, but may contain tabs."""
+    """One line of a log. Its text is sanitised, but may contain tabs."""
 
     time: float
     """Seconds since the epoch, by the node's clock."""
@@ -106,7 +142,10 @@ class LogLine:
 
 @dataclass(frozen=True, slots=True)
 class LogNotice:
-    """The new state of a source on a node or, with the kind `info`, an event such as a rotation. Text is sanitised."""
+    """A message about a source on a node. Its text is sanitised.
+
+    With the kind `info`, it is an event such as a rotation. Any other kind is the new state of the source.
+    """
 
     node: str
     source: str
@@ -118,11 +157,12 @@ class LogNotice:
 
 
 def reads_journal(query: LogQuery) -> bool:
-    return bool(query.units or not (query.files or query.containers))
+    """Return whether the query reads the journal: it names units, or no source at all."""
+    return bool(query.units) or not (query.files or query.containers)
 
 
 def count_backlog(query: LogQuery, nodes: int) -> int:
-    """The number of earlier lines to read per source. Raises UsageError."""
+    """Return how many earlier lines to read per source, on this number of nodes. Raises UsageError."""
     most = min(MAX_LINES, MAX_TOTAL_LINES // max(1, nodes))
     if query.lines is None:
         return min(DEFAULT_LINES, most) if query.since is None else most
@@ -132,5 +172,5 @@ def count_backlog(query: LogQuery, nodes: int) -> int:
 
 
 def format_time(when: float) -> str:
-    """`2026-11-22 14:30:05.123`, in local time."""
+    """Return a time like `2026-11-22 14:30:05.123`, in the local zone."""
     return datetime.fromtimestamp(when).isoformat(" ", "milliseconds")

@@ -1,156 +1,310 @@
-# The functions that shell.py calls. Status 77 means that root may succeed.
-LC_ALL=C SYSTEMD_COLORS=0 IFS='' sudo=''
-export LC_ALL SYSTEMD_COLORS
+# The functions that read logs on a node. shell.py feeds this file, without its comments, to a shell's standard input,
+# and then sends one line `call MARK FUNCTION ARGUMENT...` for each request. The shell ends when that input ends.
+#
+# If sudoers allows only single programs, shell.py sets `sudo` to 1.
+export LC_ALL=C SYSTEMD_COLORS=0
+sudo=''
+# Without field separators, an unquoted variable is expanded as a pattern, but is not split into words.
+IFS=''
+NEWLINE='
+'
+# The status of a function that has failed, but may succeed for root.
+DENIED=77
+
+# Descriptor 3 is the controller's input, and 4 is our output to it, also where 0 and 1 are redirected.
 exec 3<&0 4>&1
 
-# call MARK FUNCTION ARGUMENT...: the output, then a line with the mark, the status and the error.
+# call MARK FUNCTION ARGUMENT...
+# Run a function in a subshell. After its output, print `MARK STATUS ERROR`, with the first line of its standard error.
 call() {
-    mark=$1
+    local mark="$1" errors status
     shift
-    error=$("$@" 2>&1 >&4 </dev/null)
-    printf '%s %s %.500s\n' "$mark" $? "${error%%
-*}"
+    errors=$("$@" 2>&1 >&4 </dev/null)
+    status=$?
+    printf '%s %s %.500s\n' "$mark" "$status" "${errors%%"$NEWLINE"*}"
 }
 
+# fail STATUS MESSAGE
+# End the current call with an error.
 fail() {
-    printf '%s\n' "$2" >&2
-    exit "$1"
+    local status="$1" message="$2"
+    printf '%s\n' "$message" >&2
+    exit "$status"
 }
 
-# Run a program until our input ends: sshd terminates nothing when a channel closes.
-run() {
-    ${sudo:+sudo} ${sudo:+-n} "$@" &
+# run_program PROGRAM ARGUMENT...
+# Run a program, with `sudo -n` if `sudo` is set, and return its status.
+# Terminate it if the controller's input ends first, because sshd terminates nothing when a channel closes.
+run_program() {
+    local program watcher status
+    if [ -n "$sudo" ]; then
+        set -- sudo -n "$@"
+    fi
+    "$@" &
     program=$!
-    { read -r _ <&3; kill "$program"; } >/dev/null 2>&1 4>&- &
+
+    # The controller sends nothing during a call, so this read returns only at the end of the input.
+    {
+        read -r _ <&3
+        kill "$program"
+    } >/dev/null 2>&1 4>&- &
+    watcher=$!
+
     wait "$program"
     status=$?
-    kill -9 $! 2>/dev/null
-    wait $! 2>/dev/null
+    kill -9 "$watcher" 2>/dev/null
+    wait "$watcher" 2>/dev/null
     return "$status"
 }
 
+# Print our uid, the time, its offset from UTC, and the file of the time zone.
 hello() {
     echo "$(id -u) $(date '+%s %z') $(readlink /etc/localtime)"
 }
 
-# check_journal UNIT...: list the units that neither systemd nor the journal knows.
-check_journal() {
+# --- the journal
+
+# End the call with an error unless we can read the whole journal.
+require_journal() {
+    local denial='permission denied (needs group adm or systemd-journal)'
     command -v journalctl >/dev/null || fail 1 "journalctl is not installed"
-    case $(run journalctl -n 1 2>&1 >/dev/null) in
-    *"password is required"* | *"authentication is required"* | *"afraid I can"* | *sudoers* | *"not allowed"* | *sudo*"not found"* | \
-        *"insufficient permissions"* | *"not seeing messages"* | *"Permission denied"*)
-        fail 77 "permission denied (needs group adm or systemd-journal)" ;;
-    *"must have a tty"*) fail 77 "sudo refused: sudoers has requiretty" ;;
-    *"No journal files were found"*) fail 1 "the node has no journal" ;;
+    # Look only at the errors. The first two groups come from sudo, and the third from journalctl.
+    case $(run_program journalctl -n 1 2>&1 >/dev/null) in
+        *"password is required"* | *"authentication is required"*) fail $DENIED "$denial" ;;
+        *"afraid I can"* | *sudoers* | *"not allowed"* | *sudo*"not found"*) fail $DENIED "$denial" ;;
+        *"insufficient permissions"* | *"not seeing messages"* | *"Permission denied"*) fail $DENIED "$denial" ;;
+        *"must have a tty"*) fail $DENIED "sudo refused: sudoers has requiretty" ;;
+        *"No journal files were found"*) fail 1 "the node has no journal" ;;
     esac
-    for unit; do
+}
+
+# has_entries OPTION...
+# Succeed if journalctl finds an entry with these options.
+has_entries() {
+    [ -n "$(run_program journalctl -q -n 1 "$@" 2>/dev/null)" ]
+}
+
+# check_journal UNIT...
+# Fail unless the journal can be read. Print the units that neither systemd nor the journal knows.
+check_journal() {
+    local unit
+    require_journal
+    for unit in "$@"; do
         case $(systemctl show -p LoadState -- "$unit" 2>/dev/null) in
-        "" | *=not-found) [ "$(run journalctl -q -n 1 --unit="$unit" 2>/dev/null)" ] || printf '%s\n' "$unit" ;;
+            "" | *=not-found)
+                if ! has_entries --unit="$unit"; then
+                    printf '%s\n' "$unit"
+                fi
+                ;;
         esac
     done
 }
 
-# check_boot OFFSET: print `missing` if the journal lacks that boot, and `volatile` if it is not written to disk.
+# check_boot OFFSET
+# Print `missing` if the journal lacks that boot, and `volatile` if the journal is not written to disk.
 check_boot() {
-    [ "$(run journalctl -q -n 1 --boot="$1" 2>/dev/null)" ] || echo missing
-    current=$(tr -d - </proc/sys/kernel/random/boot_id)
-    [ "$(run journalctl -q -n 1 -D /var/log/journal _BOOT_ID="$current" 2>/dev/null)" ] || echo volatile
+    local offset="$1" current_boot
+    if ! has_entries --boot="$offset"; then
+        echo missing
+    fi
+    current_boot=$(tr -d - </proc/sys/kernel/random/boot_id)
+    if ! has_entries -D /var/log/journal _BOOT_ID="$current_boot"; then
+        echo volatile
+    fi
 }
 
+# journal OPTION...
+# Print the journal's entries that these options of journalctl select, each as a line of JSON.
 journal() {
-    fields=--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM
-    journalctl "$fields" --version >/dev/null 2>&1 || fields=-q # before systemd 236
-    run journalctl -q -a --no-pager -o json "$fields" "$@"
+    local fields=--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM
+    # systemd before 236 does not know that option. A second -q takes its place, and changes nothing.
+    if ! journalctl "$fields" --version >/dev/null 2>&1; then
+        fields=-q
+    fi
+    run_program journalctl -q -a --no-pager -o json "$fields" "$@"
 }
 
-# The time of the journal's oldest entry.
+# Print the time of the journal's oldest entry, in seconds since the epoch.
 journal_start() {
-    run journalctl -q --no-pager -o short-unix 2>/dev/null | sed 's/[^0-9].*//;q'
+    # sed prints the digits at the start of the first line.
+    run_program journalctl -q --no-pager -o short-unix 2>/dev/null | sed 's/[^0-9].*//;q'
 }
 
-# find_container NAME: print its engine, whether it is running, and its start time.
+# --- containers
+
+# Succeed if podman would run as an ordinary user who has never used it. It would then create directories and a process.
+is_podman_unused() {
+    [ -z "$sudo" ] &&
+        [ "$(id -u)" != 0 ] &&
+        [ ! -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] &&
+        [ ! -d "$HOME/.config/containers" ]
+}
+
+# find_container NAME
+# Print `ENGINE IS_RUNNING START_TIME` for the container of docker or podman that has this name, or fail with a reason.
 find_container() {
-    problem="" code=1
+    local name="$1" problem='' status=1 engine reply
+    # The `<` marks where the answer begins, because warnings may precede it.
+    local format='<{{.State.Running}} {{.State.StartedAt}}'
     for engine in docker podman; do
         command -v "$engine" >/dev/null || continue
-        # Podman creates directories and a process for a user who has never run it.
-        if [ "$engine$sudo" = podman ] && [ "$(id -u)" != 0 ] && [ ! -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] && [ ! -d "$HOME/.config/containers" ]; then
-            problem=${problem:-"unknown container $1"} code=77
-            continue
+        if [ "$engine" = podman ]; then
+            # Root has its own Podman containers, so root may still find it.
+            status=$DENIED
+            if is_podman_unused; then
+                problem=${problem:-"unknown container $name"}
+                continue
+            fi
         fi
-        if reply=$(run "$engine" container inspect --format '<{{.State.Running}} {{.State.StartedAt}}' "$1" 2>&1); then
+
+        if reply=$(run_program "$engine" container inspect --format "$format" "$name" 2>&1); then
             echo "$engine ${reply##*<}"
             return
         fi
         case $reply in
-        *[Nn]"o such container"* | *[Nn]"o such object"*) problem=${problem:-"unknown container $1"} ;;
-        *"ermission denied"* | *sudo*) problem="$engine: permission denied" code=77 ;;
-        *) problem="$engine: ${reply#[!A-Za-z]}" ;;
+            *[Nn]"o such container"* | *[Nn]"o such object"*)
+                problem=${problem:-"unknown container $name"}
+                ;;
+            *"ermission denied"* | *sudo*)
+                problem="$engine: permission denied"
+                status=$DENIED
+                ;;
+            *)
+                # Drop a first character that is no letter, such as an empty line.
+                problem="$engine: ${reply#[!A-Za-z]}"
+                ;;
         esac
-        [ "$engine" = docker ] || code=77 # root has its own Podman containers
     done
-    case $code$sudo:$(id -u):$problem in 77:[1-9]*:unknown*) problem="$problem, unless it is root's: that needs sudo" ;; esac
-    fail "$code" "${problem:-neither docker nor podman is installed}"
+
+    if [ "$status" = $DENIED ] && [ -z "$sudo" ]; then
+        # Match a uid other than 0, together with an unknown container.
+        case $(id -u):$problem in
+            [1-9]*:unknown*) problem="$problem, unless it is root's: that needs sudo" ;;
+        esac
+    fi
+    fail "$status" "${problem:-neither docker nor podman is installed}"
 }
 
+# container ENGINE logs ARGUMENT...
+# Run this command of docker or podman, print both of its output streams, and return its status.
 container() {
-    run "$@" 2>&1
+    local status
+    run_program "$@" 2>&1
     status=$?
-    echo # the last line may lack its end
+    # The last line may lack its newline.
+    echo
     return "$status"
 }
 
-# list PATTERN...: `DEVICE:INODE SIZE MTIME PATH` for readable files, otherwise `PROBLEM PATH`.
-list() {
-    patterns=$#
-    for pattern; do
-        problem=missing
-        # shellcheck disable=SC2086 # a glob; IFS is empty
-        for file in $pattern; do
-            [ ! -e "$pattern" ] || file=$pattern
-            [ -e "$file" ] || continue
-            problem=${problem:+unsupported}
-            case $file in *.gz | *.xz | *.zst | *.bz2 | *[[:cntrl:]]*) continue ;; esac
-            [ -f "$file" ] || continue
-            problem=
-            if [ -r "$file" ]; then set -- "$@" "$file"; else printf 'denied %s\n' "$file"; fi
-            [ $# -lt 1000 ] || break
+# --- files
+
+# has_closed_parent PATTERN
+# Succeed if we may not look into one of the directories above the files that PATTERN means.
+has_closed_parent() {
+    # Each step drops the last name. Nothing is left above an absolute path, and `.` above a relative one.
+    local parent="${1%/*}" directory
+    while [ -n "$parent" ] && [ "$parent" != . ]; do
+        # shellcheck disable=SC2086 # a pattern; IFS is empty
+        for directory in $parent; do
+            [ -d "$directory" ] || continue
+            if [ ! -r "$directory" ] || [ ! -x "$directory" ]; then
+                return 0
+            fi
         done
-        parent=$pattern
-        while [ "$problem" = missing ] && parent=${parent%/*} && [ "${parent#.}" ]; do
-            # shellcheck disable=SC2086
-            for file in $parent; do
-                if [ -d "$file" ] && ! { [ -r "$file" ] && [ -x "$file" ]; }; then problem=denied; fi
-            done
-        done
-        [ -z "$problem" ] || printf '%s %s\n' "$problem" "$pattern"
+        parent=${parent%/*}
     done
-    shift "$patterns"
-    [ $# = 0 ] || stat -L -c '%d:%i %s %Y %n' "$@" || [ $? = 1 ] # 1: a file has just been removed
+    return 1
 }
 
-# rotations PATH: `MTIME PATH` of the copies that logrotate and its like make.
-rotations() {
-    for file in "$1"[._-][0-9]* "$1".old "${1%.log}"[._-][0-9][0-9][0-9][0-9][-0-9][0-9]*.log* "${1%.log}".[0-9]*.log*; do
-        [ ! -s "$file" ] || stat -L -c '%Y %n' "$file"
+# is_plain_file PATH
+# Succeed for a regular file that is not compressed, and whose name has no control characters.
+is_plain_file() {
+    local path="$1"
+    case $path in
+        *.gz | *.xz | *.zst | *.bz2 | *[[:cntrl:]]*) return 1 ;;
+    esac
+    [ -f "$path" ]
+}
+
+# list_files PATTERN...
+# Print `DEVICE:INODE SIZE MTIME PATH` for each readable file that matches, and `denied PATH` for the other ones.
+# For a pattern that matches no plain file, print `missing PATTERN`, `unsupported PATTERN` or `denied PATTERN`.
+list_files() {
+    # The readable files are appended to "$@", behind the patterns.
+    local pattern_count="$#" pattern problem file
+    for pattern in "$@"; do
+        problem=missing
+        # shellcheck disable=SC2086 # a pattern; IFS is empty
+        for file in $pattern; do
+            # A name such as `app[1].log` means that very file, if it exists.
+            if [ -e "$pattern" ]; then
+                file=$pattern
+            fi
+            [ -e "$file" ] || continue
+            if [ "$problem" = missing ]; then
+                problem=unsupported
+            fi
+            is_plain_file "$file" || continue
+
+            problem=''
+            if [ -r "$file" ]; then
+                set -- "$@" "$file"
+            else
+                printf 'denied %s\n' "$file"
+            fi
+            # The controller refuses far fewer files than this.
+            [ $# -lt 1000 ] || break
+        done
+
+        if [ "$problem" = missing ] && has_closed_parent "$pattern"; then
+            problem=denied
+        fi
+        if [ -n "$problem" ]; then
+            printf '%s %s\n' "$problem" "$pattern"
+        fi
+    done
+
+    shift "$pattern_count"
+    if [ $# != 0 ]; then
+        # The status 1 only means that a file has just been removed.
+        stat -L -c '%d:%i %s %Y %n' "$@" || [ $? = 1 ]
+    fi
+}
+
+# list_rotations PATH
+# Print `MTIME PATH` for the 20 newest copies of a log file that logrotate or a similar program has made.
+list_rotations() {
+    local path="$1" stem="${1%.log}" file
+    # For app.log, the four patterns match app.log.1, app.log.old, app-2026-01-31.log and app.1.log.
+    for file in "$path"[._-][0-9]* "$path".old "$stem"[._-][0-9][0-9][0-9][0-9][-0-9][0-9]*.log* "$stem".[0-9]*.log*; do
+        if [ -s "$file" ]; then
+            stat -L -c '%Y %n' "$file"
+        fi
     done | sort -ru | sed 20q
 }
 
-# bytes PATH DEVICE:INODE OFFSET COUNT: nothing if the file was replaced since it was listed.
-bytes() {
-    # shellcheck disable=SC2094 # only read
+# read_bytes PATH DEVICE:INODE OFFSET COUNT
+# Print COUNT bytes of a file, from OFFSET on. Print nothing if the file was replaced or removed since it was listed.
+read_bytes() {
+    local path="$1" inode="$2" offset="$3" count="$4"
+    # shellcheck disable=SC2094 # the file is only read
     {
-        [ "$(stat -L -c %d:%i "$1")" = "$2" ] || return 0
-        dd bs=1 skip="$3" count=0 2>/dev/null
-        head -c "$4"
-    } <"$1" || [ ! -e "$1" ]
+        [ "$(stat -L -c %d:%i "$path")" = "$inode" ] || return 0
+        # With count=0, dd only moves the position of the input.
+        dd bs=1 skip="$offset" count=0 2>/dev/null
+        head -c "$count"
+    } <"$path" || [ ! -e "$path" ]
 }
 
-# last_lines PATH DEVICE:INODE OFFSET COUNT LINES
-last_lines() {
-    bytes "$@" | tail -n "$5"
+# read_last_lines PATH DEVICE:INODE OFFSET COUNT LINES
+# Print the last LINES lines of the bytes that read_bytes prints.
+read_last_lines() {
+    local lines="$5"
+    read_bytes "$@" | tail -n "$lines"
 }
 
+# count_lines PATH DEVICE:INODE OFFSET COUNT
+# Print the number of newlines in the bytes that read_bytes prints.
 count_lines() {
-    bytes "$@" | wc -l
+    read_bytes "$@" | wc -l
 }

@@ -1,6 +1,8 @@
 """Read the journal and containers. Formats: journalctl(1) `-o json`, `docker logs --timestamps`.
 
-A reader outlives its connections and remembers its position, so a reconnect neither loses nor repeats lines.
+A reader outlives its connections and remembers its position, so a reconnect neither loses nor repeats lines. It first
+reads the backlog, which is the lines from before the reading began. The period is the time since `query.since`. A
+cursor is the journal's name for the position of one entry.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ import asyncio
 import json
 import re
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -28,9 +30,11 @@ _MAX_ENTRY = 1 << 20
 _COLOUR = re.compile(rb"\x1b\[[0-9;]*[mK]")
 _CURSOR = re.compile(r"[a-z0-9=;]{1,300}")
 _STAMPED = re.compile(rb"([12]\d{3}-\d\d-\d\dT[\d:.]{8,18}(?:Z|[+-]\d\d:\d\d)) ?(.*)", re.DOTALL)
+"""The time and the text in a line of a container: `2026-11-22T14:30:05.123456789Z TEXT`."""
 
 
 def decode(line: bytes) -> str:
+    """Return the sanitised text of a line, without its colours."""
     return sanitise_line(_COLOUR.sub(b"", line))
 
 
@@ -50,7 +54,7 @@ class ReaderContext:
 
 
 class SourceReader:
-    """One source on one node."""
+    """The base class of the readers. Each reads one source on one node, and gives its lines to the merger."""
 
     def __init__(self, context: ReaderContext, node: str, source: str) -> None:
         self.context = context
@@ -60,6 +64,7 @@ class SourceReader:
         self.state: LogNotice | None = None
         self.connected = False
         self.has_backlog = False
+        """Whether the backlog has been read."""
         self._reported_skew = False
 
     async def read(self, shell: LogShell) -> None:
@@ -67,62 +72,94 @@ class SourceReader:
         raise NotImplementedError
 
     def set_state(self, kind: NoticeKind, text: str = "") -> None:
+        """Set the state of the source, and tell the user if it has changed."""
         state = LogNotice(self.node, self.source, kind, clean(text))
         if state != self.state:
             self.state = state
             self.context.on_notice(state)
 
     def inform(self, text: str, dropped: int = 0) -> None:
+        """Tell the user of an event. `dropped` is the number of lines that it has cost."""
         self.context.on_notice(LogNotice(self.node, self.source, "info", clean(text, 500), dropped))
 
     def convert_since(self, shell: LogShell) -> float:
-        """Return the start of the period by the node's clock; 0 without one."""
-        if self.query.since and shell.skew and not self._reported_skew:
+        """Return the start of the period by the node's clock, or 0 without a period. A wrong clock is reported once."""
+        if not self.query.since:
+            return 0.0
+        if shell.skew and not self._reported_skew:
             self._reported_skew = True
-            error = f"{duration(abs(shell.skew))} {'ahead' if shell.skew > 0 else 'behind'}"
+            direction = "ahead" if shell.skew > 0 else "behind"
+            error = f"{duration(abs(shell.skew))} {direction}"
             self.inform(f"the node's clock is {error}: the period was adjusted, but the lines have the node's times")
-        return max(0.0, self.query.since + shell.skew) if self.query.since else 0.0
+        return max(0.0, self.query.since + shell.skew)
 
     def add_backlog(self, name: str, lines: Sequence[LogLine], *, more: bool, full: bool) -> None:
-        """`more`: older lines match the query. `full`: they did not fit in memory."""
-        if full or (more and self.query.since is not None and self.query.lines is None):
+        """Pass on the backlog of the journal, file or container `name`, and tell the user if a limit has cut it.
+
+        `more` means that older lines also match the query. `full` means that they did not fit in memory.
+        """
+        wants_whole_period = self.query.since is not None and self.query.lines is None
+        if full or (more and wants_whole_period):
             self.inform(f"{name}: limit reached; older lines are not shown")
         self.context.merger.add((self, name), lines)
 
     async def add(self, name: str, lines: Sequence[LogLine]) -> None:
+        """Pass on new lines of the journal, file or container `name`, and wait if too many are queued."""
         self.context.merger.add((self, name), lines)
         await self.context.merger.wait_for_space((self, name))
 
 
+JournalEntry = tuple[str, list[LogLine]]
+"""The cursor of an entry, and its lines."""
+
+
 class JournalReader(SourceReader):
+    """Reads a node's journal, or the entries of some units in it."""
+
     def __init__(self, context: ReaderContext, node: str) -> None:
         super().__init__(context, node, "journal")
         self._cursor = ""
+        """The cursor of the newest entry that was read."""
         self._since = 0
-        """The position until there is a cursor."""
+        """The time from which to continue, as long as there is no cursor."""
 
     async def read(self, shell: LogShell) -> None:
+        """Read the backlog, or what was missed since the last connection, and then follow if the query says so."""
         units = self.query.units
         reply = (await shell.call("check_journal", *units)).split()
         unknown = [unit for unit in units if unit.encode() in reply]
         problem = f"unknown unit {', '.join(unknown)}" if unknown else ""
         if unknown and len(unknown) == len(units):
             raise ProbeError(problem)
-        call = ["journal", *(f"--unit={unit}" for unit in units)]
-        call += [f"--priority={self.query.priority}"] if self.query.priority else []
-        call += [] if self.query.boot is None else [f"--boot={self.query.boot}"]
-        call += [] if self.query.until is None else [f"--until=@{max(1, int(self.query.until + shell.skew))}"]
+
+        call = self._build_call(shell)
         if self.query.boot:
             await self._check_boot(shell)
         if self.has_backlog:
             await self._read_new(shell, call, follow=False)  # some versions follow only the current boot
         else:
             await self._read_backlog(shell, call)
+
         self.set_state("failed" if problem else "ready", problem)
         if self.query.follow:
             await self._read_new(shell, [*call, "--follow"], follow=True)
 
+    def _build_call(self, shell: LogShell) -> list[str]:
+        """Return the call of `journal` in node.sh, with the options of journalctl that select the query's entries."""
+        query = self.query
+        call = ["journal"]
+        call += [f"--unit={unit}" for unit in query.units]
+        if query.priority:
+            call.append(f"--priority={query.priority}")
+        if query.boot is not None:
+            call.append(f"--boot={query.boot}")
+        if query.until is not None:
+            until = max(1, int(query.until + shell.skew))
+            call.append(f"--until=@{until}")
+        return call
+
     async def _check_boot(self, shell: LogShell) -> None:
+        """Raise ProbeError if the journal lacks the query's boot. Warn if the journal has gaps between boots."""
         boot = self.query.boot
         reply = await shell.call("check_boot", boot)
         if b"missing" in reply:
@@ -132,47 +169,70 @@ class JournalReader(SourceReader):
             self.inform(f"boot {boot} may be much older: {VOLATILE}")
 
     async def _read_backlog(self, shell: LogShell, call: list[str]) -> None:
+        """Read the latest entries, as many as the limits allow, and remember where new entries begin."""
         since = int(self.convert_since(shell))
         wanted = self.context.lines
-        entries: list[list[LogLine]] = []
+        free_memory = self.context.memory
         splitter = LineSplitter(_MAX_ENTRY)
-        newest = ""
-        space = self.context.memory
+        newest_first: list[list[LogLine]] = []
+        newest_cursor = ""
         count = 0
-        # Without --reverse, --since and --lines together select the oldest lines.
+        # Without --reverse, --since and --lines together select the oldest lines. One more shows that there are more.
         async for chunk in shell.stream(*call, "--reverse", f"--lines={wanted + 1}", f"--since=@{since}"):
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=True):
-                newest = newest or cursor
-                count = count + 1
-                if count <= wanted and (space := space - measure(lines)) >= 0:
-                    entries.append(lines)
-        self._cursor, self._since, self.has_backlog = newest, max(since, shell.started), True
-        backlog = [line for lines in reversed(entries) for line in lines]
-        self.add_backlog(self.source, backlog, more=count > wanted, full=space < 0)
+                newest_cursor = newest_cursor or cursor
+                count += 1
+                if count > wanted:
+                    continue
+                free_memory -= measure(lines)
+                if free_memory >= 0:
+                    newest_first.append(lines)
+
+        self._cursor = newest_cursor
+        self._since = max(since, shell.started)
+        self.has_backlog = True
+        backlog: list[LogLine] = []
+        for lines in reversed(newest_first):
+            backlog += lines
+        self.add_backlog(self.source, backlog, more=count > wanted, full=free_memory < 0)
+
         earliest = since or self.query.until
         if earliest and count <= wanted:
-            start = (await shell.call("journal_start")).strip()
-            if start.isdigit() and earliest < int(start[:11]):
-                self.inform(f"the journal begins at {format_time(int(start[:11]))[:19]}; it has no earlier lines")
+            await self._report_late_start(shell, earliest)
+
+    async def _report_late_start(self, shell: LogShell, earliest: float) -> None:
+        """Tell the user if the journal begins after `earliest`, a time that the query asks for."""
+        reply = await shell.call("journal_start")
+        digits = reply.strip()
+        if not digits.isdigit():
+            return
+        start = int(digits[:11])
+        if start > earliest:
+            without_milliseconds, _, _ = format_time(start).partition(".")
+            self.inform(f"the journal begins at {without_milliseconds}; it has no earlier lines")
 
     async def _read_new(self, shell: LogShell, call: list[str], follow: bool) -> None:
-        # Not --after-cursor: it skips an unread entry if the cursor's entry no longer exists.
+        """Read and pass on the entries after the last one that was read."""
+        # --cursor begins with the entry that was read last. --after-cursor would skip an unread entry if that one no
+        # longer exists.
         start = f"--cursor={self._cursor}" if self._cursor else f"--since=@{self._since}"
+        expected_repeat = _identify(self._cursor)
         splitter = LineSplitter(_MAX_ENTRY)
-        last = _identify(self._cursor)
         async for chunk in shell.stream(*call, "--no-tail", start, follow=follow):
-            fresh: list[LogLine] = []
+            new_lines: list[LogLine] = []
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=False):
                 self._cursor = cursor
-                if _identify(cursor) != last:
-                    fresh += lines
-                    if last:
+                if _identify(cursor) != expected_repeat:
+                    new_lines += lines
+                    if expected_repeat:
                         self.inform("the journal lost its older entries; lines may be missing")
-                last = ""
-            await self.add(self.source, fresh)
+                expected_repeat = ""  # only the first entry can be one
+            await self.add(self.source, new_lines)
 
-    def _parse(self, rows: list[bytes], backlog: bool) -> list[tuple[str, list[LogLine]]]:
-        entries = [entry for row in rows if (entry := parse_entry(row, self.node, backlog))]
+    def _parse(self, rows: list[bytes], backlog: bool) -> list[JournalEntry]:
+        """Return the valid entries among lines of JSON, and tell the user how many others there were."""
+        parsed = [parse_entry(row, self.node, backlog) for row in rows]
+        entries = [entry for entry in parsed if entry is not None]
         dropped = len(rows) - len(entries)
         if dropped:
             self.inform(f"invalid or oversized journal entries dropped: {dropped}", dropped)
@@ -180,106 +240,158 @@ class JournalReader(SourceReader):
 
 
 def _identify(cursor: str) -> str:
-    """The part of a cursor that stays the same when journald moves the entry from /run to /var."""
+    """Return the part of a cursor that stays the same when journald moves the entry from /run to /var."""
     return cursor.rpartition(";b=")[2]
 
 
-def parse_entry(row: bytes, node: str, backlog: bool) -> tuple[str, list[LogLine]] | None:
-    """The cursor and lines of a journal entry, or None if it is invalid."""
+def parse_entry(row: bytes, node: str, backlog: bool) -> JournalEntry | None:
+    """Return the cursor and the lines of a journal entry in JSON, or None if it is invalid."""
     try:
         entry = json.loads(row)
         cursor = entry["__CURSOR"]
         when = int(entry["__REALTIME_TIMESTAMP"]) / 1e6
         if not _CURSOR.fullmatch(cursor) or not 0 <= when < MAX_TIME:
             return None
-        source = clean(_field(entry.get("SYSLOG_IDENTIFIER") or entry.get("_COMM") or "journal"), 100)
-        level = _field(entry.get("PRIORITY"))
-        message = _field(entry.get("MESSAGE"))
+        program = entry.get("SYSLOG_IDENTIFIER") or entry.get("_COMM") or "journal"
+        source = clean(_decode_field(program), 100)
+        level = _decode_field(entry.get("PRIORITY"))
+        message = _decode_field(entry.get("MESSAGE"))
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         return None
+
     priority = int(level) if len(level) == 1 and level in b"01234567" else None
     parts = LineSplitter().feed(message.rstrip(b"\n") + b"\n")
     return cursor, [LogLine(when, node, source, decode(part), priority, backlog) for part in parts]
 
 
-def _field(value: Any) -> bytes:
-    """A field is a string, an array of bytes, or an array of those if it occurs several times."""
-    if isinstance(value, list) and value:
-        return bytes(value) if isinstance(value[0], int) else b" ".join(map(_field, value))
-    return value.encode(errors="replace") if isinstance(value, str) else b""
+def _decode_field(value: Any) -> bytes:
+    """Return the bytes of a field of a journal entry, or b"" if it is missing.
+
+    In JSON, a field is a string or an array of bytes. If it occurs several times, it is an array of those.
+    """
+    if isinstance(value, str):
+        return value.encode(errors="replace")
+    if not isinstance(value, list) or not value:
+        return b""
+    if isinstance(value[0], int):
+        return bytes(value)
+    return b" ".join(_decode_field(occurrence) for occurrence in value)
+
+
+class _ContainerPosition:
+    """How far a container's log has been read: the newest time, and the number of lines with that time.
+
+    The engine can only start at a time, so each read begins with lines that are already known. They are skipped.
+    """
+
+    def __init__(self, newest_time: float, count: int) -> None:
+        self.newest_time = newest_time
+        self.count = count
+        self._start_time = newest_time
+        self._repeats_left = count
+
+    def advance(self, time: float) -> bool:
+        """Take note of the next line, which has this time. Return False if it was read before."""
+        if time < self._start_time:
+            return False
+        if time == self._start_time and self._repeats_left:
+            self._repeats_left -= 1
+            return False
+
+        if time > self.newest_time:
+            self.newest_time = time
+            self.count = 1
+        elif time == self.newest_time:
+            self.count += 1
+        return True
 
 
 class ContainerReader(SourceReader):
-    """Follows a name, so it continues when the container is restarted or replaced."""
+    """Reads the log of a container. It follows the name, so it goes on when the container is restarted or replaced."""
 
     def __init__(self, context: ReaderContext, node: str, name: str) -> None:
         super().__init__(context, node, f"container {name}")
         self.name = name
         self._position = (0.0, 0)
-        """The newest time, and the number of lines read with this time."""
+        """The newest time of the lines that were passed on, and the number of those lines with this time."""
 
     async def read(self, shell: LogShell) -> None:
-        before = b""
+        """Read the backlog. If the query follows the log, then read new lines whenever the container runs."""
+        previous_reply = b""
         while True:
+            # The reply is `ENGINE IS_RUNNING START_TIME`.
             reply = await shell.call("find_container", self.name)
             engine = "podman" if reply.startswith(b"podman") else "docker"
-            running = b"true" in reply
+            is_running = b"true" in reply
             if not self.has_backlog:
-                self._position = self.convert_since(shell), 0
-                await self._read_lines(shell, engine, f"--tail={self.context.lines + 1}")
-            self.set_state("ready", "" if running else f"{self.source} is not running")
+                await self._read_backlog(shell, engine)
+            self.set_state("ready", "" if is_running else f"{self.source} is not running")
             if not self.query.follow:
                 return
-            if running or reply != before:
-                await self._read_lines(shell, engine, "--follow")
-            before = reply
+
+            # A stopped container has new lines only if it has run since the last look.
+            if is_running or reply != previous_reply:
+                await self._follow(shell, engine)
+            previous_reply = reply
             await asyncio.sleep(RETRY)
 
-    async def _read_lines(self, shell: LogShell, engine: str, option: str) -> None:
-        start, known = newest, count = self._position
-        call = ("container", engine, "logs", "--timestamps", f"--since={max(1, int(start) - 1)}", option, self.name)
+    async def _read_backlog(self, shell: LogShell, engine: str) -> None:
+        """Read and pass on the latest lines of the period, as many as the limits allow."""
+        position = _ContainerPosition(self.convert_since(shell), 0)
+        wanted = self.context.lines
         backlog: deque[LogLine] = deque()
+        free_memory = self.context.memory
+        is_full = False
+        # One more line shows that there are more.
+        async for lines in self._stream_lines(shell, engine, f"--tail={wanted + 1}", position):
+            backlog += lines
+            free_memory -= measure(lines)
+            while free_memory < 0:
+                oldest = backlog.popleft()
+                free_memory += measure([oldest])
+                is_full = True
+
+        self._position = (position.newest_time, position.count)
+        self.has_backlog = True
+        surplus = max(0, len(backlog) - wanted)
+        self.add_backlog(self.name, list(backlog)[surplus:], more=surplus > 0, full=is_full)
+
+    async def _follow(self, shell: LogShell, engine: str) -> None:
+        """Read and pass on new lines, until the container stops."""
+        position = _ContainerPosition(*self._position)
+        async for lines in self._stream_lines(shell, engine, "--follow", position):
+            self._position = (position.newest_time, position.count)
+            await self.add(self.name, lines)
+
+    async def _stream_lines(
+        self, shell: LogShell, engine: str, option: str, position: _ContainerPosition
+    ) -> AsyncIterator[list[LogLine]]:
+        """Run the engine's `logs` with one more option. Yield the lines after `position`, and advance that."""
+        since = max(1, int(position.newest_time) - 1)
+        call = ("container", engine, "logs", "--timestamps", f"--since={since}", option, self.name)
         splitter = LineSplitter()
-        space = self.context.memory
-        full = False
-        error = ""
+        engine_message = ""
         try:
             async for chunk in shell.stream(*call, follow=self.has_backlog):
                 lines = []
                 for row in splitter.feed(chunk):
                     line = self._parse(row)
                     if line is None:
-                        error = clean(row, 300) or error
-                    elif line.time == start and known:
-                        known -= 1
-                    elif line.time >= start:
+                        engine_message = clean(row, 300) or engine_message
+                    elif position.advance(line.time):
                         lines.append(line)
-                        if line.time >= newest:
-                            newest, count = line.time, count + 1 if line.time == newest else 1
-                if self.has_backlog:
-                    self._position = newest, count
-                    await self.add(self.name, lines)
-                    continue
-                backlog += lines
-                space -= measure(lines)
-                while space < 0:
-                    space = space + measure([backlog.popleft()])
-                    full = True
+                yield lines
         except ProbeError as failure:
-            raise ProbeError(f"{engine}: {error or failure}") from None
-        if not self.has_backlog:
-            self._position = (newest, count)
-            self.has_backlog = True
-            extra = max(0, len(backlog) - self.context.lines)
-            self.add_backlog(self.name, list(backlog)[extra:], more=bool(extra), full=full)
+            raise ProbeError(f"{engine}: {engine_message or failure}") from None
 
     def _parse(self, row: bytes) -> LogLine | None:
-        """A line without a timestamp is a message of the engine."""
+        """Parse a line of the container. Return None if it has no timestamp, as with a message of the engine."""
         match = _STAMPED.fullmatch(row)
         if not match:
             return None
+        stamp, text = match.groups()
         try:
-            when = datetime.fromisoformat(match[1].decode()).timestamp()
+            when = datetime.fromisoformat(stamp.decode()).timestamp()
         except ValueError:
             return None
-        return LogLine(when, self.node, self.name, decode(match[2]), None, not self.has_backlog)
+        return LogLine(when, self.node, self.name, decode(text), backlog=not self.has_backlog)

@@ -1,4 +1,8 @@
-"""Run the readers of all nodes, reconnect them, and yield their merged lines."""
+"""Run the readers of all nodes, reconnect them, and yield their merged lines.
+
+A reader reads one source on one node: the journal, the files, or a container. It first reads the backlog, which is the
+lines from before the reading began. If the query follows the log, it then goes on with new lines.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +35,18 @@ FILE_INTERVAL = 0.5
 PATIENCE = 2.0
 """Seconds without progress after which the backlog no longer waits for the remaining nodes."""
 BACKLOG_MEMORY = 256 << 20
+"""The bytes that the backlogs of all nodes share."""
 _TICK = 0.1
+"""Seconds between looks for new lines."""
 _BATCH = 1000
+"""The most lines that are yielded at once."""
 
 
 class LogStream:
-    """One query on some nodes. `nodes` returns the current inventory. Raises UsageError."""
+    """The lines of one query on some nodes. Raises UsageError.
+
+    `nodes` returns the current inventory. With `sudo`, a source that the login cannot read is tried as root.
+    """
 
     def __init__(
         self,
@@ -58,38 +68,35 @@ class LogStream:
         self._inventory = nodes()
         self._context = ReaderContext(
             query,
-            LogMerger(),
-            self._on_notice,
-            count_backlog(query, len(names)),
-            BACKLOG_MEMORY // max(4, len(names)),
-            FILE_INTERVAL * max(1, len(names) / 100),
+            merger=LogMerger(),
+            on_notice=self._on_notice,
+            lines=count_backlog(query, len(names)),
+            memory=BACKLOG_MEMORY // max(4, len(names)),
+            interval=FILE_INTERVAL * max(1, len(names) / 100),
         )
         self._tasks: dict[SourceReader, asyncio.Task[None]] = {}
         self._containers: dict[str, set[str]] = {}
-        self._progress = math.inf
+        """The names of the containers that have a reader, by node."""
+        self._last_backlog_at = math.inf
         """The time at which the latest backlog arrived."""
 
     async def batches(self) -> AsyncGenerator[Sequence[LogLine], None]:
-        query = self._query
-        context = self._context
-        delay = DELAY + (context.interval if query.files else 0)
+        """Start the readers, and yield their lines in the order of time until all readers have ended."""
+        delay = DELAY
+        if self._query.files:
+            delay += self._context.interval
         try:
             for name in dict.fromkeys(self._names):
-                self._containers[name] = {container for container in query.containers if not _is_pattern(container)}
-                if reads_journal(query):
-                    self._start(JournalReader(context, name))
-                if query.files:
-                    self._start(FileReader(context, name))
-                for container in query.containers:
-                    self._start(ContainerReader(context, name, container))
-            while query.merge_backlog and self._awaits_backlog():  # noqa: ASYNC110 - depends on the time
+                self._start_node(name)
+            while self._query.merge_backlog and self._awaits_backlog():  # noqa: ASYNC110 - depends on the time
                 await asyncio.sleep(_TICK / 2)
+
+            # Lines are yielded if they have arrived by this time. In the first and the last round, that is all of them.
             until = math.inf
             while True:
                 await self._stop_outdated()
-                for reader in [reader for reader, task in self._tasks.items() if task.done()]:
-                    self._tasks.pop(reader).result()
-                lines = context.merger.take(until if self._tasks else math.inf)
+                self._remove_ended_readers()
+                lines = self._context.merger.take(until if self._tasks else math.inf)
                 while batch := list(islice(lines, _BATCH)):
                     yield batch
                     await asyncio.sleep(0)
@@ -102,8 +109,29 @@ class LogStream:
                 task.cancel()
             await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
+    def _start_node(self, name: str) -> None:
+        """Start a reader for each source that the query names on one node."""
+        query = self._query
+        self._containers[name] = {container for container in query.containers if not _is_pattern(container)}
+        if reads_journal(query):
+            self._start(JournalReader(self._context, name))
+        if query.files:
+            self._start(FileReader(self._context, name))
+        for container in query.containers:
+            self._start(ContainerReader(self._context, name, container))
+
+    def _remove_ended_readers(self) -> None:
+        """Forget the readers that have ended. If one has raised an exception, raise it here."""
+        for reader, task in list(self._tasks.items()):
+            if task.done():
+                del self._tasks[reader]
+                task.result()
+
     async def _stop_outdated(self) -> None:
-        """After a reload, a name may mean another machine, where the position in the log is meaningless."""
+        """Stop the readers of nodes that a reload of the inventory has removed, or has given another login.
+
+        The name may then mean another machine, where the position in the log is meaningless.
+        """
         before = self._inventory
         self._inventory = self._nodes()
         if before is self._inventory:
@@ -111,7 +139,8 @@ class LogStream:
         for reader, task in list(self._tasks.items()):
             old = before.get(reader.node)
             new = self._inventory.get(reader.node)
-            if not (old and new and login_key(old) == login_key(new)):
+            is_same_login = old and new and login_key(old) == login_key(new)
+            if not is_same_login:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
                 del self._tasks[reader]
@@ -119,14 +148,19 @@ class LogStream:
                 reader.set_state("failed", reason)
 
     def _awaits_backlog(self) -> bool:
+        """Return whether to wait longer for readers that have not delivered their backlog.
+
+        We wait until PATIENCE after the latest backlog. Unless the query follows the log, we also wait for each reader
+        that has connected.
+        """
         pending = [reader for reader, task in self._tasks.items() if reader.state is None and not task.done()]
         if not self._query.follow and any(reader.connected for reader in pending):
             return True
-        return bool(pending) and time.monotonic() < self._progress + PATIENCE
+        return bool(pending) and time.monotonic() < self._last_backlog_at + PATIENCE
 
     def _on_notice(self, notice: LogNotice) -> None:
         if notice.kind in ("ready", "failed"):
-            self._progress = time.monotonic()
+            self._last_backlog_at = time.monotonic()
         if self._notify:
             self._notify(notice)
 
@@ -137,16 +171,19 @@ class LogStream:
         self._tasks[reader] = asyncio.create_task(self._run(reader), name=f"logs {reader.node}")
 
     async def _run(self, reader: SourceReader) -> None:
-        """Read a source until it ends or fails. When following, retry lost connections and sources that worked before."""
-        # The last attempt reads what the login may read, and names the rest.
+        """Read a source until it ends or fails. If access is denied, try the next privilege.
+
+        When following, try again after a lost connection, and after the failure of a source that worked before.
+        """
         privileges: list[Privilege] = ["login"]
         if self._sudo:
+            # The last attempt reads what the login may read, and names the rest.
             privileges += ["sudo shell", "sudo program", "sudo password", "login"]
         pause = readers.RETRY
         while node := self._nodes().get(reader.node):
-            shell = LogShell(privileges[0], len(privileges) > 1)
-            retry = self._query.follow
-            before = reader.state
+            shell = LogShell(privileges[0], can_escalate=len(privileges) > 1)
+            state_before = reader.state
+            may_retry = True
             try:
                 connection = await self._pool.connect(node)
                 reader.connected = True
@@ -160,31 +197,33 @@ class LogStream:
             except SshError as error:
                 reader.set_state("unreachable", str(error))
                 # The pool never repeats a rejected login by itself, but the user may ask it to.
-                retry &= error.retry or reader.has_backlog
+                may_retry = error.retry or reader.has_backlog
             except ProbeError as error:
-                # A container that is being replaced is missing for root too.
-                replaced = isinstance(reader, ContainerReader) and reader.has_backlog
-                if isinstance(error, LogAccessError) and shell.can_escalate and not replaced:
+                if shell.can_escalate and _may_work_as_root(reader, error):
                     del privileges[0]
                     continue
                 reader.set_state("failed", str(error))
-                retry &= reader.has_backlog
+                may_retry = reader.has_backlog
             finally:
                 shell.close()
-            if not retry:
+
+            if not (self._query.follow and may_retry):
                 return
-            pause = min(pause * 1.5, 5 * readers.RETRY) if reader.state is before else readers.RETRY
+            # The pause grows while nothing changes.
+            longer_pause = min(pause * 1.5, 5 * readers.RETRY)
+            pause = longer_pause if reader.state is state_before else readers.RETRY
             await asyncio.sleep(pause)
         reader.set_state("failed", "no longer in the inventory")
 
     async def _get_password(self, reader: SourceReader, node: Node, connection: Connection) -> str:
-        """Raises LogAccessError if there is none."""
+        """Return a sudo password that the node accepts. Raises LogAccessError if there is none."""
 
         async def run(command: str, input: bytes) -> bytes:
             return (await connection.run(command, input=input, timeout=TIMEOUT)).stdout
 
         try:
-            if self._verify_password and (password := await self._verify_password(node, run)):
+            password = await self._verify_password(node, run) if self._verify_password else None
+            if password:
                 return password
         except WrongPasswordError as error:
             reader.inform(str(error))
@@ -193,6 +232,10 @@ class LogStream:
         raise LogAccessError("sudo was refused")
 
     async def _start_matches(self, pattern: ContainerReader, connection: Connection) -> None:
+        """Start a reader for each container that a name such as `web-*` matches. Raises ProbeError.
+
+        Stopped containers count only if no matching one is running.
+        """
         listed = await list_containers(connection, self._sudo)
         matches = [
             container
@@ -210,6 +253,13 @@ class LogStream:
             self._start(ContainerReader(self._context, pattern.node, name))
         started |= names
         pattern.set_state("ready")
+
+
+def _may_work_as_root(reader: SourceReader, error: ProbeError) -> bool:
+    """Return whether a higher privilege may help a reader that has failed with this error."""
+    # A container that was there before is being replaced, so it is missing for root too.
+    is_being_replaced = isinstance(reader, ContainerReader) and reader.has_backlog
+    return isinstance(error, LogAccessError) and not is_being_replaced
 
 
 def _is_pattern(name: str) -> bool:

@@ -1,4 +1,7 @@
-"""Find the time in a line of a log file."""
+"""Find the time in a line of a log file.
+
+Many formats leave out the zone or the year. They are guessed from `written`, the time of the file's last change.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from zoneinfo import ZoneInfo
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _MONTH = f"(?P<month>{'|'.join(_MONTHS)})"
 _CLOCK = r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,9}))?(?: (?P<half>[AP])M\b)?"
+"""`14:30:05`, `14:30:05.123` or `2:30:05 PM`."""
 _ZONES = {
     "Z": 0,
     "UTC": 0,
@@ -24,10 +28,17 @@ _ZONES = {
     "MSK": 3,
     "JST": 9,
     "KST": 9,
+    "EST": -5,
+    "EDT": -4,
+    "MST": -7,
+    "MDT": -6,
+    "PDT": -7,
+    "AEST": 10,
+    "AEDT": 11,
 }
-_ZONES |= {"EST": -5, "EDT": -4, "MST": -7, "MDT": -6, "PDT": -7, "AEST": 10, "AEDT": 11}
-"""Hours. CST, IST and other names with several meanings are left to `infer_zone`."""
+"""Hours ahead of UTC. CST, IST and other names with several meanings are left to `infer_zone`."""
 _ZONE = rf"(?: ?(?:UTC|GMT)?(?P<offset>[+-][01]\d(?::?[0-5]\d)?)\b| ?(?P<zone>{'|'.join(_ZONES)})\b)?"
+"""An optional zone: `+0100`, ` UTC+01:00`, `Z` or ` CET`."""
 _FORMATS = tuple(
     re.compile(pattern, re.ASCII)
     for pattern in (
@@ -40,78 +51,144 @@ _FORMATS = tuple(
     )
 )
 _JSON_KEY = re.compile(r'"(?:ts|time|@?timestamp)": ?"?')
+"""The key of the time in a line of JSON."""
+_DAY = 86400
+_HOUR = 3600
+_HALF_HOUR = 1800
 _SLACK = 120.0
 """Seconds by which a buffered line may be older than its writing."""
 _HEAD = 100
 """The characters to search. A time further right is part of the message."""
+_MAX_ZONE_LINES = 100
+"""How many of a file's last lines are searched for a time that shows its zone."""
 
 
 def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0.0) -> float | None:
-    """The first time in a line, or None. `zone` and `written`, the file's last change, complete a time without zone or year.
+    """Return the first time in a line, in seconds since the epoch, or None.
 
-    The `previous` line's time decides in the hour that repeats when summer time ends.
+    `zone` is used if the line names none. A missing year is taken from `written`, the file's last change. The time of
+    the `previous` line decides in the hour that repeats when summer time ends.
     """
-    if text[:1].isspace():
-        return None  # a continuation line
-    start = key.end() if text.startswith("{") and (key := _JSON_KEY.search(text)) else 0
-    head = text[start : start + _HEAD]
-    first = None
-    for pattern in _FORMATS:
-        if match := pattern.search(head):
-            head = head[: match.start()]
-            first = match
-    if first is None:
+    match = _find_first_time(text)
+    if match is None:
         return None
-    parts = first.groupdict("")
+    parts = match.groupdict("")
     fraction = float(f"0.{parts['fraction']}")
     if "epoch" in parts:
         return int(parts["epoch"]) + fraction
+
     month = int(parts["month"]) if parts["month"].isdigit() else _MONTHS.index(parts["month"]) + 1
-    day, hour, minute, second = (int(parts[name]) for name in ("day", "hour", "minute", "second"))
-    latest = written + 86400
-    newest = int(parts.get("year") or datetime.fromtimestamp(latest, UTC).year)
-    if parts.get("half"):
-        hour = hour % 12 + 12 * (parts["half"] == "P")
-    if parts.get("offset") or parts.get("zone"):
-        zone = _parse_offset(parts["offset"]) if parts["offset"] else timezone(timedelta(hours=_ZONES[parts["zone"]]))
-    for year in (newest,) if parts.get("year") else (newest, newest - 1):
+    day = int(parts["day"])
+    hour = _parse_hour(parts["hour"], parts["half"])
+    minute = int(parts["minute"])
+    second = int(parts["second"])
+    if parts.get("offset"):
+        zone = _parse_offset(parts["offset"])
+    elif parts.get("zone"):
+        zone = timezone(timedelta(hours=_ZONES[parts["zone"]]))
+
+    latest = written + _DAY  # allows for a wrong zone
+    for year in _list_possible_years(parts.get("year", ""), latest):
         with suppress(ValueError):
             local = datetime(year, month, day, hour, minute, second, tzinfo=zone)
-            when = (local if local.timestamp() > previous - _SLACK else local.replace(fold=1)).timestamp() + fraction
+            when = local.timestamp()
+            if when <= previous - _SLACK:
+                # The time has jumped back. If this hour occurs twice, take the second one.
+                when = local.replace(fold=1).timestamp()
+            when += fraction
             if 0 <= when <= latest:
                 return when
     return None
 
 
+def _find_first_time(text: str) -> re.Match[str] | None:
+    """Return the leftmost match of one of the formats near the start of a line, or near its JSON key for the time."""
+    if text[:1].isspace():
+        return None  # a continuation line
+    key = _JSON_KEY.search(text) if text.startswith("{") else None
+    start = key.end() if key else 0
+    head = text[start : start + _HEAD]
+
+    first = None
+    for pattern in _FORMATS:
+        if match := pattern.search(head):
+            first = match
+            # The remaining formats count only if they match further left.
+            head = head[: match.start()]
+    return first
+
+
+def _parse_hour(digits: str, half: str) -> int:
+    """Return the hour from 0 to 23. `half` is `A` or `P` for a time with AM or PM, and otherwise empty."""
+    hour = int(digits)
+    if half == "A":
+        return hour % 12
+    if half == "P":
+        return hour % 12 + 12
+    return hour
+
+
+def _list_possible_years(digits: str, latest: float) -> tuple[int, ...]:
+    """Return the year that a line names. If it names none, return the year of the time `latest`, and the one before."""
+    if digits:
+        return (int(digits),)
+    year = datetime.fromtimestamp(latest, UTC).year
+    return year, year - 1
+
+
 def infer_zone(texts: Sequence[str], zone: tzinfo, written: float) -> tzinfo | None:
-    """Return the zone of a file from its last lines, whose time must be near `written`. Prefers `zone`; None if no zone fits."""
-    for text in reversed(texts[-_HEAD:]):
-        local = parse_timestamp(text, zone, written, written)
-        if local is None:
-            continue
-        utc = parse_timestamp(text, UTC, written)
-        if utc is None or utc == parse_timestamp(text, timezone(timedelta(hours=-1)), written):
-            return None  # the line names its zone
-        for candidate, when in ((zone, local), (UTC, utc)):
-            if -_SLACK <= written - when <= 5 * _SLACK:
-                return candidate
-        # Other zones need a closer match, and a line from the future or the very last one: a quiet file must not fit by chance.
-        offset = round((utc - written) / 1800) * 1800
-        fits = abs(utc - written - offset) <= _SLACK and -12 * 3600 <= offset <= 14 * 3600
-        return timezone(timedelta(seconds=offset)) if fits and (local > written or text is texts[-1]) else None
+    """Guess the zone of a file's times from its last lines, `texts`. Return None if no zone fits, or none is needed.
+
+    The last time in the file must be near `written`, the file's last change. The node's `zone` is preferred, then UTC.
+    """
+    for text in reversed(texts[-_MAX_ZONE_LINES:]):
+        as_local = parse_timestamp(text, zone, written, written)
+        if as_local is not None:
+            return _fit_zone(text, as_local, zone, written, is_last_line=text is texts[-1])
+    return None
+
+
+def _fit_zone(text: str, as_local: float, zone: tzinfo, written: float, is_last_line: bool) -> tzinfo | None:
+    """Return the zone in which the time of a line is near `written`, or None. `as_local` is that time in `zone`."""
+    as_utc = parse_timestamp(text, UTC, written)
+    if as_utc is None:
+        return None
+    as_other_zone = parse_timestamp(text, timezone(timedelta(hours=-1)), written)
+    if as_utc == as_other_zone:
+        return None  # the line names its zone
+
+    for candidate, when in ((zone, as_local), (UTC, as_utc)):
+        if -_SLACK <= written - when <= 5 * _SLACK:
+            return candidate
+
+    # A quiet file must not fit another zone by chance. So that needs a closer match, and a line that is the very last
+    # one or would otherwise be from the future.
+    difference = as_utc - written
+    offset = round(difference / _HALF_HOUR) * _HALF_HOUR
+    is_close = abs(difference - offset) <= _SLACK
+    is_real_zone = -12 * _HOUR <= offset <= 14 * _HOUR
+    if is_close and is_real_zone and (is_last_line or as_local > written):
+        return timezone(timedelta(seconds=offset))
     return None
 
 
 def find_zone(link: str, offset: str, now: float) -> tzinfo:
-    """The zone that /etc/localtime links to, which knows summer time, if it agrees with the node's current offset."""
-    fixed = _parse_offset(offset)
-    if name := re.search(r"zoneinfo/(\w[\w/+-]*)$", link):
+    """Return a node's zone, from the target of its /etc/localtime and its current `offset`, such as `+0100`.
+
+    The zone that the `link` names knows summer time, but is used only if it agrees with the offset.
+    """
+    fixed_zone = _parse_offset(offset)
+    if match := re.search(r"zoneinfo/(\w[\w/+-]*)$", link):
         with suppress(KeyError, ValueError, OSError):
-            if datetime.fromtimestamp(now, zone := ZoneInfo(name[1])).utcoffset() == fixed.utcoffset(None):
-                return zone
-    return fixed
+            named_zone = ZoneInfo(match[1])
+            if datetime.fromtimestamp(now, named_zone).utcoffset() == fixed_zone.utcoffset(None):
+                return named_zone
+    return fixed_zone
 
 
 def _parse_offset(text: str) -> tzinfo:
-    offset = timedelta(hours=int(text[1:3]), minutes=int(text[3:].lstrip(":") or 0))
-    return timezone(-offset if text[0] == "-" else offset)
+    """Return the zone for an offset such as `+01`, `+0100` or `-05:30`."""
+    hours = int(text[1:3])
+    minutes = int(text[3:].lstrip(":") or 0)
+    offset = timedelta(hours=hours, minutes=minutes)
+    return timezone(-offset if text.startswith("-") else offset)
