@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from ..._base.scripts import read_stripped_script
 from ...errors import SshError
 from ...model import Node, clean, size
 from ...monitor.network import (
@@ -24,24 +24,23 @@ from ...monitor.network import (
 from ...ssh import Pool, portable
 
 MAX_MATRIX = 16
-"""Nodes up to which all pairs are pinged."""
+"""Up to this number of nodes, all pairs are pinged."""
 PING_PARTNERS = 8
+"""With more nodes, each one pings this many others."""
 BANDWIDTH_PARTNERS = 3
+"""The number of others to which each node measures its throughput."""
 _MAX_RUNNING = 64
 
-_PING = """
-command -v ping >/dev/null || { echo 'ping is not installed' >&2; exit 1; }
-options="-n -q -c $1 -i $2 -W $3"; shift 3; set -f; export LC_ALL=C; n=0
-for address; do (said=$(ping $options "$address" 2>&1); echo $n $said) & n=$((n + 1)); done; wait
-"""
-_PYTHON = 'command -v python3 >/dev/null || { echo "python3 is not installed" >&2; exit 1; }; exec python3 - "$@"'
-_COUNTS = re.compile(r"(\d{1,6}) packets transmitted, (\d{1,6}) (?:packets )?received")
-_TIMES = re.compile(r"= [\d.]{1,12}/(\d{1,6}(?:\.\d{1,6})?)/")
+_PING_SCRIPT = Path(__file__).with_name("ping.sh")
+_PYTHON_SCRIPT = Path(__file__).with_name("run_python.sh")
+_COUNTS = re.compile(r"(?P<sent>\d{1,6}) packets transmitted, (?P<received>\d{1,6}) (?:packets )?received")
+_TIMES = re.compile(r"= [\d.]{1,12}/(?P<average>\d{1,6}(?:\.\d{1,6})?)/")
+"""The milliseconds in `rtt min/avg/max/mdev = 0.031/0.045/0.058/0.011 ms`."""
 
 
 @dataclass(slots=True)
 class Link:
-    """One direction between two nodes. None means not measured."""
+    """The measurements of one direction between two nodes. A figure is None if it was not measured."""
 
     source: str
     target: str
@@ -56,12 +55,14 @@ class Link:
 
     @property
     def loss(self) -> float | None:
+        """The percentage of pings that got no reply, or None if none was sent."""
         return 100 * (self.sent - self.received) / self.sent if self.sent else None
 
     def format_latency(self) -> str:
         if self.avg is None:
             return "lost" if self.sent else "?"
-        text = f"{self.avg * 1000:.2f} ms" if self.avg < 0.01 else f"{self.avg * 1000:.0f} ms"
+        decimals = 2 if self.avg < 0.01 else 0
+        text = f"{self.avg * 1000:.{decimals}f} ms"
         return f"{text} {self.loss:.0f}% lost" if self.loss else text
 
     def format_bandwidth(self) -> str:
@@ -69,11 +70,20 @@ class Link:
 
 
 def choose_pairs(count: int) -> list[tuple[int, int]]:
-    """Return all ordered pairs, or a sample in which each node sends and receives equally often. Ordered by round."""
-    steps = list(range(1, count))
+    """Return the pairs to measure among `count` nodes, as the positions of the source and the target.
+
+    For few nodes, these are all ordered pairs. Otherwise they are a sample. They come in rounds of `count` pairs: in
+    each round, every node sends to the one that is a certain distance further on, so it also receives once.
+    """
+    distances = list(range(1, count))
     if count > MAX_MATRIX:
-        steps = steps[:: (count - 1) // PING_PARTNERS][:PING_PARTNERS]
-    return [(at, (at + step) % count) for step in steps for at in range(count)]
+        spacing = (count - 1) // PING_PARTNERS
+        distances = distances[::spacing][:PING_PARTNERS]
+
+    pairs = []
+    for distance in distances:
+        pairs += [(source, (source + distance) % count) for source in range(count)]
+    return pairs
 
 
 async def measure_links(
@@ -86,79 +96,134 @@ async def measure_links(
 ) -> list[Link]:
     """Ping between the nodes, and store the latencies for placement. A failure is the `error` of its links."""
     by_name = {node.name: node for node in nodes}
-    slots = asyncio.Semaphore(_MAX_RUNNING)
     links = [Link(nodes[source].name, nodes[target].name) for source, target in choose_pairs(len(nodes))]
+    links_by_source = await _find_addresses(pool, nodes, links)
+    slots = asyncio.Semaphore(_MAX_RUNNING)
+
+    async def ping_from(source: str) -> None:
+        async with slots:
+            await _ping_targets(pool, by_name[source], links_by_source[source], count, interval, timeout)
+
+    await asyncio.gather(*(ping_from(source) for source in links_by_source))
+
+    updates = []
+    for source, own_links in links_by_source.items():
+        latencies = {link.target: link.avg for link in own_links if link.avg is not None}
+        updates.append((by_name[source], {"latency": latencies}))
+    await asyncio.to_thread(MachineStore().update, updates)
+
+    if bandwidth:
+        first_rounds = links[: BANDWIDTH_PARTNERS * len(nodes)]
+        await _measure_bandwidths(pool, by_name, [link for link in first_rounds if link.address])
+    positions = {name: position for position, name in enumerate(by_name)}
+    return sorted(links, key=lambda link: (positions[link.source], positions[link.target]))
+
+
+async def _find_addresses(pool: Pool, nodes: Sequence[Node], links: Sequence[Link]) -> dict[str, list[Link]]:
+    """Give each link the address of its target, or an error. Return the links with an address, by their source."""
     interfaces: dict[str, Sequence[Interface]] = {}
     errors: dict[str, str] = {}
 
-    async def locate(node: Node) -> None:
+    async def ask(node: Node) -> None:
         try:
-            interfaces[node.name] = split_interfaces(await read_interfaces(await pool.connect(node)))
+            connection = await pool.connect(node)
+            interfaces[node.name] = split_interfaces(await read_interfaces(connection))
         except SshError as error:
             errors[node.name] = f"{node.name}: {error}"
         else:
             errors[node.name] = "" if interfaces[node.name] else f"{node.name}: cannot find its address"
 
-    async def ping(name: str, own: Sequence[Link]) -> None:
-        arguments = str(count), f"{max(0.2, interval):g}", str(max(1, round(timeout))), *(link.address for link in own)
-        try:
-            async with slots:
-                connection = await pool.connect(by_name[name])
-                done = await connection.run(portable(_PING, *arguments), timeout=count * (interval + timeout) + 30)
-            lines, problem = done.stdout.decode(errors="replace").splitlines(), clean(done.stderr.strip(), 200)
-        except SshError as error:
-            lines, problem = [], str(error)
-        replies = {line.partition(" ")[0]: line.partition(" ")[2] for line in lines}
-        for at, link in enumerate(own):
-            _parse_ping(link, replies.get(str(at), problem))
+    await asyncio.gather(*(ask(node) for node in nodes))
 
-    await asyncio.gather(*map(locate, nodes))
-    by_source: dict[str, list[Link]] = defaultdict(list)
+    by_name = {node.name: node for node in nodes}
+    links_by_source: dict[str, list[Link]] = defaultdict(list)
     for link in links:
         link.error = errors[link.source] or errors[link.target]
-        if not link.error:
-            pair = link.source, link.target
-            link.address = choose_addresses([by_name[end] for end in pair], [interfaces[end] for end in pair])[1].ip
-            by_source[link.source].append(link)
-    await asyncio.gather(*(ping(name, own) for name, own in by_source.items()))
-    latencies = [
-        (by_name[name], {"latency": {link.target: link.avg for link in own if link.avg is not None}})
-        for name, own in by_source.items()
-    ]
-    await asyncio.to_thread(MachineStore().update, latencies)
-    if bandwidth:
-        waiting = [link for link in links[: BANDWIDTH_PARTNERS * len(nodes)] if link.address]
-        while waiting:  # a node takes part in one test at a time
-            busy, batch, later = set[str](), list[Link](), list[Link]()
-            for link in waiting:
-                if len(batch) < _MAX_RUNNING and busy.isdisjoint((link.source, link.target)):
-                    busy |= {link.source, link.target}
-                    batch.append(link)
-                else:
-                    later.append(link)
-            await asyncio.gather(*(_send(pool, link, by_name[link.source], by_name[link.target]) for link in batch))
-            waiting = later
-    positions = {name: at for at, name in enumerate(by_name)}
-    return sorted(links, key=lambda link: (positions[link.source], positions[link.target]))
+        if link.error:
+            continue
+        ends = [link.source, link.target]
+        _, target_interface = choose_addresses([by_name[end] for end in ends], [interfaces[end] for end in ends])
+        link.address = target_interface.ip
+        links_by_source[link.source].append(link)
+    return links_by_source
+
+
+async def _ping_targets(
+    pool: Pool, source: Node, links: Sequence[Link], count: int, interval: float, timeout: float
+) -> None:
+    """Let `source` ping the targets of its links, all at once, and store each result or error in its link."""
+    # Without root, ping may refuse a shorter interval. Its timeout is in whole seconds.
+    ping_interval = max(0.2, interval)
+    ping_timeout = max(1, round(timeout))
+    addresses = [link.address for link in links]
+    script = read_stripped_script(_PING_SCRIPT)
+    try:
+        connection = await pool.connect(source)
+        command = portable(script, str(count), f"{ping_interval:g}", str(ping_timeout), *addresses)
+        done = await connection.run(command, timeout=count * (interval + timeout) + 30)
+        lines = done.stdout.decode(errors="replace").splitlines()
+        problem = clean(done.stderr.strip(), 200)
+    except SshError as error:
+        lines = []
+        problem = str(error)
+
+    # Each line begins with the position of its address.
+    outputs = {}
+    for line in lines:
+        number, _, output = line.partition(" ")
+        outputs[number] = output
+    for position, link in enumerate(links):
+        _parse_ping(link, outputs.get(str(position), problem))
 
 
 def _parse_ping(link: Link, text: str) -> None:
-    """Read the summary of iputils or busybox."""
-    if counts := _COUNTS.search(text):
-        link.sent, link.received = int(counts[1]), min(int(counts[1]), int(counts[2]))
-        link.avg = float(times[1]) / 1000 if link.received and (times := _TIMES.search(text)) else None
-    else:
-        link.error = f"{link.source}: {clean(text, 200) or 'no answer from ping'}"
+    """Store the summary of iputils' or busybox's ping in the link. Any other text becomes its error."""
+    counts = _COUNTS.search(text)
+    if not counts:
+        reason = clean(text, 200) or "no answer from ping"
+        link.error = f"{link.source}: {reason}"
+        return
+
+    link.sent = int(counts["sent"])
+    link.received = min(link.sent, int(counts["received"]))
+    times = _TIMES.search(text)
+    if link.received and times:
+        link.avg = float(times["average"]) / 1000
 
 
-async def _send(pool: Pool, link: Link, source: Node, target: Node) -> None:
+async def _measure_bandwidths(pool: Pool, nodes: Mapping[str, Node], links: Sequence[Link]) -> None:
+    """Measure the throughput of these links in batches, so that each node takes part in one test at a time."""
+    waiting = links
+    while waiting:
+        busy_nodes: set[str] = set()
+        batch: list[Link] = []
+        later = []
+        for link in waiting:
+            ends = {link.source, link.target}
+            if len(batch) < _MAX_RUNNING and busy_nodes.isdisjoint(ends):
+                busy_nodes |= ends
+                batch.append(link)
+            else:
+                later.append(link)
+
+        tests = [_measure_bandwidth(pool, link, nodes[link.source], nodes[link.target]) for link in batch]
+        await asyncio.gather(*tests)
+        waiting = later
+
+
+async def _measure_bandwidth(pool: Pool, link: Link, source: Node, target: Node) -> None:
+    """Run throughput.py on both ends of a link, and store the rate or an error in the link."""
     program = Path(__file__).with_name("throughput.py").read_bytes()
+    script = read_stripped_script(_PYTHON_SCRIPT)
     port = str(random.randrange(20000, 32000))  # noqa: S311
-    limit = min(filter(None, (source.bwlimit, target.bwlimit)), default=0)
+    rate_limits = [node.bwlimit for node in (source, target) if node.bwlimit]
+    rate_limit = min(rate_limits, default=0)
 
-    async def run(node: Node, *arguments: str) -> tuple[bytes, str]:
+    async def run_on(node: Node, *arguments: str) -> tuple[bytes, str]:
+        """Return the program's output, and its error or ""."""
         try:
-            done = await (await pool.connect(node)).run(portable(_PYTHON, *arguments), input=program, timeout=30)
+            connection = await pool.connect(node)
+            done = await connection.run(portable(script, *arguments), input=program, timeout=30)
         except SshError as error:
             return b"", f"{node.name}: {error}"
         # Python's words for a socket's timeout. It only means that the other end has failed, or cannot be reached.
@@ -167,23 +232,41 @@ async def _send(pool: Pool, link: Link, source: Node, target: Node) -> None:
             return done.stdout, ""
         return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}"
 
-    (rate, receiver_error), (_, sender_error) = await asyncio.gather(
-        run(target, "receive", link.address, port), run(source, "send", link.address, port, str(limit))
-    )
-    with contextlib.suppress(ValueError):
+    receiver = run_on(target, "receive", link.address, port)
+    sender = run_on(source, "send", link.address, port, str(rate_limit))
+    (rate, receiver_error), (_, sender_error) = await asyncio.gather(receiver, sender)
+    try:
         link.bandwidth = max(0, int(rate[:15]))
-        return
-    link.error = receiver_error or sender_error or f"{link.source} cannot connect to {link.target}; {FIREWALL_HINT}"
+    except ValueError:
+        no_connection = f"{link.source} cannot connect to {link.target}; {FIREWALL_HINT}"
+        link.error = receiver_error or sender_error or no_connection
 
 
 def build_table(links: Sequence[Link], bandwidth: bool = False) -> tuple[list[str], list[list[str]]]:
-    """Return head and rows: a matrix with a row per sender, or for many nodes a row per pair, the worst first."""
+    """Return the head and the rows of a table of latencies, or of bandwidths.
+
+    For few nodes, it is a matrix with a row per sender. Otherwise it has a row per pair, the worst first.
+    """
     names = list(dict.fromkeys(link.source for link in links))
-    cells = {
-        (link.source, link.target): link.format_bandwidth() if bandwidth else link.format_latency() for link in links
-    }
+    cells = {}
+    for link in links:
+        cells[link.source, link.target] = link.format_bandwidth() if bandwidth else link.format_latency()
+
+    rows = []
     if len(names) <= MAX_MATRIX:
-        return ["FROM \\ TO", *names], [[row, *(cells.get((row, column), "-") for column in names)] for row in names]
-    worst = sorted(links, key=lambda link: (link.bandwidth or 0,) if bandwidth else (link.received, -(link.avg or 0)))
-    rows = [[link.source, link.target, cell] for link in worst if (cell := cells[link.source, link.target])]
-    return ["FROM", "TO", "BANDWIDTH" if bandwidth else "LATENCY"], rows
+        for source in names:
+            row = [cells.get((source, target), "-") for target in names]
+            rows.append([source, *row])
+        return ["FROM \\ TO", *names], rows
+
+    if bandwidth:
+        title = "BANDWIDTH"
+        worst_first = sorted(links, key=lambda link: link.bandwidth or 0)
+    else:
+        title = "LATENCY"
+        worst_first = sorted(links, key=lambda link: (link.received, -(link.avg or 0)))
+    for link in worst_first:
+        cell = cells[link.source, link.target]
+        if cell:
+            rows.append([link.source, link.target, cell])
+    return ["FROM", "TO", title], rows

@@ -1,4 +1,9 @@
-"""Wake nodes and put them to sleep. A sleeping node has a mute of the kind ASLEEP, which ends when it is up again."""
+"""Wake nodes and put them to sleep.
+
+A sleeping node has a mute of the kind ASLEEP, which silences its alerts and ends when it is up again. It is woken by
+the user's own command, or by Wake-on-LAN: a "magic packet" to its network card. That packet is a broadcast, so it must
+come from the node's own network: from this machine, or from another node there, which is called a relay.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from ... import ping
 from ..._base.cancellation import time_limit
-from ..._base.scripts import read_script
+from ..._base.scripts import read_stripped_script
 from ...errors import Cause, GridtuiError, LoginError, SshError
 from ...exec.model import ExecResult, ExecStatus
 from ...exec.scripts import is_sudo_failure
@@ -35,11 +40,16 @@ if TYPE_CHECKING:
 TIMEOUT = 300.0
 """Seconds for a node to wake or to go down."""
 RESEND_AFTER = 10.0
+"""Seconds between magic packets."""
+_WAKE_PORT = 9
 _SCRIPT = Path(__file__).with_suffix(".sh")
+_MAX_CARDS = 32
 _MAX_ASKED = 32
+"""The most nodes that are asked whether they can be a relay."""
 _MAX_RELAYS = 3
 _MAX_REASONS = 5
 _GUEST_NETWORK = re.compile("docker|br-[0-9a-f]{12}|virbr|podman|cni|lxc|lxd|incus|veth")
+"""The start of the name of an interface for containers or virtual machines."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +68,8 @@ class PowerResult:
 
 @dataclass(frozen=True, slots=True)
 class WakePlan:
+    """How a node is woken. Without `senders`, that is done by its `gridtui_wake_command`."""
+
     method: str
     cards: Sequence[Interface] = ()
     senders: Sequence[Node | None] = ()
@@ -65,7 +77,10 @@ class WakePlan:
 
 
 class Wake(Operation[WakePlan]):
-    """`gridtui wake`: wakes a node and waits for its login. If that fails, the node is down, and no longer asleep."""
+    """Wakes nodes and waits for their logins, for `gridtui wake`.
+
+    A node that does not wake then counts as down, and no longer as asleep.
+    """
 
     name = "wake"
     changes = True
@@ -93,7 +108,7 @@ class Wake(Operation[WakePlan]):
             return WakePlan("gridtui_wake_command")
         cards = _list_cards(self._machines.refresh().get(node.entry))
         senders = await _find_senders(node, cards, self._machines)
-        names = ", ".join(sender.name if sender else "this machine" for sender in senders)
+        names = ", ".join(_name_sender(sender) for sender in senders)
         return WakePlan(f"Wake-on-LAN from {names}", cards, senders)
 
     async def apply(self, node: NodeHandle, plan: Outcome[WakePlan]) -> Outcome[WakePlan]:
@@ -103,7 +118,8 @@ class Wake(Operation[WakePlan]):
             await _clear_asleep(node)
             raise
         node.reach(node.entry.for_jobs()).reconnect()
-        return Outcome(node.name, Status.CHANGED, message=f"awake after {duration(time.monotonic() - self._started)}")
+        elapsed = time.monotonic() - self._started
+        return Outcome(node.name, Status.CHANGED, message=f"awake after {duration(elapsed)}")
 
     async def _wake(self, node: NodeHandle, plan: WakePlan) -> None:
         try:
@@ -123,6 +139,7 @@ class Wake(Operation[WakePlan]):
 
 
 async def _wait_for_login(node: NodeHandle, plan: WakePlan) -> None:
+    """Wait until the node answers, and repeat the plan's magic packets. Raises GridtuiError if nobody can send them."""
     resend_at = 0.0
     while True:
         if plan.senders and time.monotonic() >= resend_at:
@@ -136,34 +153,55 @@ async def _wait_for_login(node: NodeHandle, plan: WakePlan) -> None:
 
 
 async def _send_packets(node: NodeHandle, sender: Node | None, cards: Sequence[Interface]) -> str:
-    """Send magic packets to UDP port 9, and return an error message or ""."""
-    packets = [(card.mac.replace(":", ""), str(card.address.network.broadcast_address)) for card in cards]
+    """Let `sender`, or else this machine, send a magic packet to each card. Return an error message, or ""."""
     try:
-        if sender:
-            words = [word for packet in packets for word in packet]
-            done = await _run_as_login(await node.reach(sender).connect(), "send", *words)
-            return f"{sender.name} cannot send: {clean(done.stderr.strip(), 200)}" if done.exit_status else ""
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as end:
-            end.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-            for card, (mac, broadcast) in zip(cards, packets, strict=True):
-                if _is_on_our_network(card):
-                    end.sendto(bytes.fromhex("ff" * 6 + mac * 16), (broadcast, 9))
+        if sender is None:
+            _send_from_here(cards)
+            return ""
+        arguments: list[str] = []
+        for card in cards:
+            arguments += _find_packet_target(card)
+        connection = await node.reach(sender).connect()
+        done = await _run_as_login(connection, "send", *arguments)
     except (SshError, OSError) as error:
-        return f"{sender.name if sender else 'this machine'} cannot send: {error}"
+        return f"{_name_sender(sender)} cannot send: {error}"
+    if done.exit_status:
+        return f"{sender.name} cannot send: {clean(done.stderr.strip(), 200)}"
     return ""
+
+
+def _send_from_here(cards: Sequence[Interface]) -> None:
+    """Send a magic packet to each card on this machine's network: 6 bytes 0xff, and 16 times the card's MAC."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        for card in cards:
+            if _is_on_our_network(card):
+                mac, broadcast = _find_packet_target(card)
+                sender.sendto(bytes.fromhex("ff" * 6 + mac * 16), (broadcast, _WAKE_PORT))
+
+
+def _find_packet_target(card: Interface) -> tuple[str, str]:
+    """Return a card's MAC without colons, and the broadcast address of its network."""
+    return card.mac.replace(":", ""), str(card.address.network.broadcast_address)
+
+
+def _name_sender(sender: Node | None) -> str:
+    return sender.name if sender else "this machine"
 
 
 @dataclass(frozen=True, slots=True)
 class SleepPlan:
+    """How a node is put to sleep."""
+
     verb: str
     """For systemctl: `suspend` or `poweroff`."""
     method: str
     note: str = ""
-    """What could not be seen, to append to a message."""
+    """Which uses of the node could not be seen. It begins with `; `, to be appended to a message."""
 
 
 class Sleep(Operation[SleepPlan]):
-    """`gridtui sleep`: puts a node to sleep, unless it is in use or could not be woken again."""
+    """Puts nodes to sleep, for `gridtui sleep`. It refuses a node that is in use, or could not be woken again."""
 
     name = "sleep"
     changes = True
@@ -179,7 +217,11 @@ class Sleep(Operation[SleepPlan]):
         others: Collection[str] = (),
         unattended: bool = False,
     ) -> None:
-        """`others` may fall asleep too, so they cannot wake a node. If it is `unattended`, sudo gets no password."""
+        """Prepare one run. With `off`, nodes are powered off instead of suspended. `force` skips both refusals.
+
+        `others` are nodes that may fall asleep too, so they cannot be relays. If the run is `unattended`, sudo gets no
+        password.
+        """
         self.needs_root = not unattended
         self._timeout = timeout
         self._off = off
@@ -192,28 +234,35 @@ class Sleep(Operation[SleepPlan]):
         return await batch.inspect(self.inspect)
 
     async def inspect(self, node: NodeHandle) -> Outcome[SleepPlan]:
+        """Plan how the node goes to sleep. Raises SkipError if it is in use, and GridtuiError if it cannot wake."""
         if node.entry.local:
             raise SkipError("it is this machine", cause=Cause.NOT_APPLICABLE)
         try:
-            state = (await _run_as_login(await node.connect(), "inspect")).stdout.splitlines()
+            done = await _run_as_login(await node.connect(), "inspect")
         except SshError:
             if node.name in await node.list_muted(MuteKind.ASLEEP):
                 return Outcome(node.name, Status.OK, message="already asleep")
             raise
+
+        state = done.stdout.splitlines()
         machine = await _learn_cards(node, self._machines)
         note = ""
         if not self._force:
             note = await _require_unused(node, state)
             await self._require_wakeable(node, state, machine)
-        verb = "poweroff" if self._off or b"suspends" not in state else "suspend"
+
+        can_suspend = b"suspends" in state
+        verb = "suspend" if can_suspend and not self._off else "poweroff"
         method = "gridtui_sleep_command" if node.entry.sleep_command else f"systemctl {verb}"
         plan = SleepPlan(verb, method, note)
         return Outcome(node.name, Status.PLANNED, message=f"would run {method}{note}", value=plan)
 
     async def _require_wakeable(self, node: NodeHandle, state: Sequence[bytes], machine: Machine) -> None:
+        """Raise GridtuiError if nothing could wake the node again. `state` has the lines of `inspect` in power.sh."""
         if node.entry.wake_command:
             return
         cards = _list_cards(machine)
+        # A card is deaf if Wake-on-LAN is off for it.
         if cards and all(f"deaf {card.name}".encode() in state for card in cards):
             hint = (
                 f"fix: enable it in the firmware, and run `sudo ethtool -s {cards[0].name} wol g`; "
@@ -236,6 +285,7 @@ class Sleep(Operation[SleepPlan]):
         return Outcome(node.name, Status.CHANGED, message=self._describe_state(node, details) + details.note)
 
     async def _switch_off(self, node: NodeHandle, plan: SleepPlan) -> None:
+        """Put the node to sleep, and wait until it no longer answers. Raises GridtuiError."""
         try:
             async with time_limit(self._timeout):
                 if node.entry.sleep_command:
@@ -264,13 +314,18 @@ class Sleep(Operation[SleepPlan]):
 
 
 async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
-    """Raise SkipError if the node is in use. Otherwise return a note about what could not be seen."""
+    """Raise SkipError if the node is in use. Otherwise return a note about the uses that could not be seen, or "".
+
+    `state` has the lines of `inspect` in power.sh, which may report a busy CPU.
+    """
     from ...playbooks.uses import read_uses
 
     uses = await _list_uses(node)
     note = "".join(f"; {use}" for use in uses if use.kind == "unseen")
     if note and node.entry.job_user:
+        # The login for jobs may see what our own cannot.
         uses += await read_uses(await node.reach(node.entry.for_jobs()).connect())
+
     reasons = list(dict.fromkeys(str(use) for use in uses if use.kind != "unseen"))
     reasons += [clean(line.removeprefix(b"busy "), 200) for line in state if line.startswith(b"busy ")]
     if len(reasons) > _MAX_REASONS:
@@ -281,6 +336,7 @@ async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
 
 
 async def _list_uses(node: NodeHandle) -> list[NodeUse]:
+    """Return who or what uses the node. Ask as root if possible, and otherwise as the login."""
     from ...playbooks.uses import build_script, parse_uses, read_uses
 
     done = await _try_as_root(node, build_script())
@@ -290,9 +346,10 @@ async def _list_uses(node: NodeHandle) -> list[NodeUse]:
 
 
 async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
-    as_root = await _try_as_root(node, read_script(_SCRIPT), "sleep", plan.verb)
+    """Run the plan's verb of systemctl: as root if possible, and otherwise as the login. Raises GridtuiError."""
+    as_root = await _try_as_root(node, read_stripped_script(_SCRIPT), "sleep", plan.verb)
     if as_root is not None:
-        if as_root.exit == 1 and as_root.stderr:  # any other end may be that of the node
+        if as_root.exit == 1 and as_root.stderr:  # any other failure may mean that the node has gone down
             raise GridtuiError(f"{plan.method}: {as_root.error}")
         return
     with contextlib.suppress(SshError):  # it may go down before it replies
@@ -304,7 +361,10 @@ async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
 
 
 async def _try_as_root(node: NodeHandle, script: str, *arguments: str) -> ExecResult | None:
-    """Return None if the login cannot become root, and must try by itself. Raises ScriptError for a wrong password."""
+    """Run a script as root. Return None if the login cannot become root, so that the caller must do without.
+
+    Raises ScriptError for a wrong sudo password.
+    """
     if not node.has_sudo_password:
         return None
     done = await node.run(script, *arguments, root=True, check=False, timeout=50)
@@ -323,52 +383,81 @@ async def read_period(connection: Connection) -> str:
 
     It ends with the number of suspends, or with `unknown`.
     """
-    return clean((await _run_as_login(connection, "period")).stdout.strip(), 100)
+    done = await _run_as_login(connection, "period")
+    return clean(done.stdout.strip(), 100)
 
 
 async def _run_as_login(connection: Connection, *arguments: str, timeout: float = 40) -> Completed:
-    return await connection.run(portable(read_script(_SCRIPT), *arguments), timeout=timeout)
+    """Run power.sh with these arguments, without becoming root first. Raises SshError."""
+    return await connection.run(portable(read_stripped_script(_SCRIPT), *arguments), timeout=timeout)
 
 
 async def _find_senders(
     node: NodeHandle, cards: Sequence[Interface], machines: MachineStore, sleepers: Collection[str] = ()
 ) -> list[Node | None]:
-    """Return machines on the node's network; None is this one. Two sites may use the same addresses, so several send."""
+    """Return the machines that can send a magic packet to the node's `cards`. None stands for this machine.
+
+    Two sites may use the same addresses, so several machines send. The `sleepers` are left out. Raises GridtuiError if
+    there is no sender.
+    """
     if not cards:
         hint = f"run `gridtui facts {node.name}` while it is on, or set gridtui_wake_command"
         raise GridtuiError("its hardware address is unknown", hint=hint)
+
+    can_send_from_here = any(_is_on_our_network(card) for card in cards)
+    relays = await _find_relays(node, cards, machines, sleepers, can_send_from_here)
+    if can_send_from_here:
+        return [None, *relays]
+    if not relays:
+        hint = "keep one node there running, or set gridtui_wake_command"
+        raise GridtuiError(f"no machine on {cards[0].address.network} could wake it", hint=hint)
+    return [*relays]
+
+
+async def _find_relays(
+    node: NodeHandle,
+    cards: Sequence[Interface],
+    machines: MachineStore,
+    sleepers: Collection[str],
+    can_send_from_here: bool,
+) -> list[Node]:
+    """Return a few other nodes that answer now, and that are on the network of one of the `cards`.
+
+    If this machine can send, only one known neighbour is asked. Otherwise, nodes whose network is unknown are too.
+    """
     networks = {card.address.network for card in cards}
-    is_near = any(map(_is_on_our_network, cards))
 
     def is_neighbour(machine: Machine) -> bool:
         return any(card.address.network in networks for card in _list_cards(machine))
 
-    def may_be_neighbour(other: Node) -> bool:
+    def is_worth_asking(other: Node) -> bool:
         if other.name == node.name or other.name in sleepers or other.ping_only or other.local:
             return False
-        known = machines.get(other)
-        return is_neighbour(known) or not (known.interfaces or is_near)
+        machine = machines.get(other)
+        if machine.interfaces:
+            return is_neighbour(machine)
+        return not can_send_from_here
 
-    async def ask(other: Node) -> bool:
+    async def answers_as_neighbour(other: Node) -> bool:
         with contextlib.suppress(SshError):
             return is_neighbour(await _learn_cards(node.reach(other), machines))
         return False
 
     asleep = await node.list_muted(MuteKind.ASLEEP)
-    asked = [other for other in node.inventory.values() if may_be_neighbour(other)]
-    asked.sort(key=lambda other: (other.name in asleep, not machines.get(other).interfaces))
-    if is_near:
-        asked = [other for other in asked if other.name not in asleep][:1]
-    asked = asked[:_MAX_ASKED]
-    answers = await asyncio.gather(*map(ask, asked))
-    relays = [other for other, answer in zip(asked, answers, strict=True) if answer][:_MAX_RELAYS]
-    if not (is_near or relays):
-        hint = "keep one node there running, or set gridtui_wake_command"
-        raise GridtuiError(f"no machine on {cards[0].address.network} could wake it", hint=hint)
-    return [None, *relays] if is_near else [*relays]
+    candidates = [other for other in node.inventory.values() if is_worth_asking(other)]
+    # Nodes that are awake come first, and among them those whose network is known.
+    candidates.sort(key=lambda other: (other.name in asleep, not machines.get(other).interfaces))
+    if can_send_from_here:
+        candidates = [other for other in candidates if other.name not in asleep][:1]
+    candidates = candidates[:_MAX_ASKED]
+
+    answers = await asyncio.gather(*(answers_as_neighbour(other) for other in candidates))
+    relays = [other for other, is_relay in zip(candidates, answers, strict=True) if is_relay]
+    return relays[:_MAX_RELAYS]
 
 
 def _is_on_our_network(card: Interface) -> bool:
+    """Return whether this machine would reach the card from an address in the card's own network."""
     source = ping.find_source_address(card.ip)
     if not source:
         return False
@@ -376,25 +465,43 @@ def _is_on_our_network(card: Interface) -> bool:
 
 
 async def _learn_cards(node: NodeHandle, machines: MachineStore) -> Machine:
+    """Read a node's network interfaces, and store them for the time when it sleeps. Raises SshError."""
     listing = await read_listing(await node.connect())
     return await asyncio.to_thread(machines.remember_interfaces, node.entry, listing)
 
 
 def _list_cards(machine: Machine) -> list[Interface]:
-    """Return the cards that may receive a magic packet, each with the address of the bridge, bond or VLAN above it, if any."""
-    stacked = re.findall(r"(\S+),(\S+),(\S+)", machine.cards)
+    """Return the network cards of a machine that may receive a magic packet.
+
+    A card below a bridge, a bond or a VLAN has no address itself, so it gets that of the interface above it.
+    """
+    # Each is `INTERFACE,CARD,MAC`, for a card that is below that interface.
+    stacked_cards = re.findall(r"(\S+),(\S+),(\S+)", machine.cards)
     cards = []
     for interface in split_interfaces(machine.interfaces):
-        if interface.mac and interface.address.version == 4 and interface.address.network.prefixlen < 31:
-            below = [Interface(card, mac, interface.address) for upper, card, mac in stacked if upper == interface.name]
-            cards += below if below or _GUEST_NETWORK.match(interface.name) else [interface]
-    return cards[:32]
+        address = interface.address
+        has_broadcast = address.version == 4 and address.network.prefixlen < 31
+        if not (interface.mac and has_broadcast):
+            continue
+
+        below = [Interface(card, mac, address) for upper, card, mac in stacked_cards if upper == interface.name]
+        if below:
+            cards += below
+        elif not _GUEST_NETWORK.match(interface.name):
+            cards.append(interface)
+    return cards[:_MAX_CARDS]
 
 
 async def _run_command(node: Node, variable: str, command: str) -> None:
-    """Run the user's command on this machine. It goes to standard input, because it may contain a password."""
+    """Run the user's `command` from the inventory's `variable` on this machine. Raises GridtuiError if it fails.
+
+    The shell reads it from standard input, because it may contain a password.
+    """
     process = await asyncio.create_subprocess_exec(
-        *("/bin/sh", "-s", "--", node.name),
+        "/bin/sh",
+        "-s",
+        "--",
+        node.name,
         env={**os.environ, "GRIDTUI_NODE": node.name, "GRIDTUI_ADDRESS": node.address},
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.DEVNULL,
@@ -404,10 +511,11 @@ async def _run_command(node: Node, variable: str, command: str) -> None:
     try:
         _, stderr = await process.communicate(os.fsencode(f"{{\n{command}\n}} </dev/null\n"))
     finally:
-        if process.returncode is None:
+        if process.returncode is None:  # we were cancelled
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
     if process.returncode:
-        reason = clean(stderr.strip().rpartition(b"\n")[2], 200)
-        raise GridtuiError(f"{variable} failed with exit status {process.returncode}{reason and f': {reason}'}")
+        last_line = clean(stderr.strip().rpartition(b"\n")[2], 200)
+        message = f"{variable} failed with exit status {process.returncode}"
+        raise GridtuiError(f"{message}: {last_line}" if last_line else message)

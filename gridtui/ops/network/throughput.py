@@ -1,4 +1,7 @@
-"""Runs on nodes, with any Python 3: `receive ADDRESS PORT` prints bytes per second; `send ADDRESS PORT RATE` sends zeros."""
+"""Measure the throughput between two nodes. This file runs on the nodes, with any Python 3.
+
+`receive ADDRESS PORT` runs on one of them, and prints bytes per second. `send ADDRESS PORT RATE` runs on the other.
+"""
 
 import socket
 import sys
@@ -7,16 +10,21 @@ import time
 SECONDS = 1.5
 MAX_BYTES = 256 << 20
 PATIENCE = 8.0
+"""Seconds to wait for the other node."""
+BLOCK_SIZE = 1 << 20
 
 
 def receive(address: str, port: int) -> None:
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as server:
+    """Accept one connection, read from it for SECONDS, and print the bytes per second."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family) as server:
         server.settimeout(PATIENCE)
         server.bind((address, port))
         server.listen(1)
-        with server.accept()[0] as peer:
+        peer, _ = server.accept()
+        with peer:
             peer.settimeout(PATIENCE)
-            buffer = bytearray(1 << 20)
+            buffer = bytearray(BLOCK_SIZE)
             total = 0
             began = time.monotonic()
             while time.monotonic() - began < SECONDS:
@@ -24,20 +32,29 @@ def receive(address: str, port: int) -> None:
                 if not size:
                     break
                 total += size
-            sys.stdout.write(str(round(total / (time.monotonic() - began))))
+            elapsed = time.monotonic() - began
+            sys.stdout.write(str(round(total / elapsed)))
 
 
-def send(address: str, port: int, rate: int) -> None:
+def connect(address: str, port: int) -> socket.socket:
+    """Connect to the receiver, and wait for it if it is still starting."""
     began = time.monotonic()
     while True:
         try:
-            peer = socket.create_connection((address, port), PATIENCE / 2)
-            break
-        except ConnectionRefusedError:  # the receiver is still starting
+            return socket.create_connection((address, port), PATIENCE / 2)
+        except ConnectionRefusedError:
             if time.monotonic() - began > PATIENCE:
                 raise
             time.sleep(0.1)
-    block = bytes(min(rate // 20 or 1 << 20, 1 << 20))
+
+
+def send(address: str, port: int, rate: int) -> None:
+    """Send zeros to the receiver for SECONDS, at no more than `rate` bytes per second. 0 means no limit."""
+    peer = connect(address, port)
+    # With a limit, each block takes at most a twentieth of a second.
+    block_size = min(rate // 20, BLOCK_SIZE) or BLOCK_SIZE
+    block = bytes(block_size)
+
     total = 0
     began = time.monotonic()
     with peer:
@@ -47,7 +64,8 @@ def send(address: str, port: int, rate: int) -> None:
             except OSError:  # the receiver has seen enough
                 return
             if rate:
-                time.sleep(max(0.0, began + total / rate - time.monotonic()))
+                next_block_at = began + total / rate
+                time.sleep(max(0.0, next_block_at - time.monotonic()))
 
 
 if __name__ == "__main__":
