@@ -1,6 +1,7 @@
 """The executor: the one place that runs an operation on many nodes.
 
-A run passes the gate, inspects all nodes at once, has the plan confirmed, and applies it batch by batch.
+A run passes the gate (read-only mode and the audit log), inspects all nodes at once, has the plan confirmed, and
+applies it batch by batch. A node is due if its plan has work. After a failure, a run may halt: no further node starts.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ def _ignore(*_: object) -> None:
 
 @dataclass(frozen=True, slots=True)
 class OperationExecutor:
+    """Runs operations on the nodes of one fleet."""
+
     access: NodeAccess
     live: LiveState
     gate: ChangeGate
@@ -83,6 +86,8 @@ class OperationExecutor:
 
 
 class _Run(Generic[Value]):
+    """One run of an operation, from the inspection to the last batch."""
+
     def __init__(
         self,
         operation: Operation[Value],
@@ -103,6 +108,7 @@ class _Run(Generic[Value]):
         """For each node that is due, the statuses of its entry in the audit log."""
 
     async def finish(self, confirm: Confirm[Value] | None) -> dict[str, Outcome[Value]]:
+        """Inspect the nodes, have a change confirmed, apply it, and return each node's outcome."""
         batch = self._create_batch(list(self._handles), self._store_inspection)
         plans = await until_stopped(self._operation.inspect_all(batch), self._state.stop)
         if plans is None:
@@ -127,6 +133,7 @@ class _Run(Generic[Value]):
         return NodeBatch(handles, self._state, self._outcomes, store, self._include)
 
     def _store_inspection(self, outcome: Outcome[Value], has_ended: bool) -> None:
+        """Store what the inspection of a node has found. If the operation only reads, that is the node's result."""
         self._outcomes[outcome.node] = outcome
         if not self._operation.changes:
             self._on_result(outcome)
@@ -140,11 +147,16 @@ class _Run(Generic[Value]):
         return Outcome(name, Status.SKIPPED, Cause.STOPPED, message)
 
     async def _open_audit_entries(self, stack: AsyncExitStack, due: Sequence[Outcome[Value]]) -> None:
-        """Nodes share an entry if they get the same change."""
+        """Record the change's start in the audit log. Its end is recorded when `stack` closes.
+
+        Nodes share an entry if they get the same change.
+        """
         operation = self._operation
         groups: dict[str, list[Node]] = {}
         for plan in due:
-            groups.setdefault(operation.describe_change(plan), []).append(self._handles[plan.node].entry)
+            what = operation.describe_change(plan)
+            groups.setdefault(what, []).append(self._handles[plan.node].entry)
+
         for what, nodes in groups.items():
             entry = self._permit.record(operation.name, what, nodes, witness=operation.is_witnessed)
             statuses = await stack.enter_async_context(entry)
@@ -153,24 +165,32 @@ class _Run(Generic[Value]):
                 self._audit_statuses[node.name] = statuses
 
     async def _apply(self, names: Sequence[str]) -> None:
+        """Change these nodes, batch by batch. Once the run has halted, the remaining batches are skipped."""
         abort = self._create_abort()
-        for members in self._split(names):
+        for members in self._split_into_batches(names):
             batch = self._create_batch(members, self._store_change)
             halt = self._state.find_halt()
             if halt:
                 for name in members:
                     batch.record(Outcome.from_error(name, halt, self._outcomes[name].value))
                 continue
+
             for name in members:
-                self._audit_statuses[name][name] = _AUDIT_WORDS[Status.RUNNING]
+                self._set_audit_status(name, Status.RUNNING)
             await until_stopped(self._operation.apply_all(batch), abort)
+
+            # The nodes that are still in the batch were cancelled in the middle of their change.
             for node in batch.nodes:
                 value = self._outcomes[node.name].value
-                batch.record(
-                    Outcome(node.name, Status.RUNNING, Cause.STOPPED, "stopped; the outcome is unknown", value)
-                )
+                outcome = Outcome(node.name, Status.RUNNING, Cause.STOPPED, "stopped; the outcome is unknown", value)
+                batch.record(outcome)
 
-    def _split(self, names: Sequence[str]) -> Sequence[Sequence[str]]:
+    def _set_audit_status(self, name: str, status: Status) -> None:
+        """Set the status that the audit log gets for this node when the run ends."""
+        statuses = self._audit_statuses[name]
+        statuses[name] = _AUDIT_WORDS.get(status, status.value)
+
+    def _split_into_batches(self, names: Sequence[str]) -> Sequence[Sequence[str]]:
         if not self._operation.batches:
             return [names]
         from ..playbooks import batches
@@ -178,24 +198,29 @@ class _Run(Generic[Value]):
         return batches.split(names, self._operation.batches)
 
     def _create_abort(self) -> Stop:
-        """Return the request that cancels the running nodes. It follows the first or the second request to stop."""
+        """Return the signal that cancels the running nodes.
+
+        It follows the user's first request to stop if the operation is interruptible, and otherwise the second one.
+        """
         abort = Stop()
         stop = self._state.stop
-        needed = 1 if self._operation.is_interruptible else 2
+        needed_requests = 1 if self._operation.is_interruptible else 2
 
         def on_request() -> None:
-            if stop.count == needed:
+            if stop.count == needed_requests:
                 abort.ask()
 
         stop.listen(on_request)
         return abort
 
     def _store_change(self, outcome: Outcome[Value], has_ended: bool) -> None:
+        """Store the outcome of a step of the change. After a node's last step, report it, and halt if necessary."""
         name = outcome.node
         self._outcomes[name] = outcome
         if not has_ended:
             return
-        self._audit_statuses[name][name] = _AUDIT_WORDS.get(outcome.status, outcome.status.value)
+
+        self._set_audit_status(name, outcome.status)
         if not self._state.halt_message and self._operation.halts_run(outcome):
             self._state.halt_message = self._operation.halt_message.format(node=name)
         self._state.live.refresh([name])

@@ -1,6 +1,7 @@
 """Forward local ports to nodes, like `ssh -L`, over the fleet's connections.
 
-The listening socket is independent of the connection, so a forward keeps its port while the node is away and works again when it returns.
+The listening socket is independent of the connection. So a forward keeps its port while the node is away, and works
+again when the node returns.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import re
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from .._base.cancellation import time_limit
 from ..errors import ConnectError, SshError, UsageError
@@ -30,7 +31,14 @@ CONNECT_TIMEOUT = 15.0
 RETRY_INTERVAL = 1.0
 """Seconds between requests for a connection. The pool adds its back-off, and never repeats a rejected login."""
 _CHUNK = 64 << 10
-_SPEC = re.compile(r"(?:(\d{1,9}):)?(?:(\[[0-9a-fA-F:.]+\]|[\w.-]{1,253}):)?(\d{1,9})", re.ASCII)
+_FIRST_UNPRIVILEGED_PORT = 1024
+_MAX_PORT = 65535
+_SPEC = re.compile(
+    r"(?:(?P<local_port>\d{1,9}):)?"
+    r"(?:(?P<host>\[[0-9a-fA-F:.]+\]|[\w.-]{1,253}):)?"  # an IPv6 address in brackets, or a name
+    r"(?P<port>\d{1,9})",
+    re.ASCII,
+)
 _SPEC_HINT = "use PORT, LOCAL:PORT or LOCAL:HOST:PORT, such as 8080:80"
 
 
@@ -39,16 +47,18 @@ def parse_forward(spec: str) -> tuple[int | None, str, int]:
     match = _SPEC.fullmatch(spec.strip())
     if match is None:
         raise UsageError(f"invalid forward `{clean(spec, 60)}`", hint=_SPEC_HINT)
-    local = int(match[1]) if match[1] else None
-    port = int(match[3])
-    if not 0 < port < 65536 or (local or 0) > 65535:
+
+    local_port = int(match["local_port"]) if match["local_port"] else None
+    host = match["host"] or "localhost"
+    port = int(match["port"])
+    if not 1 <= port <= _MAX_PORT or (local_port or 0) > _MAX_PORT:
         raise UsageError(f"invalid port in `{spec}`", hint="use 1 to 65535")
-    return local, (match[2] or "localhost").strip("[]"), port
+    return local_port, host.strip("[]"), port
 
 
 @dataclass(eq=False, slots=True)
 class PortForward:
-    """A forward and its live counters. The node resolves `host`."""
+    """A local port that leads to `host` and `port`, as the node sees them, with its live counters."""
 
     node: str
     host: str
@@ -74,11 +84,14 @@ class PortForward:
 
 @dataclass(slots=True)
 class _Listener:
+    """The listening socket of a forward, and the tasks that end with it."""
+
     server: asyncio.Server
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        self.tasks.add(task := asyncio.create_task(work))
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
         return task
 
@@ -101,30 +114,38 @@ class Forwards:
         return iter(list(self._listeners))
 
     async def add(self, node: str, spec: str) -> PortForward:
-        """Forward `[LOCAL:][HOST:]PORT`. Without LOCAL, use PORT if it is free and unprivileged, otherwise any port. Raises UsageError."""
+        """Start to forward `[LOCAL:][HOST:]PORT` to a node. Raises UsageError.
+
+        Without LOCAL, the local port is PORT if that is free and unprivileged, and otherwise any free port.
+        """
         self._require_writable()  # a client could change the node
-        local, host, port = parse_forward(spec)
+        local_port, host, port = parse_forward(spec)
         if node not in self._nodes():
             raise UsageError(f"unknown node `{clean(node, 60)}`")
         if self._nodes()[node].local:
             raise UsageError(f"cannot forward to {node}: it is this machine", hint=f"connect to port {port} directly")
+
         forward = PortForward(node, host, port)
-        listen = partial(asyncio.start_server, partial(self._accept, forward), LOOPBACK)
-        server = None
-        if local is None and port >= 1024:
-            with contextlib.suppress(OSError):
-                server = await listen(port)
-        try:
-            server = server or await listen(local or 0)
-        except OSError as error:
-            reason = os.strerror(error.errno or 0).lower()
-            raise UsageError(
-                f"cannot listen on port {local or 0}: {reason}", hint="choose another local port"
-            ) from None
+        server = await self._listen(forward, local_port)
         forward.local_port = server.sockets[0].getsockname()[1]
-        self._listeners[forward] = listener = _Listener(server)
+        listener = _Listener(server)
+        self._listeners[forward] = listener
         listener.spawn(self._keep_connected(forward))
         return forward
+
+    async def _listen(self, forward: PortForward, local_port: int | None) -> asyncio.Server:
+        """Listen on `local_port`. Without one, try the target's port, and then any free one. Raises UsageError."""
+        on_client = partial(self._accept, forward)
+        if local_port is None and forward.port >= _FIRST_UNPRIVILEGED_PORT:
+            with contextlib.suppress(OSError):
+                return await asyncio.start_server(on_client, LOOPBACK, forward.port)
+
+        port = local_port or 0  # for 0, the system chooses
+        try:
+            return await asyncio.start_server(on_client, LOOPBACK, port)
+        except OSError as error:
+            reason = os.strerror(error.errno or 0).lower()
+            raise UsageError(f"cannot listen on port {port}: {reason}", hint="choose another local port") from None
 
     async def remove(self, forward: PortForward) -> None:
         """Free the port and disconnect its clients."""
@@ -147,26 +168,31 @@ class Forwards:
         return await pool.connect(node)
 
     async def _keep_connected(self, forward: PortForward) -> None:
+        """Connect to the node again whenever the connection ends, and show its state in `forward`."""
         async with self._hold() as pool:
             while True:
                 try:
                     connection = await self._connect(pool, forward)
                     forward.connected = True
                     forward.error = ""
-                    forward.error = str(await connection.closed() or "")
+                    reason = await connection.closed()
+                    forward.error = str(reason or "")
                 except SshError as error:
                     forward.error = str(error)
                 forward.connected = False
                 await asyncio.sleep(RETRY_INTERVAL)
 
     def _accept(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve a new client in a task of its own, unless the forward has just been removed."""
         listener = self._listeners.get(forward)
-        if listener:
-            listener.spawn(self._serve(forward, reader, writer)).add_done_callback(lambda task: writer.close())
-        else:
+        if listener is None:
             writer.close()
+            return
+        task = listener.spawn(self._serve(forward, reader, writer))
+        task.add_done_callback(lambda _: writer.close())
 
     async def _serve(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Open a tunnel to the target for one client, and relay its data. A failure is shown in `forward`."""
         try:
             async with contextlib.AsyncExitStack() as stack:
                 async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
@@ -175,12 +201,14 @@ class Forwards:
                 forward.error = ""
                 await _relay(forward, tunnel, reader, writer)
         except (SshError, OSError) as error:
-            forward.error = f"cannot reach {forward.target}: {clean(str(error), 200) or 'timed out'}"
+            reason = clean(str(error), 200) or "timed out"
+            forward.error = f"cannot reach {forward.target}: {reason}"
 
 
 async def _relay(
     forward: PortForward, tunnel: Tunnel, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
+    """Copy data in both directions between a client (`reader`, `writer`) and its tunnel, until that closes."""
     forward.clients += 1
     try:
         async with asyncio.TaskGroup() as group:
@@ -198,16 +226,22 @@ async def _copy(
     source: asyncio.StreamReader | asyncssh.SSHReader[bytes],
     sink: asyncio.StreamWriter | asyncssh.SSHWriter[bytes],
     forward: PortForward,
-    counter: str,
+    direction: Literal["sent", "received"],
 ) -> None:
+    """Copy a stream to its end, and count the bytes in `forward`. Data is `sent` to the target, or `received`."""
     while data := await source.read(_CHUNK):
         try:
             sink.write(data)
             await sink.drain()
         except BrokenPipeError:
-            if counter == "received":
+            if direction == "received":
                 raise
             return  # the target has stopped reading, but its reply may still be on the way
-        setattr(forward, counter, getattr(forward, counter) + len(data))
-        await asyncio.sleep(0)  # neither call waits while data is buffered
+
+        if direction == "sent":
+            forward.sent += len(data)
+        else:
+            forward.received += len(data)
+        # Let other tasks run: neither `read` nor `drain` waits while data is buffered.
+        await asyncio.sleep(0)
     sink.write_eof()

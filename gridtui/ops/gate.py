@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ChangeGate:
+    """Admits runs on nodes, and refuses those that would change something in read-only mode."""
+
     access: NodeAccess
     get_audit: Callable[[], AuditTrail]
 
@@ -34,14 +36,14 @@ class ChangeGate:
 
 @dataclass(frozen=True, slots=True)
 class Permit:
-    """What a run needs after it has passed the gate."""
+    """What a run gets when it has passed the gate: access to the sudo passwords and to the audit log."""
 
     _gate: ChangeGate
     is_change: bool
     ask_sudo: SecretPrompt | None
 
     async def unlock(self, nodes: Sequence[Node]) -> list[Node]:
-        """Return the nodes with the sudo passwords that the inventory has for them. This may ask for the vault's password."""
+        """Return the nodes with their sudo passwords from the inventory. This may ask for the vault's password."""
         return await self._gate.access.unlock_sudo_passwords(nodes)
 
     def record(
@@ -55,7 +57,8 @@ class Permit:
     ) -> AbstractAsyncContextManager[dict[str, object]]:
         """Write the audit log before and after the block, which stores each node's status in the yielded mapping.
 
-        A run that changes nothing is not logged. With `witness`, some of the nodes store the log's new head.
+        A run that changes nothing is not logged. With `witness`, some of the nodes store the log's new head, which is
+        the hash of its last entry. `masters` are the change's own logins, if it does not use the pool.
         """
         changed_nodes = nodes if self.is_change else ()
         return self._gate.get_audit().record(kind, what, changed_nodes, witness=witness, _masters=masters)

@@ -1,6 +1,10 @@
 """What an operation gets from the executor: a handle on one node, or a batch of them.
 
-An operation reaches nodes only through these. It sees neither the pool of connections, nor the settings, nor the terminal.
+An operation reaches nodes only through these. It sees neither the pool of connections, nor the settings, nor the
+terminal.
+
+A run is stopped when the user asks for that, as with Ctrl-C. It has halted when no further node may start: after a
+stop, or after a node's failure. Nodes that must change one at a time, as in a reboot, each wait for the run's turn.
 """
 
 from __future__ import annotations
@@ -74,7 +78,7 @@ class RunState:
 
 
 class NodeHandle:
-    """One node during one run."""
+    """An operation's access to one node, during one run."""
 
     def __init__(self, entry: Node, state: RunState) -> None:
         self.entry = entry
@@ -118,11 +122,12 @@ class NodeHandle:
         return await self._state.runner.execute(self.entry, task)
 
     def _require_declared(self, root: bool) -> None:
+        """Check that the operation has declared `needs_root`, if it now runs something as root."""
         assert self._state.needs_root or not root, "the operation must declare `needs_root`"
 
     @property
     def has_sudo_password(self) -> bool:
-        """Whether the inventory has one, or the user can be asked."""
+        """Whether sudo can get a password: the inventory has one, or the user can be asked."""
         return self._state.needs_root and self._state.runner.sudo.can_answer(self.entry)
 
     async def connect(self) -> Connection:
@@ -183,7 +188,10 @@ class NodeHandle:
         return {mute.node for mute in alerts.mutes() if mute.kind is kind}
 
     def drained(self, patience: float | None = None) -> AbstractAsyncContextManager[None]:
-        """Keep new jobs off the node during the block. It begins when the jobs have ended, or after `patience` seconds."""
+        """Keep new jobs off the node during the block.
+
+        The block begins when the running jobs have ended, or after `patience` seconds.
+        """
         return self._state.upkeep.drain(self.name, self.report, self._state.stop, patience)
 
     async def run_playbook(self, plan: PlaybookPlan, confirm_losses: ConfirmLosses) -> PlaybookResult:
@@ -225,6 +233,7 @@ class NodeHandle:
             raise halt
 
     def end_turn(self) -> None:
+        """Let the next node take its turn, if this one has it."""
         if self._has_turn:
             self._has_turn = False
             self._state.turn.release()
@@ -252,7 +261,7 @@ class NodeBatch(Generic[Value]):
 
     @property
     def nodes(self) -> list[NodeHandle]:
-        """Those that have not ended."""
+        """The nodes that have not ended yet."""
         return list(self._remaining.values())
 
     @property
@@ -269,23 +278,30 @@ class NodeBatch(Generic[Value]):
     async def apply(
         self, step: Callable[[NodeHandle, Outcome[Value]], Awaitable[Outcome[Value]]], *, is_last: bool = True
     ) -> None:
-        """Change all nodes at once. `step` gets a node's plan, or the outcome of its previous step."""
+        """Change all nodes at once. `step` gets a node's plan, or the outcome of its previous step.
+
+        Unless it `is_last`, the nodes on which it has worked stay in the batch, for another step.
+        """
         await self._run_step(lambda node: step(node, self.outcomes[node.name]), is_last)
 
     def record(self, outcome: Outcome[Value], *, is_last: bool = True) -> None:
         """Store the outcome of a step. Only a node on which the step has worked takes the next one."""
-        has_ended = is_last or outcome.status not in (Status.OK, Status.PLANNED, Status.CHANGED)
+        has_worked = outcome.status in (Status.OK, Status.PLANNED, Status.CHANGED)
+        has_ended = is_last or not has_worked
         if has_ended:
             del self._remaining[outcome.node]
         self._store(outcome, has_ended)
 
     async def _run_step(self, step: Callable[[NodeHandle], Awaitable[Outcome[Value]]], is_last: bool) -> None:
+        """Run a step on all remaining nodes at once, and record each outcome as soon as it is known."""
+
         async def run_node(node: NodeHandle) -> None:
             try:
                 outcome = await step(node)
             except GridtuiError as error:
                 earlier = self.outcomes.get(node.name)
-                outcome = Outcome.from_error(node.name, error, earlier.value if earlier else None)
+                earlier_value = earlier.value if earlier else None
+                outcome = Outcome.from_error(node.name, error, earlier_value)
             self.record(outcome, is_last=is_last)
             node.end_turn()
 
@@ -293,7 +309,8 @@ class NodeBatch(Generic[Value]):
             async with asyncio.TaskGroup() as group:
                 for node in self.nodes:
                     group.create_task(run_node(node))
-        except ExceptionGroup as errors:  # such as the closed pipe of a callback, which the front end knows
+        except ExceptionGroup as errors:
+            # Unwrap the error, so that the front end recognises it. An example is the closed pipe of a callback.
             raise errors.exceptions[0]  # noqa: B904 - it keeps its own cause
 
     async def examine(self) -> Mapping[str, Examination | None]:
@@ -301,13 +318,14 @@ class NodeBatch(Generic[Value]):
         return await self._state.upkeep.examine(list(self._remaining))
 
     async def find_dependents(self, names: Sequence[str]) -> dict[str, set[str]]:
-        """Return those of these nodes that are reached through each of them, as through a gateway."""
+        """For each of these nodes, return the others among them that are reached through it, as a gateway."""
         return await self._state.upkeep.find_dependents([self._state.access.nodes[name] for name in names])
 
     async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str]) -> PlaybookResult:
-        """Run a playbook on some nodes together, with the run's sudo password. Raises LockedError while another one runs.
+        """Run a playbook on some nodes together, with the run's sudo password.
 
-        It does not show what the nodes will lose: the operation's own plan must say that.
+        It does not show what the nodes will lose: the operation's own plan must say that. Raises LockedError while
+        another playbook runs.
         """
 
         async def accept(_: Sequence[PlaybookLoss]) -> bool:
@@ -319,6 +337,7 @@ class NodeBatch(Generic[Value]):
 async def _run_playbook(
     state: RunState, plan: PlaybookPlan, names: Sequence[str], confirm_losses: ConfirmLosses
 ) -> PlaybookResult:
+    """Run a playbook as a part of an operation's run, and report its notices as steps."""
     from ..playbooks import PlaybookNotice
 
     def on_progress(event: object) -> None:

@@ -26,12 +26,18 @@ class LineKind(Enum):
 
 
 class PlanLine(NamedTuple):
+    """One line of the plan that the user reads before confirming a change."""
+
     kind: LineKind
     text: str
 
 
 class Operation(Generic[Value]):
-    """One that only reads has `inspect`. One that changes nodes also has `apply`. Use an instance for one run."""
+    """The base class of everything that the executor runs on many nodes. Use each instance for only one run.
+
+    An operation that only reads overrides `inspect`. One that changes nodes also overrides `apply`. The outcome of
+    `inspect` is then called the node's plan, and a node is due if its plan has work.
+    """
 
     name: ClassVar[str]
     """Its kind in the audit log, usually the name of its command."""
@@ -40,13 +46,16 @@ class Operation(Generic[Value]):
     needs_root = False
     """Whether its scripts may run as root."""
     batches: Sequence[str] = ()
-    """Sizes such as `1` and `25%`; the last one repeats. A failure then stops the later batches. Empty: all at once."""
+    """The sizes of the batches in which the nodes are changed, such as `1` and `25%`. The last size repeats.
+
+    A failure stops the later batches. Without sizes, all nodes are changed at once.
+    """
     is_interruptible = False
     """Whether the first stop request cancels `apply`. Otherwise the running nodes finish, until a second request."""
     is_witnessed = True
     """Whether some of the changed nodes store the audit log's new head."""
     halt_message = "stopped after {node}"
-    """For the nodes that are skipped because of a failure."""
+    """The message of the nodes that are skipped because `{node}` has failed."""
 
     # What happens on a node
 
@@ -97,11 +106,16 @@ class Operation(Generic[Value]):
         return outcome.status
 
     def describe_plans(self, plans: Sequence[Outcome[Value]], fold: Fold) -> list[PlanLine]:
-        """Return what the user reads before the question. Nodes with the same plan share their lines."""
+        """Return what the user reads before the question. Nodes with the same plan share their lines.
+
+        `fold` shortens a list of names, as in `web[1-3]`.
+        """
         groups: dict[tuple[str, tuple[PlanLine, ...]], list[str]] = {}
         for plan in plans:
             details = tuple(self.list_details(plan))
-            groups.setdefault((self.describe(plan), details), []).append(plan.node)
+            headline = self.describe(plan)
+            groups.setdefault((headline, details), []).append(plan.node)
+
         lines = []
         for (headline, details), names in groups.items():
             lines.append(PlanLine(LineKind.NODES, f"{fold(names)}: {headline}"))

@@ -13,6 +13,8 @@ Value = TypeVar("Value")
 
 
 class Status(StrEnum):
+    """Where an operation stands on one node."""
+
     OK = "ok"
     """The node has answered, or needs no change."""
     PLANNED = "planned"
@@ -40,7 +42,7 @@ class SkipError(GridtuiError):
 
 
 def choose_status(cause: Cause) -> Status:
-    """Return the status of a failure."""
+    """Return the status for a failure with this cause: UNREACHABLE or FAILED."""
     return Status.UNREACHABLE if cause.is_connection else Status.FAILED
 
 
@@ -64,6 +66,7 @@ class Outcome(Generic[Value]):
 
     @property
     def ok(self) -> bool:
+        """Whether nothing has gone wrong, and nothing was left undone."""
         return self.cause is None
 
     @property
@@ -71,5 +74,6 @@ class Outcome(Generic[Value]):
         return self.status in (Status.FAILED, Status.UNREACHABLE)
 
     def require_value(self) -> Value:
+        """Return the value of an outcome that is known to have one."""
         assert self.value is not None, f"{self.node} has no value: {self.message}"
         return self.value

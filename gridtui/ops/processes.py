@@ -1,4 +1,7 @@
-"""Send a signal to a process. `exec/signals.py` has the script, which never hits a process that has reused the PID."""
+"""Send a signal to a process.
+
+`exec/signals.py` has the script, which never hits another process that has reused the PID.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _CAUSES = {SignalStatus.GONE: Cause.NOT_APPLICABLE, SignalStatus.DENIED: Cause.P
 
 
 class SignalProcess(Operation[SignalResult]):
-    """Raises UsageError for an unsupported signal, or a process that is protected."""
+    """Sends a signal to one process. Raises UsageError for an unsupported signal, or a protected process."""
 
     name = "signal"
     changes = True

@@ -1,4 +1,7 @@
-"""The dedicated SSH key of the services, which have no agent, and the record of the logins that accept it. All functions block."""
+"""The SSH key of gridtui's services (`cron` and `watch`), and the record of the logins that accept it.
+
+The services need a key of their own, because they have no SSH agent. All functions block.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,7 @@ from ..model import Node
 from ..settings import get_service_key
 
 SCRIPT = Path(__file__).with_suffix(".sh")
+"""Adds the key to a login on a node, or removes it."""
 
 
 def read_public_key() -> str:
@@ -25,6 +29,7 @@ def read_public_key() -> str:
 
 
 def read_record() -> Any:
+    """Return the JSON document that lists the inventories and logins with the key. Without a key, it lists none."""
     path = get_service_key()
     record = store.read_json(path.with_suffix(".json")) if path.exists() else None
     return record or {"schema": 1, "inventories": [], "logins": []}

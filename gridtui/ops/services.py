@@ -31,7 +31,10 @@ INVERSE = {"start": "stop", "restart": "stop", "stop": "start", "enable": "disab
 
 @dataclass(frozen=True, slots=True)
 class ServiceResult:
-    """The outcome on one node. The states were observed directly before and after the change, or are None."""
+    """The result of a change on one node.
+
+    `before` and `after` are the states directly before and after the change, or None if they could not be read.
+    """
 
     before: Service | None = None
     after: Service | None = None
@@ -51,15 +54,16 @@ class ServiceChange:
     results: dict[str, ServiceResult] = field(default_factory=dict)
 
     def revertible(self) -> dict[str, Service]:
-        """The nodes on which the inverse verb restores the earlier state, each with the unit after the change."""
-        return {
-            node: result.after
-            for node, result in self.results.items()
-            if result.before and result.after and _can_revert(self.verb, result.before, result.after)
-        }
+        """Return the nodes on which the inverse verb restores the earlier state, each with its changed unit."""
+        units = {}
+        for node, result in self.results.items():
+            if result.before and result.after and _can_revert(self.verb, result.before, result.after):
+                units[node] = result.after
+        return units
 
 
 def _can_revert(verb: str, before: Service, after: Service) -> bool:
+    """Return whether `verb` has changed the unit, in a way that its inverse undoes."""
     if verb in ("enable", "disable"):
         return {before.boot, after.boot} == {"enabled", "disabled"}
     if verb == "stop":
@@ -67,12 +71,16 @@ def _can_revert(verb: str, before: Service, after: Service) -> bool:
     return verb in INVERSE and after.running and not before.running
 
 
-def _command(*arguments: str) -> str:
+def _build_command(*arguments: str) -> str:
+    """Return the command that runs the services' script with these arguments."""
     return f"exec {portable(services.SCRIPT, *arguments)}"
 
 
 class Services:
-    """The units of a started fleet. Reading needs no privileges and raises SshError or ProbeError."""
+    """Reads and changes the units and containers of a started fleet.
+
+    Reading needs no privileges, and raises SshError or ProbeError.
+    """
 
     def __init__(
         self, access: NodeAccess, connect: Callable[[str], Awaitable[Connection]], executor: OperationExecutor
@@ -84,7 +92,7 @@ class Services:
         self.hidden: set[str] = set()
         """The nodes whose last list lacked root's containers."""
         self._needs_password: set[str] = set()
-        """Nodes log each refused `sudo -n`, so it is not repeated."""
+        """The nodes on which `sudo -n` has failed. It is not repeated there, because nodes log each refusal."""
         self._sudo: SudoSession | None = None
 
     async def units(self, node: str) -> tuple[Service, ...]:
@@ -92,17 +100,18 @@ class Services:
         return await asyncio.to_thread(services.parse_list, await self._read(node, "list"))
 
     async def list_with_containers(self, node: str) -> tuple[tuple[Service, ...], str]:
-        """Return a node's units and containers, and why some of them cannot be listed."""
+        """Return a node's containers and units, and why some of them cannot be listed."""
         listed = await self._list_containers(node)
-        services = tuple(containers.describe_containers(listed).values())
+        node_containers = tuple(containers.describe_containers(listed).values())
         errors = list(listed.faults if listed.is_partial else listed.errors)
+        units: tuple[Service, ...] = ()
         try:
-            services += await self.units(node)
+            units = await self.units(node)
         except ProbeError as error:
-            if not services:
+            if not node_containers:
                 raise
             errors.append(error.message)
-        return services, "; ".join(errors)
+        return node_containers + units, "; ".join(errors)
 
     async def show(self, node: str, unit: str) -> Service:
         """Return the details of one unit or container. Raises UsageError for an invalid name."""
@@ -117,24 +126,36 @@ class Services:
         return services.parse_show(await self._read(node, "show", unit_name(unit)))
 
     async def _list_containers(self, node: str) -> Containers:
-        """Never asks for the sudo password, but uses it while the dashboard remembers it."""
+        """List a node's containers, with those of root if sudo allows that, and update `hidden`.
+
+        This never asks for the sudo password, but uses it while the dashboard remembers it.
+        """
         access = self._access
         may_sudo = self._access.settings.posture.sudo
-        listed = await queries.list_containers(await self._connect(node), may_sudo and node not in self._needs_password)
-        if not (may_sudo and access.ask_sudo and access.ask_sudo.is_known):
+        connection = await self._connect(node)
+        try_without_password = may_sudo and node not in self._needs_password
+        listed = await queries.list_containers(connection, try_without_password)
+
+        may_use_password = may_sudo and access.ask_sudo and access.ask_sudo.is_known
+        if not may_use_password:
             self._sudo = None
         elif listed.is_partial:
             self._sudo = self._sudo or SudoSession(access.ask_sudo)  # it remembers which nodes refuse the password
             self._needs_password.add(node)
             run_script = partial(access.create_runner(self._sudo).run, access.nodes[node])
             listed = await containers.add_root_containers(listed, run_script)
-        (self.hidden.add if listed.is_partial else self.hidden.discard)(node)
+
+        if listed.is_partial:
+            self.hidden.add(node)
+        else:
+            self.hidden.discard(node)
         self._needs_password |= self.hidden
         return listed
 
     async def _read(self, node: str, *arguments: str) -> bytes:
         connection = await self._connect(node)
-        return (await connection.run(_command(*arguments), timeout=READ_TIMEOUT, limit=services.LIMIT)).stdout
+        done = await connection.run(_build_command(*arguments), timeout=READ_TIMEOUT, limit=services.LIMIT)
+        return done.stdout
 
     def changes(self, unit: str) -> Sequence[ServiceChange]:
         """The changes that this process has made to a unit, oldest first."""
@@ -159,18 +180,19 @@ class Services:
         else:
             operation = ChangeUnit(verb, targets)
         change = ServiceChange(verb, frozenset(targets))
+        names = [node for node in targets if node in self._access.nodes]
 
         def report(node: str, result: ServiceResult) -> None:
             change.results[node] = result
             on_result(node, result)
 
         async def begin(plans: object) -> bool:
+            """Remember the change once the executor has admitted it, and always confirm it."""
             self._changes.setdefault(unit_name(unit), []).append(change)
             for node in targets.keys() - set(names):
                 report(node, ServiceResult(error="no longer in the inventory"))
             return True
 
-        names = [node for node in targets if node in self._access.nodes]
         await self._executor.run(
             operation,
             names,
@@ -182,7 +204,10 @@ class Services:
 
 
 class ChangeUnit(Operation[ServiceResult]):
-    """Runs `systemctl VERB`. `targets` has the unit as each node has just shown it. Raises UsageError for an unknown verb."""
+    """Runs `systemctl VERB` for one unit. Raises UsageError for an unknown verb.
+
+    `targets` has the unit as each node has just shown it.
+    """
 
     name = "service"
     changes = True
@@ -198,17 +223,22 @@ class ChangeUnit(Operation[ServiceResult]):
         return _add_sudo(f"systemctl {self._verb} {unit.name}", unit)
 
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
+        """Run the verb on one node. The script prints the unit's state before and after it."""
         known = self._targets[node.name]
-        command = _command(self._verb, unit_name(known.name))
+        command = _build_command(self._verb, unit_name(known.name))
         done = await node.execute(Task(command, sudo=known.needs_sudo, timeout=CHANGE_TIMEOUT))
         try:
             before, after, error = services.parse_change(done.stdout)
         except ProbeError as problem:
             error = done.error or str(problem)
+            # The script prints the line `@` just before the change.
             has_started = done.left or b"\n@\n" in done.stdout
-            return _build_outcome(done, ServiceResult(), f"result unknown: {error}" if has_started else error)
+            if has_started:
+                error = f"result unknown: {error}"
+            return _build_outcome(done, ServiceResult(), error)
+
         error = error or _explain_surprise(self._verb, after)
-        # It was read as root, so it does not describe the login.
+        # The new state was read as root. Keep the two fields that describe our own login.
         after = replace(after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
         return _build_outcome(done, ServiceResult(before, after), error)
 
@@ -260,6 +290,7 @@ def _add_sudo(command: str, service: Service) -> str:
 
 
 def _build_outcome(done: ExecResult, states: ServiceResult, error: str) -> Outcome[ServiceResult]:
+    """Return the outcome of a change. It has worked if `error` is empty."""
     if not error:
         return Outcome(done.node, Status.CHANGED, value=states)
     cause = done.cause or Cause.FAILED
@@ -267,10 +298,16 @@ def _build_outcome(done: ExecResult, states: ServiceResult, error: str) -> Outco
 
 
 def _explain_surprise(verb: str, after: Service) -> str:
-    """systemctl also reports success for a service that crashes at once, and for a unit that cannot be enabled."""
-    if verb in ("start", "restart", "reload") and (after.state == "failed" or after.detail.startswith("auto-restart")):
-        return f"the {'container' if after.engine else 'unit'} exited after the {verb} ({after.detail})"
-    if verb in ("start", "restart") and after.engine and not after.running:
+    """Return an error if the state after a change is not what `verb` should have caused, or "".
+
+    systemctl also reports success for a service that crashes at once, and for a unit that cannot be enabled.
+    """
+    is_container = bool(after.engine)
+    has_crashed = after.state == "failed" or after.detail.startswith("auto-restart")
+    if verb in ("start", "restart", "reload") and has_crashed:
+        noun = "container" if is_container else "unit"
+        return f"the {noun} exited after the {verb} ({after.detail})"
+    if verb in ("start", "restart") and is_container and not after.running:
         return f"the container exited after the {verb}"
     if verb == "stop" and after.running:
         return "the unit was started again"
