@@ -11,38 +11,44 @@ from ...settings import ENTRY_POINT_GROUP
 from .protocol import Engine, NodeCapabilities, NodeSource
 
 BUILT_IN = (SSH_ENGINE, "slurm", "htcondor", "kubernetes")
-"""These also work in a checkout that is not installed."""
+"""The names of gridtui's own engines. They also work in a checkout that is not installed."""
 
 __all__ = ["ENTRY_POINT_GROUP", "Engine", "NodeCapabilities", "NodeSource", "create_engine"]
 
 
 def find_plugins() -> dict[str, EntryPoint]:
     """Return the engines of other packages. They replace built-in engines of the same name, except `ssh`."""
-    points = entry_points(group=ENTRY_POINT_GROUP)
-    return {
-        point.name: point
-        for point in points
-        if point.name != SSH_ENGINE and not point.value.startswith(f"{__name__}.{point.name}:")
-    }
+    plugins = {}
+    for point in entry_points(group=ENTRY_POINT_GROUP):
+        # gridtui registers its own engines as entry points too.
+        if point.name != SSH_ENGINE and not point.value.startswith(f"{__name__}.{point.name}:"):
+            plugins[point.name] = point
+    return plugins
+
+
+def _build_entry_point(name: str) -> EntryPoint:
+    """Return the entry point of a built-in engine, such as `gridtui.jobs.engines.slurm:SlurmEngine`."""
+    class_name = name.title() + "Engine"
+    return EntryPoint(name, f"{__name__}.{name}:{class_name}", ENTRY_POINT_GROUP)
 
 
 def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
     """Create an engine that reports the attempts of `queue` (empty for read-only use). Raises UsageError."""
-    points = {
-        built_in: EntryPoint(built_in, f"{__name__}.{built_in}:{built_in.title()}Engine", ENTRY_POINT_GROUP)
-        for built_in in BUILT_IN
-    }
+    points = {built_in: _build_entry_point(built_in) for built_in in BUILT_IN}
     if name != SSH_ENGINE:
         points |= find_plugins()
     if name not in points:
+        known_names = ", ".join(sorted(points))
         raise UsageError(
             f"unknown job engine {name!r}",
-            hint=f"set --engine, gridtui_engine or jobs.engine to one of {', '.join(sorted(points))}",
+            hint=f"set --engine, gridtui_engine or jobs.engine to one of {known_names}",
         )
+
     try:
-        engine: Engine = points[name].load()(
-            nodes if hasattr(nodes, "hold_connections") else EngineAdapter(nodes), queue
-        )
+        engine_class = points[name].load()
+        # A source that was written for an earlier release has other names for its members.
+        source = nodes if hasattr(nodes, "hold_connections") else EngineAdapter(nodes)
+        engine: Engine = engine_class(source, queue)
     except UsageError:
         raise
     except Exception as error:  # third-party code may raise anything

@@ -1,4 +1,9 @@
-"""The `ssh` engine's channels to nodes, and the choice of login for each attempt."""
+"""The `ssh` engine's channels to nodes, and the choice of login for each attempt.
+
+An *attempt* is one run of a job. The *runner* is the shell program that runs attempts on a node. Its *greeting* is its
+first message, which says what the node offers. A *login* is a `Node` with one particular user, and a node's *job login*
+(`Node.for_jobs`) is the one that gets new jobs.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +38,7 @@ SLOW_PROBE = 5.0
 _LOG_MARK = "gridtui-log"
 """Separates a log from what the login shell's start-up files print."""
 _READ_LOG = f'echo {_LOG_MARK}; tail -c "$2" "{HOME}/spool/$1/out" 2>/dev/null | head -c "$3"'
+"""A script with the arguments KEY, START (as `tail -c` takes it) and LIMIT."""
 
 
 async def connect(pool: Pool, node: Node) -> Connection:
@@ -45,34 +51,47 @@ async def connect(pool: Pool, node: Node) -> Connection:
 
 
 async def sees_directory(pool: Pool, node: Node, directory: str) -> bool:
-    """Whether the node can write to a local directory under the same path. Only a new file proves that it is no copy. Raises SshError."""
-    token = Path(directory, f".gridtui-{secrets.token_hex(8)}")
+    """Whether the node can write to a directory of this machine, under the same path. Raises SshError.
+
+    The node may only have a copy of the directory. So this creates a new file, and lets the node look for it.
+    """
+    token = Path(directory, ".gridtui-" + secrets.token_hex(8))
     try:
         await asyncio.to_thread(token.touch)
     except OSError:
         return False
     try:
+        # The file must exist, and its directory must be writable.
         command = portable('[ -e "$1" ] && [ -w "${1%/*}" ]', str(token))
-        return (await (await connect(pool, node)).run(command, timeout=REPLY_TIMEOUT)).exit_status == 0
+        connection = await connect(pool, node)
+        result = await connection.run(command, timeout=REPLY_TIMEOUT)
+        return result.exit_status == 0
     finally:
         with contextlib.suppress(OSError):
             os.unlink(token)
 
 
 async def read_log(pool: Pool, login: Node, key: AttemptKey, offset: int, limit: int) -> bytes:
-    """Read a log like `RunnerClient.read`, but without the runner, so that nothing is written. Raises SshError."""
+    """Read at most `limit` bytes of an attempt's log, without the runner, so that nothing is written on the node.
+
+    A negative `offset` counts from the end, as in `RunnerClient.read`. Raises SshError.
+    """
+    # For `tail -c`, N means the last N bytes, and +N means from byte N on, where the first is 1.
     start = str(-offset) if offset < 0 else f"+{offset + 1}"
     command = portable(_READ_LOG, str(key), start, str(limit))
     connection = await connect(pool, login)
-    done = await connection.run(command, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES)
-    _, mark, log = done.stdout.partition(f"{_LOG_MARK}\n".encode())
+    result = await connection.run(command, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES)
+    _, mark, log = result.stdout.partition(f"{_LOG_MARK}\n".encode())
     if not mark:
         raise ShellError(f"{login.name}: cannot read the log: unexpected reply")
     return log[:limit]
 
 
 class RunnerChannel:
-    """A shared channel to one node's runner, opened on first use and closed on failure."""
+    """A shared channel to one node's runner, opened on first use and closed on failure.
+
+    The reports that the runner sends by itself are put into `reports`.
+    """
 
     def __init__(
         self,
@@ -85,16 +104,16 @@ class RunnerChannel:
         self._controller = controller
         self._node = node
         self._queue = queue
-        self._pool = pool
+        self._open_pool = pool
         self._reports = reports
         self._runner: RunnerClient | None = None
         self._lock = asyncio.Lock()
         self._listener: asyncio.Task[None] | None = None
         self._slow_probe: asyncio.TimerHandle | None = None
         self.offered = sandbox.SandboxCapabilities()
-        """Empty before the node's greeting."""
+        """The sandboxes that work on the node. It is empty before the greeting."""
         self.requests = 0
-        """Requests in progress."""
+        """The number of requests in progress."""
         self.error = ""
         """Why the last connection to the runner failed, if it did."""
         self.is_probing = False
@@ -102,12 +121,15 @@ class RunnerChannel:
 
     @property
     def greeting(self) -> Greeting | None:
-        """None while the channel is closed."""
+        """The runner's greeting, or None while the channel is closed."""
         return self._runner.greeting if self._runner and self._runner.is_open else None
 
     @asynccontextmanager
     async def runner(self) -> AsyncIterator[RunnerClient]:
-        """Yield the runner, connecting if necessary. Raises SshError. An SshError inside the block closes the channel."""
+        """Yield the runner, connecting if necessary. Raises SshError.
+
+        An SshError inside the block closes the channel.
+        """
         try:
             runner = await self._open()
         except SshError as error:
@@ -126,12 +148,15 @@ class RunnerChannel:
             self.requests -= 1
 
     async def _open(self) -> RunnerClient:
+        """Return the open runner, or start a new one and listen to its reports."""
         async with self._lock:
             if self._runner is not None and self._runner.is_open:
                 return self._runner
             if self._runner is not None:
                 await self._disconnect(self._runner)
-            connection = await connect(await self._pool(), self._node)
+
+            pool = await self._open_pool()
+            connection = await connect(pool, self._node)
             try:
                 runner = await RunnerClient.open(
                     connection, self._node.name, queue=self._queue, on_probe=self._on_probe, controller=self._controller
@@ -139,11 +164,14 @@ class RunnerChannel:
             finally:
                 if self._slow_probe:
                     self._slow_probe.cancel()
-            self._runner, self.offered = runner, sandbox.parse_capabilities(runner.greeting.levels)
+
+            self.offered = sandbox.parse_capabilities(runner.greeting.levels)
+            self._runner = runner
             self._listener = asyncio.create_task(self._listen(runner))
             return runner
 
     def _on_probe(self) -> None:
+        """The node has begun to test its sandboxes. If that takes long, name it as the reason for waiting."""
         self._slow_probe = asyncio.get_running_loop().call_later(SLOW_PROBE, self._on_slow_probe)
 
     def _on_slow_probe(self) -> None:
@@ -156,6 +184,7 @@ class RunnerChannel:
                 self._reports.put_nowait(report)
 
     async def _disconnect(self, runner: RunnerClient) -> None:
+        """Close `runner`. If it is still the channel's current one, also stop listening to it."""
         if self._runner is runner:
             self._runner = None
             listener = self._listener
@@ -174,17 +203,24 @@ class RunnerChannel:
 _LOGINS_FILE = "job-logins.json"
 _MAX_LOGINS = 3
 """Logins per node, the current one included."""
+# These print the keys of attempts: spool/ has the started ones, backlog/ those that wait, and kept/ the ended ones
+# whose files remain. In the backlog, a name has further fields, which commas separate from the key.
 _LIST_SPOOL = portable(f'ls "{HOME}/spool" "{HOME}"/backlog/* 2>/dev/null | tr , " "')
 _LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" "{HOME}"/backlog/* 2>/dev/null | tr , " "')
 
 
 class JobLogins:
-    """Finds the login that has an attempt. Attempts live in a login's home, and the inventory may name another login by now."""
+    """Finds the login that has an attempt.
+
+    Attempts live in a login's home, and the inventory may name another login by now. So a file in the state directory,
+    the *history*, records which users have run jobs on each node.
+    """
 
     def __init__(self, pool: Callable[[], Awaitable[Pool]], settings: SshSettings) -> None:
-        self._pool = pool
+        self._open_pool = pool
         self._settings = settings
         self._listings: dict[tuple[str, str | None], frozenset[bytes]] = {}
+        """The keys of the attempts that were found, by node and user."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.started: dict[AttemptKey, str | None] = {}
         """The user of each attempt that this engine started."""
@@ -195,18 +231,23 @@ class JobLogins:
         return _read_history()
 
     def remember(self, nodes: Iterable[Node]) -> None:
-        """Store the current job logins."""
+        """Add the current job logins of these nodes to the history."""
         changed = {}
-        for node in map(Node.for_jobs, nodes):
-            if not node.local and "user" not in node.encrypted:
-                before = self._history.get(_history_key(node), [])
-                users = list(dict.fromkeys([self._resolve_user(node), *before]))[:_MAX_LOGINS]
-                if users != before:
-                    changed[_history_key(node)] = users
+        for node in nodes:
+            login = node.for_jobs()
+            if login.local or "user" in login.encrypted:
+                continue
+            old_users = self._history.get(_history_key(login), [])
+            users = _drop_duplicates([self._resolve_user(login), *old_users])[:_MAX_LOGINS]
+            if users != old_users:
+                changed[_history_key(login)] = users
         self._store(changed)
 
     def _resolve_user(self, login: Node) -> str:
-        """ssh_config may name another user later. Returns "" if a condition may decide."""
+        """Return the name of the user that a login uses now, because ssh_config may name another one later.
+
+        Returns "" if that is not certain, for example because a `Match` condition may decide.
+        """
         if login.user:
             return login.user
         with contextlib.suppress(ResolveError):
@@ -219,54 +260,65 @@ class JobLogins:
         return ""
 
     def remember_other(self, login: Node) -> None:
-        """Store a login that a job has asked for. These have a history of their own."""
-        key = f"{_history_key(login)} --user"
+        """Add a login to the history that a job has asked for with `--user`."""
+        key = _other_history_key(login)
         if login.user and login.user not in self._history.get(key, ()):
-            self._store({key: list(dict.fromkeys([*_read_history().get(key, ()), login.user]))})
+            stored_users = _read_history().get(key, ())
+            self._store({key: _drop_duplicates([*stored_users, login.user])})
 
     def _store(self, changed: dict[str, list[str]]) -> None:
-        """Read the file again, because the dispatchers of other inventories write it too."""
-        if changed:
-            self._history.update(changed)
-            with contextlib.suppress(StateError):  # the queue reports an unwritable state directory
-                document = {"schema": 1, "nodes": _read_history() | changed}
-                store.write_json(store.ensure_state_dir() / _LOGINS_FILE, document)
+        """Write changed entries of the history to its file."""
+        if not changed:
+            return
+        self._history.update(changed)
+        with contextlib.suppress(StateError):  # the queue reports an unwritable state directory
+            # Read the file again, because the dispatchers of other inventories write it too.
+            document = {"schema": 1, "nodes": _read_history() | changed}
+            store.write_json(store.ensure_state_dir() / _LOGINS_FILE, document)
 
     async def find(self, node: Node, key: AttemptKey) -> Node:
-        """The node with the login that has the attempt; with the job login if none has it. Raises SshError while that is unknown."""
-        current = node.for_jobs()
+        """Return the login that has the attempt, or the job login if none has it.
+
+        Raises SshError if a login that might have it does not answer.
+        """
+        job_login = node.for_jobs()
         if key in self.started:
-            return replace(current, user=self.started[key])
+            return replace(job_login, user=self.started[key])
         if node.local:
-            return current
-        logins = {self._resolve_user(login): login for login in (current, node)}
-        for user in (
-            *self._history.get(_history_key(node), ()),
-            *self._history.get(f"{_history_key(node)} --user", ()),
-        ):
-            if user or (current.user and node.user):  # otherwise one of these is already left to ssh_config
-                logins.setdefault(user, replace(node, user=user or None))
-        if len(logins) > 1:
+            return job_login
+
+        candidates = self._list_candidates(node, job_login)
+        if len(candidates) > 1:
             async with self._locks[node.name]:
-                for login in logins.values():
-                    if str(key).encode() in await self._list(login):
+                for login in candidates:
+                    if str(key).encode() in await self._list_attempts(login):
                         return login
-        return current
+        return job_login
+
+    def _list_candidates(self, node: Node, job_login: Node) -> list[Node]:
+        """Return a login for each user that may have attempts on the node. The current ones come first."""
+        logins_by_user = {self._resolve_user(login): login for login in (job_login, node)}
+        earlier_users = self._history.get(_history_key(node), [])
+        requested_users = self._history.get(_other_history_key(node), [])
+
+        # An empty name leaves the user to ssh_config. One of the current logins may already do that.
+        has_default_login = not job_login.user or not node.user
+        for user in earlier_users + requested_users:
+            if user or not has_default_login:
+                logins_by_user.setdefault(user, replace(node, user=user or None))
+        return list(logins_by_user.values())
 
     async def has_attempts(self, login: Node, queue: str) -> bool:
         """Whether a login has attempts of the queue, apart from those that only keep files. Raises SshError."""
-        done = await (await connect(await self._pool(), login)).run(
-            _LIST_SPOOL, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES
-        )
-        return any(key.startswith(f"{queue}.".encode()) for key in done.stdout.split())
+        keys = await self._run_listing(login, _LIST_SPOOL)
+        prefix = f"{queue}.".encode()
+        return any(key.startswith(prefix) for key in keys)
 
-    async def _list(self, login: Node) -> frozenset[bytes]:
-        """The attempts of a login; none where the account is closed."""
+    async def _list_attempts(self, login: Node) -> frozenset[bytes]:
+        """Return the keys of a login's attempts, or none if the account is closed. Each login is asked once."""
         if (login.name, login.user) not in self._listings:
             try:
-                done = await (await connect(await self._pool(), login)).run(
-                    _LIST_ATTEMPTS, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES
-                )
+                keys = await self._run_listing(login, _LIST_ATTEMPTS)
             except LoginError as error:
                 if error.retry or isinstance(error, HostKeyError):
                     raise
@@ -275,18 +327,42 @@ class JobLogins:
                 if error.evidence.exit_status is None:  # a timeout, not a shell such as nologin
                     raise
                 return frozenset()
-            self._listings[login.name, login.user] = frozenset(done.stdout.split())
+            self._listings[login.name, login.user] = frozenset(keys)
         return self._listings[login.name, login.user]
+
+    async def _run_listing(self, login: Node, command: str) -> list[bytes]:
+        """Run a command as this login, and return the words that it prints."""
+        pool = await self._open_pool()
+        connection = await connect(pool, login)
+        result = await connection.run(command, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES)
+        return result.stdout.split()
 
 
 def _read_history() -> dict[str, list[str]]:
+    """Return the stored users of each node, or nothing if the file is missing or damaged."""
+    history = {}
     try:
-        nodes = store.read_json(store.ensure_state_dir() / _LOGINS_FILE)["nodes"]
-        return {name: [user for user in users if isinstance(user, str)] for name, users in nodes.items()}
+        document = store.read_json(store.ensure_state_dir() / _LOGINS_FILE)
+        for key, users in document["nodes"].items():
+            history[key] = [user for user in users if isinstance(user, str)]
     except (StateError, TypeError, KeyError, AttributeError):
         return {}
+    return history
 
 
 def _history_key(node: Node) -> str:
-    """Inventories share the file, and may use one name for different machines."""
-    return f"{node.name} {node.public('address')}"
+    """Return the key of a node's job logins in the history.
+
+    It includes the address, because inventories share the file and may use one name for different machines.
+    """
+    address = node.public("address")
+    return f"{node.name} {address}"
+
+
+def _other_history_key(node: Node) -> str:
+    """Return the key of the logins that jobs have asked for with `--user`. They are kept apart from the job logins."""
+    return _history_key(node) + " --user"
+
+
+def _drop_duplicates(users: list[str]) -> list[str]:
+    return list(dict.fromkeys(users))

@@ -1,6 +1,7 @@
 """Contain the errors of third-party engines, so that a failure on one node does not affect the others.
 
 An unexpected exception becomes an EngineError or an empty result, and is reported once per node and method.
+`protocol.py` explains the methods of an engine.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ WarningCallback = Callable[[str | None, str], None]
 
 
 class GuardedEngine:
-    """Wraps an engine so that it raises only SshError, EngineError and OutputError, and supplies defaults for optional members."""
+    """Wraps an engine, so that it raises only SshError, EngineError and OutputError.
+
+    It also supplies a default for each optional member that the engine lacks.
+    """
 
     def __init__(self, engine: Engine, on_warning: WarningCallback, name: str = "") -> None:
         """`name` is the registered name, which may differ from the engine's own."""
@@ -34,10 +38,11 @@ class GuardedEngine:
         self._engine = cast("Engine", EngineAdapter(engine))
         self._on_warning = on_warning
         self.unguarded = engine
-        """For what the protocol does not cover."""
+        """The engine itself, for what the protocol does not cover."""
         self.surveys = 0
-        """Queries in progress that need the capabilities of idle nodes."""
+        """The number of queries in progress that need the capabilities of idle nodes."""
         self._reported: set[tuple[str, str]] = set()
+        """The pairs of node and method that have had a warning."""
 
     @property
     def self_placing(self) -> bool:
@@ -49,7 +54,8 @@ class GuardedEngine:
         return {}
 
     async def start(self, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        with self._translate_errors("start", *{request.node for request in requests}):
+        nodes = {request.node for request in requests}
+        with self._translate_errors("start", *nodes):
             return await self._engine.start(requests)
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
@@ -57,6 +63,7 @@ class GuardedEngine:
             return await self._engine.poll(node, keys)
 
     async def has_attempts(self, node: str) -> bool:
+        """Whether the node has attempts of this queue. True if the engine cannot tell."""
         has_attempts = getattr(self._engine, "has_attempts", None)
         if has_attempts is None:
             return True
@@ -88,7 +95,7 @@ class GuardedEngine:
         return ""
 
     def is_probing(self, node: str) -> bool:
-        """Whether `last_error` will pass by itself; see `SshEngine.is_probing`."""
+        """Whether `last_error` only says that the node is still testing its sandboxes, which ends by itself."""
         is_probing = getattr(self._engine, "is_probing", None)
         return is_probing is not None and bool(is_probing(node))
 
@@ -102,15 +109,18 @@ class GuardedEngine:
 
     @property
     def ignores_nodes(self) -> bool:
-        """Whether one call covers all nodes. Self-placing engines for the released protocol may need one per node."""
+        """Whether one call to the engine covers attempts on all nodes.
+
+        A self-placing engine without `list_nodes` may be written for an earlier release, and need a call per node.
+        """
         return self.self_placing and hasattr(self._engine, "list_nodes")
 
     def address(self, node: str) -> str:
-        """Return the node by which to group keys for one call."""
+        """Return the argument `node` for a call about attempts on this node: "" if one call covers all nodes."""
         return "" if self.ignores_nodes else node
 
     async def validate(self, request: StartRequest) -> UsageError | None:
-        """Return why the job can never run, if the engine knows."""
+        """Return why the job can never run, or None if the engine knows no reason."""
         validate = getattr(self._engine, "validate", None)
         if validate is not None:
             with self._translate_errors("validate"):
@@ -135,6 +145,7 @@ class GuardedEngine:
                 await drain(node, drained, reason)
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
+        """Yield the engine's unsolicited reports. After an error, wait and ask the engine for them again."""
         while True:
             with suppress(SshError, EngineError), self._translate_errors("changes"):
                 async for report in self._engine.changes():
@@ -147,8 +158,10 @@ class GuardedEngine:
             await self._engine.terminate(node, keys, grace=grace)
 
     async def interrupt(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        """Interrupt attempts as Ctrl-C does. If the engine cannot do that, terminate them."""
         with self._translate_errors("terminate", node):
-            await getattr(self._engine, "interrupt", self._engine.terminate)(node, keys, grace=grace)
+            interrupt = getattr(self._engine, "interrupt", self._engine.terminate)
+            await interrupt(node, keys, grace=grace)
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         with self._translate_errors("freeze", node):
@@ -179,8 +192,10 @@ class GuardedEngine:
             return unfetched_files
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        """Stop reporting attempts, but keep their files. If the engine cannot do that, remove them."""
         with self._translate_errors("keep", node):
-            await getattr(self._engine, "keep", self._engine.remove)(node, keys)
+            keep = getattr(self._engine, "keep", self._engine.remove)
+            await keep(node, keys)
 
     async def reserve(self, node: str, reservation: Reservation) -> None:
         reserve = getattr(self._engine, "reserve", None)
@@ -198,16 +213,27 @@ class GuardedEngine:
 
     @contextmanager
     def _translate_errors(self, method: str, *nodes: str) -> Iterator[None]:
+        """Turn an unexpected exception of the engine's `method` into an EngineError, and warn about these nodes."""
         try:
             yield
         except (SshError, EngineError, OutputError):
             raise
         except Exception as error:  # third-party code may raise anything
-            known = isinstance(error, GridtuiError)
-            text = clean(str(error) if known else f"{method}: {type(error).__name__}: {error}", 500)
-            text = f"the engine {self.name} failed: {text}"
+            message = self._describe_error(method, error)
             for node in nodes or ("",):
-                if (node, method) not in self._reported and len(self._reported) < MAX_WARNINGS:
-                    self._reported.add((node, method))
-                    self._on_warning(node or None, text)
-            raise EngineError(text) from error
+                self._warn_once(node, method, message)
+            raise EngineError(message) from error
+
+    def _describe_error(self, method: str, error: Exception) -> str:
+        if isinstance(error, GridtuiError):
+            reason = str(error)
+        else:
+            error_type = type(error).__name__
+            reason = f"{method}: {error_type}: {error}"
+        return f"the engine {self.name} failed: " + clean(reason, 500)
+
+    def _warn_once(self, node: str, method: str, message: str) -> None:
+        """Pass on a warning, unless this node and method have had one. `node` is "" if no single node is affected."""
+        if (node, method) not in self._reported and len(self._reported) < MAX_WARNINGS:
+            self._reported.add((node, method))
+            self._on_warning(node or None, message)

@@ -1,4 +1,8 @@
-"""Run a scheduler's commands on this machine or on a login node, and map its node names to the inventory."""
+"""Run a scheduler's commands on this machine or on a login node, and map its node names to the inventory.
+
+The *login host* is the machine from which jobs are submitted to the scheduler. A node's *job login* is the node with
+the user that runs jobs on it; `Node.for_jobs` returns that.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +26,19 @@ SEARCH_WIDTH = 8
 """Nodes that are tried at once in search of a login node."""
 _MARK = "gridtui-output"
 """Separates a script's output from that of the login shell's start-up files."""
-_CHUNK = 1 << 18
+_MARK_LINE = f"{_MARK}\n".encode()
+_CHUNK_BYTES = 256 << 10
+_MAX_OUTPUT_BYTES = 64 << 20
+_MAX_MESSAGE_BYTES = 64 << 10
+"""How much a transfer keeps of its messages, and of what the start-up files print."""
 
 
 class LoginHost:
     """The machine that submits to one engine. Methods raise SshError or EngineError.
 
-    `names` is the setting `login`. `program` must be installed on this machine for it to be a candidate, and the script `test` must succeed
-    on the chosen one. With `failover`, a login node that stops responding is replaced; use it only if nothing is stored there.
+    `names` is the setting `login`, which lists the candidates. If it is empty, the candidates are this machine, if
+    `program` is installed here, and the inventory's nodes. The script `test` must succeed on the chosen one.
+    With `failover`, a login node that stops responding is replaced. Use that only if nothing is stored there.
     """
 
     def __init__(
@@ -48,52 +57,76 @@ class LoginHost:
         self._search_lock = asyncio.Lock()
 
     async def find(self) -> Node:
-        """Return the first candidate that works. Scripts run as its `for_jobs()`."""
+        """Return the login host: the first candidate that works. Scripts run as its job login."""
         async with self._search_lock:
             if self._chosen is None:
                 self._chosen = await self._search()
             return self._chosen
 
     def _list_candidates(self) -> Sequence[Node]:
-        known = self._nodes.nodes
-        if self._names:  # a name outside the inventory is left to ssh_config
-            return [known.get(name) or _parse_login(name) for name in self._names]
-        tagged = [node for node in known.values() if node.vars.get("gridtui_engine") == self._engine]
-        return [*([LOCALHOST] if shutil.which(self._program) else []), *(tagged or known.values())]
+        """Return the machines that might be the login host, the preferred one first."""
+        inventory = self._nodes.nodes
+        if self._names:
+            # A name outside the inventory is left to ssh_config.
+            return [inventory.get(name) or _parse_login(name) for name in self._names]
+
+        candidates = [node for node in inventory.values() if node.vars.get("gridtui_engine") == self._engine]
+        if not candidates:
+            candidates = list(inventory.values())
+        if shutil.which(self._program):
+            candidates.insert(0, LOCALHOST)
+        return candidates
 
     async def _search(self) -> Node:
-        async def find_problem(node: Node) -> str:
-            async with slots:
-                try:
-                    done = await self.run(self._test, node=node.for_jobs())
-                except SshError as error:
-                    return error.message
-            return f"{node.name}: {last_line(done.stderr) or f'cannot run {self._program}'}" if done.exit_status else ""
-
+        """Test several candidates at once, and return the first in their order that works. Raises EngineError."""
         slots = asyncio.Semaphore(SEARCH_WIDTH)
         candidates = self._list_candidates()
-        tasks = [asyncio.create_task(find_problem(node)) for node in candidates]
+        tests = [asyncio.create_task(self._find_problem(node, slots)) for node in candidates]
         try:
-            for node, task in zip(candidates, tasks, strict=True):
-                if not await task:
+            for node, test in zip(candidates, tests, strict=True):
+                problem = await test
+                if not problem:
                     return node
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            for test in tests:
+                test.cancel()
+            await asyncio.gather(*tests, return_exceptions=True)
+
+        message = f"no login node for {self._engine}"
+        if tests:
+            first_problem = tests[0].result()
+            message += f" ({first_problem})"
         raise EngineError(
-            f"no login node for {self._engine}" + (f" ({tasks[0].result()})" if tasks else ""),
-            hint=f"check the setting jobs.{self._engine}.login, or: gridtui playbook run {self._engine}",
+            message, hint=f"check the setting jobs.{self._engine}.login, or: gridtui playbook run {self._engine}"
         )
 
+    async def _find_problem(self, node: Node, slots: asyncio.Semaphore) -> str:
+        """Run the test on a candidate. Return why it cannot be the login host, or "" if it can."""
+        async with slots:
+            try:
+                result = await self.run(self._test, node=node.for_jobs())
+            except SshError as error:
+                return error.message
+        if not result.exit_status:
+            return ""
+        reason = last_line(result.stderr) or f"cannot run {self._program}"
+        return f"{node.name}: {reason}"
+
     async def connect(self, node: Node | None) -> Connection:
+        """Return the connection to `node`, or to the login host if that is None."""
         async with self._pool_lock:
-            self._pool = pool = self._pool or await self._stack.enter_async_context(self._nodes.hold_connections())
+            if not self._pool:
+                self._pool = await self._stack.enter_async_context(self._nodes.hold_connections())
+            pool = self._pool
+
+        if node is not None:
+            return await pool.connect(node)
         try:
-            return await pool.connect(node or (await self.find()).for_jobs())
+            login_host = await self.find()
+            return await pool.connect(login_host.for_jobs())
         except SshError:
-            if node is None and self._failover:
-                self._chosen = None
+            if self._failover:
+                self._chosen = None  # the next call searches again
             raise
 
     async def run(
@@ -103,17 +136,19 @@ class LoginHost:
         input: bytes = b"",
         node: Node | None = None,
         timeout: float = TIMEOUT,
-        limit: int = 1 << 26,
+        limit: int = _MAX_OUTPUT_BYTES,
     ) -> Completed:
-        """Run a POSIX script on the login host, or as the login `node`. Script and arguments are visible in `ps` and limited to 100 kB."""
+        """Run a POSIX script on the login host, or on `node` with that node's user.
+
+        The script and its arguments are visible in `ps`, and limited to 100 kB.
+        """
         connection = await self.connect(node)
-        done = await connection.run(_build_command(script, arguments), input=input, timeout=timeout, limit=limit)
-        _, mark, stdout = done.stdout.partition(f"{_MARK}\n".encode())
-        if done.truncated or not mark:
-            raise ShellError(
-                f"unexpected reply from {self._engine}: {'too long' if done.truncated else last_line(done.stderr)}"
-            )
-        return Completed(done.exit_status, stdout, done.stderr)
+        result = await connection.run(_build_command(script, arguments), input=input, timeout=timeout, limit=limit)
+        _, mark, stdout = result.stdout.partition(_MARK_LINE)
+        if result.truncated or not mark:
+            reason = "too long" if result.truncated else last_line(result.stderr)
+            raise ShellError(f"unexpected reply from {self._engine}: {reason}")
+        return Completed(result.exit_status, stdout, result.stderr)
 
     async def transfer(
         self,
@@ -123,35 +158,36 @@ class LoginHost:
         target: IO[bytes] | None = None,
         node: Node | None = None,
     ) -> None:
-        """Like `run`, with files of any size as standard input and output. Also raises OutputError, and EngineError if the script fails.
+        """Run a script like `run`, with files of any size as its standard input and output.
 
+        Also raises OutputError if `target` cannot be written, and EngineError if the script fails.
         An interrupted input looks complete to the script, so let it check the size.
         """
         receiver = _FileReceiver(target)
-        channel = await (await self.connect(node)).open(_build_command(script, arguments), receiver)
+        connection = await self.connect(node)
+        channel = await connection.open(_build_command(script, arguments), receiver)
         receiver.stop = channel.close
         try:
-            while source and not receiver.ended.done() and (data := await asyncio.to_thread(source.read, _CHUNK)):
-                channel.write(data)
+            while source and not receiver.ended.done():
+                chunk = await asyncio.to_thread(source.read, _CHUNK_BYTES)
+                if not chunk:
+                    break
+                channel.write(chunk)
                 await asyncio.wait_for(channel.drain(), TIMEOUT)
             channel.write_eof()
-            before = -1
-            while not receiver.ended.done():
-                if before == (before := receiver.size):
-                    raise TimeoutError
-                await asyncio.wait([receiver.ended], timeout=TIMEOUT)
+            await receiver.wait_for_end()
         except TimeoutError:
             raise ShellError(f"the transfer for {self._engine} stalled for {TIMEOUT:g} s") from None
         finally:
             receiver.target = None
             channel.close()
+
         error = receiver.error or receiver.ended.result()
         if error:
             raise error
         if channel.exit_status != 0:
-            raise EngineError(
-                f"cannot transfer files: {last_line(bytes(receiver.stderr)) or f'exit status {channel.exit_status}'}"
-            )
+            reason = last_line(bytes(receiver.stderr)) or f"exit status {channel.exit_status}"
+            raise EngineError(f"cannot transfer files: {reason}")
 
     async def close(self) -> None:
         await self._stack.aclose()
@@ -159,33 +195,43 @@ class LoginHost:
 
 
 def _parse_login(text: str) -> Node:
+    """Return a node for `HOST` or `USER@HOST`."""
+    if text == "localhost":
+        return LOCALHOST
     user, _, host = text.rpartition("@")
-    return LOCALHOST if text == "localhost" else Node(host, host, user=user or None)
+    return Node(host, host, user=user or None)
 
 
 def _build_command(script: str, arguments: Sequence[str]) -> str:
+    """Return a command for any login shell that prints the mark, and then runs the script."""
     return portable(f"echo {_MARK}\n{script}", *arguments)
 
 
 def last_line(output: bytes) -> str:
     """Return the sanitised last line of a command's output."""
-    return clean(output.strip().rpartition(b"\n")[2], 300)
+    _, _, line = output.strip().rpartition(b"\n")
+    return clean(line, 300)
 
 
 class _FileReceiver(OutputCollector):
+    """Writes a script's standard output to the file `target`, without what the login shell has printed before it."""
+
     def __init__(self, target: IO[bytes] | None) -> None:
-        super().__init__(1 << 16)
+        super().__init__(_MAX_MESSAGE_BYTES)
         self.target = target
         self.size = 0
+        """The bytes that the script has printed so far."""
         self.error: OutputError | None = None
-        self._begun = False
+        self._has_seen_mark = False
 
     def received(self, data: bytes) -> None:
-        if not self._begun:
-            _, mark, rest = (bytes(self.stdout) + data).partition(f"{_MARK}\n".encode())
+        if not self._has_seen_mark:
+            # The mark may be split between two calls, so collect the output in `stdout` until it is complete.
+            _, mark, after_mark = (bytes(self.stdout) + data).partition(_MARK_LINE)
             super().received(data)
-            data = rest
-            self._begun = bool(mark)
+            data = after_mark
+            self._has_seen_mark = bool(mark)
+
         self.size += len(data)
         try:
             if self.target:
@@ -194,34 +240,84 @@ class _FileReceiver(OutputCollector):
             self.error = OutputError(f"cannot store a download: {error.strerror}")
             self.stop()
 
+    async def wait_for_end(self) -> None:
+        """Wait until the script has ended. Raises TimeoutError if it prints nothing for `TIMEOUT` seconds."""
+        earlier_size = None
+        while not self.ended.done():
+            if self.size == earlier_size:
+                raise TimeoutError
+            earlier_size = self.size
+            await asyncio.wait([self.ended], timeout=TIMEOUT)
+
 
 class NodeNames:
-    """Matches a scheduler's nodes with the inventory by name, address or first label. Ambiguous and unknown names stay as they are."""
+    """Translates between a scheduler's names for its nodes and the inventory's names for the same machines.
+
+    Two nodes match by their name, their address, or the first label of these (`node1` in `node1.example.org`).
+    Ambiguous and unknown names stay as they are.
+    """
 
     def __init__(self, inventory: Mapping[str, Node], scheduler: Mapping[str, Sequence[str]]) -> None:
         """`scheduler` has the other host names and addresses of each of its nodes."""
-        index: dict[str, set[str]] = defaultdict(set)
-        for node in inventory.values():
-            for text in (node.name.lower(), node.address.lower()):
-                index[text].add(node.name)
-                index[f"{_shorten(text)}."].add(node.name)
-        claims: dict[str, list[str]] = defaultdict(list)
-        for name in scheduler.keys() - inventory.keys():
-            texts = [text.lower() for text in (name, *scheduler[name])]
-            # Two names in different domains are different machines.
-            short = [_shorten(text) if "." in text else f"{text}." for text in texts]
-            matches = next((index[text] for text in (*texts, *short) if text in index), set())
-            if len(matches) == 1 and (ours := min(matches)) not in scheduler:
-                claims[ours].append(name)
-        self._theirs = {ours: names[0] for ours, names in claims.items() if len(names) == 1}
-        self._ours = {theirs: ours for ours, theirs in self._theirs.items()}
+        index = _index_hosts(inventory)
+
+        # For each inventory node, the scheduler's nodes that seem to be this machine.
+        candidates: dict[str, list[str]] = defaultdict(list)
+        for scheduler_name in scheduler.keys() - inventory.keys():
+            matches = _find_matches(index, [scheduler_name, *scheduler[scheduler_name]])
+            if len(matches) != 1:
+                continue
+            [inventory_name] = matches
+            if inventory_name not in scheduler:
+                candidates[inventory_name].append(scheduler_name)
+
+        self._scheduler_names: dict[str, str] = {}
+        self._inventory_names: dict[str, str] = {}
+        for inventory_name, scheduler_names in candidates.items():
+            if len(scheduler_names) == 1:
+                [scheduler_name] = scheduler_names
+                self._scheduler_names[inventory_name] = scheduler_name
+                self._inventory_names[scheduler_name] = inventory_name
 
     def to_inventory(self, name: str) -> str:
-        return self._ours.get(name, name)
+        return self._inventory_names.get(name, name)
 
     def to_scheduler(self, name: str) -> str:
-        return self._theirs.get(name, name)
+        return self._scheduler_names.get(name, name)
 
 
-def _shorten(host: str) -> str:
-    return host if host.replace(".", "").isdigit() else host.partition(".")[0]
+def _index_hosts(inventory: Mapping[str, Node]) -> dict[str, set[str]]:
+    """Return the names of the inventory's nodes by each of their host names and addresses.
+
+    `node1.example.org` is also listed as `node1.`, which stands for `node1` in any domain.
+    """
+    index: dict[str, set[str]] = defaultdict(set)
+    for node in inventory.values():
+        for host in (node.name.lower(), node.address.lower()):
+            index[host].add(node.name)
+            index[_drop_domain(host) + "."].add(node.name)
+    return index
+
+
+def _find_matches(index: Mapping[str, set[str]], hosts: Sequence[str]) -> set[str]:
+    """Return the inventory nodes that have one of these host names or addresses. `index` is from `_index_hosts`."""
+    hosts = [host.lower() for host in hosts]
+    for host in hosts:
+        if host in index:
+            return index[host]
+
+    # Two names in different domains are different machines. So a name with a domain only matches one without.
+    for host in hosts:
+        short_name = _drop_domain(host) if "." in host else f"{host}."
+        if short_name in index:
+            return index[short_name]
+    return set()
+
+
+def _drop_domain(host: str) -> str:
+    """Return the first label of a host name. An IPv4 address stays whole."""
+    is_address = host.replace(".", "").isdigit()
+    if is_address:
+        return host
+    first_label, _, _ = host.partition(".")
+    return first_label

@@ -1,7 +1,10 @@
 """Start the ranks of a job on several nodes, all or none.
 
-Each rank is an attempt of its own on its node, and waits there with its resources reserved until all are ready. All controllers reserve
-in the order of the addresses and give everything back after a refusal, so two of them never wait for each other.
+A *rank* is the part of such a job that runs on one node. Each rank is an attempt of its own on its node, and waits
+there with its resources reserved until all are ready. Then they are *released*, and the job's command begins.
+
+All controllers reserve in the order of the addresses, and give everything back after a refusal. So two of them never
+wait for each other.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from collections.abc import Awaitable, Iterable, Sequence
 from pathlib import Path
 from typing import Protocol, TypeVar
 
+from ..._base.scripts import read_stripped_script
 from ...errors import InputError, SshError, StagingError
 from ...model import Node, clean
 from ...monitor.network import (
@@ -31,12 +35,23 @@ from ..model import AttemptKey, AttemptReport, Cause, Phase, StartRequest
 from ..runner import RunnerClient
 
 PORTS = range(20000, 32000)
-"""Below the ports that Linux assigns by itself."""
+"""The ports on which ranks may find each other. They are below those that Linux assigns by itself."""
 _MAX_PARTNERS = 16
+"""The most nodes to which one node tests its connection."""
+_REACH_SCRIPT = Path(__file__).with_name("reach.sh")
+_LOCAL_PORT = re.compile(rb"^ *\d+: \w+:([0-9A-F]{4}) ", re.MULTILINE)
+"""The hexadecimal port in a line of /proc/net/tcp, which begins like `  3: 0100007F:1F90 `."""
+_MAX_SOCKET_TABLE_BYTES = 16 << 20
+_LOG_CHUNK_BYTES = 64 << 10
+_MAX_LOG_BYTES = 4 << 20
+"""How much of the first rank's log is searched for the requests of mpirun."""
+_MAX_POLL_DELAY = 1.0
 _Result = TypeVar("_Result")
 
 
 class _RankEngine(Protocol):
+    """The part of `SshEngine` that `RankStarter` uses."""
+
     machines: MachineStore
     progress: dict[AttemptKey, str]
 
@@ -49,11 +64,15 @@ class _RankEngine(Protocol):
 
 
 class _StartAbortedError(Exception):
+    """One rank cannot start, so none may. `report` names that rank and the reason."""
+
     def __init__(self, report: AttemptReport) -> None:
         self.report = report
 
 
 class RankStarter:
+    """Starts one job on several nodes. An `index` is the number of a rank, and its position in all lists here."""
+
     def __init__(self, engine: _RankEngine, request: StartRequest) -> None:
         self._engine = engine
         self._ranks = request.split_ranks()
@@ -64,34 +83,51 @@ class RankStarter:
         try:
             await self._start()
         except _StartAbortedError as aborted:
-            return [aborted.report if rank.key == aborted.report.key else _cancel(rank) for rank in self._ranks]
+            failure = aborted.report
+            return [_report_aborted(rank, failure) for rank in self._ranks]
         finally:
             self._engine.progress.pop(self._ranks[0].key, None)
         return [AttemptReport(rank.key, Phase.RUNNING, rank.node, level=rank.level, elapsed=0) for rank in self._ranks]
 
     async def _start(self) -> None:
+        """Test the network, send the files, reserve the nodes and release the ranks. Raises _StartAbortedError."""
         ranks = self._ranks
-        engine = self._engine
-        interfaces = await self._for_all(self._read_interfaces(at) for at in range(len(ranks)))
-        addresses = choose_addresses(self._nodes, interfaces)
-        port = await self._guard(ranks[0], self._find_port())
-        await self._for_all(self._test_network(at, addresses, port) for at in range(len(ranks)))
-        scripts = await self._for_all(engine.prepare(rank) for rank in ranks)
-        engine.progress[ranks[0].key] = "reserving the nodes"
-        for at in sorted(range(len(ranks)), key=lambda at: addresses[at].ip):
-            await self._guard(ranks[at], self._reserve(ranks[at], *scripts[at]))
-        await self._for_all(self._wait(rank, Phase.WAITING) for rank in ranks)
-        variables = [_build_variables(rank, addresses, port) for rank in ranks]
-        if ranks[0].spec.mpi:
-            await self._guard(ranks[0], self._release(ranks[0], variables[0]))
-            daemons = await self._guard(ranks[0], self._read_daemons([address.ip for address in addresses[1:]]))
-            for at, command in enumerate(daemons, 1):
-                variables[at] += f"export {quote(f'GRIDTUI_DAEMON={command}')}\n"
-        await self._for_all(self._release(rank, text) for rank, text in zip(ranks, variables, strict=True))
+        indices = range(len(ranks))
 
-    async def _for_all(self, steps: Iterable[Awaitable[_Result]]) -> list[_Result]:
-        """Run one step for each rank, until the first fails."""
-        tasks = [asyncio.ensure_future(self._guard(rank, step)) for rank, step in zip(self._ranks, steps, strict=True)]
+        interfaces = await self._run_steps(self._read_interfaces(index) for index in indices)
+        addresses = choose_addresses(self._nodes, interfaces)
+        port = await self._run_step(ranks[0], self._find_port())
+        await self._run_steps(self._test_network(index, addresses, port) for index in indices)
+
+        scripts = await self._run_steps(self._engine.prepare(rank) for rank in ranks)
+
+        self._engine.progress[ranks[0].key] = "reserving the nodes"
+        for index in sorted(indices, key=lambda index: addresses[index].ip):
+            launcher, inputs = scripts[index]
+            await self._run_step(ranks[index], self._reserve(ranks[index], launcher, inputs))
+        await self._run_steps(self._wait_for_phase(rank, Phase.WAITING) for rank in ranks)
+
+        await self._release_all(addresses, port)
+
+    async def _release_all(self, addresses: Sequence[Interface], port: int) -> None:
+        """Let all ranks begin, each with the variables that tell it how to reach the others."""
+        ranks = self._ranks
+        exports = [_build_export(rank, addresses, port) for rank in ranks]
+        if ranks[0].spec.mpi:
+            # The first rank runs mpirun, which says what the other ranks must run.
+            await self._run_step(ranks[0], self._release(ranks[0], exports[0]))
+            other_ips = [address.ip for address in addresses[1:]]
+            daemons = await self._run_step(ranks[0], self._read_daemons(other_ips))
+            for index, command in enumerate(daemons, 1):
+                assignment = quote(f"GRIDTUI_DAEMON={command}")
+                exports[index] += f"export {assignment}\n"
+        # Releasing a rank again does nothing.
+        await self._run_steps(self._release(rank, export) for rank, export in zip(ranks, exports, strict=True))
+
+    async def _run_steps(self, steps: Iterable[Awaitable[_Result]]) -> list[_Result]:
+        """Run one step for each rank, all at once, and return their results. The first failure cancels the others."""
+        pairs = zip(self._ranks, steps, strict=True)
+        tasks = [asyncio.ensure_future(self._run_step(rank, step)) for rank, step in pairs]
         try:
             return await asyncio.gather(*tasks)
         finally:
@@ -99,100 +135,164 @@ class RankStarter:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _guard(self, rank: StartRequest, step: Awaitable[_Result]) -> _Result:
+    async def _run_step(self, rank: StartRequest, step: Awaitable[_Result]) -> _Result:
+        """Return the result of a step. If it fails, abort the start, with this rank as the cause."""
         try:
             return await step
         except (SshError, StagingError) as error:
             cause = Cause.INVALID if isinstance(error, InputError) else Cause.REFUSED
-            raise _refuse(rank, str(error), cause) from error
+            raise _build_refusal(rank, str(error), cause) from error
 
-    async def _read_interfaces(self, at: int) -> Sequence[Interface]:
-        interfaces = split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))
+    async def _read_interfaces(self, index: int) -> Sequence[Interface]:
+        """Return the network interfaces of a rank's node. Aborts the start if it has none."""
+        connection = await self._engine.connect(self._nodes[index])
+        interfaces = split_interfaces(await read_interfaces(connection))
         if not interfaces:
-            raise _refuse(self._ranks[at], "cannot find its network address; fix: install iproute2")
+            raise _build_refusal(self._ranks[index], "cannot find its network address; fix: install iproute2")
         return interfaces
 
     async def _find_port(self) -> int:
+        """Return a random port that is free on the first rank's node, or any of `PORTS` if none is free."""
         connection = await self._engine.connect(self._nodes[0])
-        done = await connection.run(portable("cat /proc/net/tcp /proc/net/tcp6"), timeout=20, limit=16 << 20)
-        used = {int(port, 16) for port in re.findall(rb"^ *\d+: \w+:([0-9A-F]{4}) ", done.stdout, re.MULTILINE)}
-        return random.choice([port for port in PORTS if port not in used] or PORTS)  # noqa: S311
+        command = portable("cat /proc/net/tcp /proc/net/tcp6")
+        result = await connection.run(command, timeout=20, limit=_MAX_SOCKET_TABLE_BYTES)
+        used_ports = {int(port, 16) for port in _LOCAL_PORT.findall(result.stdout)}
+        free_ports = [port for port in PORTS if port not in used_ports]
+        return random.choice(free_ports or PORTS)  # noqa: S311
 
-    async def _test_network(self, at: int, addresses: Sequence[Interface], port: int) -> None:
-        count = len(addresses)
-        node = self._nodes[at]
-        partners = {0, *((at + step) % count for step in range(1, _MAX_PARTNERS))} - {at}
-        script = Path(__file__).with_name("reach.sh").read_text("utf-8")
-        command = portable(script, str(port), *(addresses[other].ip for other in partners))
-        done = await (await self._engine.connect(node)).run(command, timeout=30)
-        blocked = sorted(other for other in partners if addresses[other].ip.encode() in done.stdout.split())
-        if blocked:
-            machines = self._engine.machines
-            names = [self._nodes[other].name for other in blocked]
-            # Placement avoids such pairs, so a second failure means that there are no other nodes.
-            is_repeated = any(map(machines.refresh().get(node).cannot_reach, names))
-            await asyncio.to_thread(machines.update, [(node, {"blocked": dict.fromkeys(names, time.time())})])
-            address = "" if "address" in self._nodes[blocked[0]].encrypted else f" at {addresses[blocked[0]].ip}"
-            reason = f"cannot reach {names[0]}{address} port {port}; {FIREWALL_HINT}"
-            raise _refuse(self._ranks[at], reason, Cause.INVALID if is_repeated else Cause.REFUSED)
+    async def _test_network(self, index: int, addresses: Sequence[Interface], port: int) -> None:
+        """Abort the start if a rank's node cannot reach its partners. Records that, for the choice of nodes."""
+        blocked = await self._find_blocked(index, addresses, port)
+        if not blocked:
+            return
+
+        node = self._nodes[index]
+        machines = self._engine.machines
+        blocked_names = [self._nodes[partner].name for partner in blocked]
+        # Placement avoids such pairs, so a second failure means that there are no other nodes.
+        record = machines.refresh().get(node)
+        is_repeated = any(record.cannot_reach(name) for name in blocked_names)
+        change = {"blocked": dict.fromkeys(blocked_names, time.time())}
+        await asyncio.to_thread(machines.update, [(node, change)])
+
+        first_blocked = blocked[0]
+        target = self._nodes[first_blocked].name
+        if "address" not in self._nodes[first_blocked].encrypted:
+            target += f" at {addresses[first_blocked].ip}"
+        reason = f"cannot reach {target} port {port}; {FIREWALL_HINT}"
+        cause = Cause.INVALID if is_repeated else Cause.REFUSED
+        raise _build_refusal(self._ranks[index], reason, cause)
+
+    async def _find_blocked(self, index: int, addresses: Sequence[Interface], port: int) -> list[int]:
+        """Return the indices of the partners that a rank's node cannot reach.
+
+        Its partners are the first rank and the ranks that follow it, where the first follows the last.
+        """
+        partners = {0}
+        for distance in range(1, _MAX_PARTNERS):
+            partners.add((index + distance) % len(addresses))
+        partners.discard(index)
+
+        partner_ips = [addresses[partner].ip for partner in partners]
+        command = portable(read_stripped_script(_REACH_SCRIPT), str(port), *partner_ips)
+        connection = await self._engine.connect(self._nodes[index])
+        result = await connection.run(command, timeout=30)
+        blocked_ips = result.stdout.split()
+        return sorted(partner for partner in partners if addresses[partner].ip.encode() in blocked_ips)
 
     async def _reserve(self, rank: StartRequest, launcher: str, inputs: str) -> None:
+        """Launch a rank with the scripts from `prepare`, and wait until it has its resources."""
         report = await self._engine.launch(rank, launcher, inputs)
         if report.phase is Phase.ENDED:
             raise _StartAbortedError(report)
-        await self._wait(rank, Phase.HELD, Phase.WAITING)
+        await self._wait_for_phase(rank, Phase.HELD, Phase.WAITING)
 
-    async def _wait(self, rank: StartRequest, *phases: Phase) -> None:
-        """The keeper reports HELD once it has the resources, and WAITING once it has the inputs too."""
+    async def _wait_for_phase(self, rank: StartRequest, *phases: Phase) -> None:
+        """Wait until a rank is in one of these phases. The node sends no event for them, so this polls.
+
+        A rank is HELD once it has the resources, and WAITING once it has the inputs too.
+        """
         delay = 0.02
-        while await self._poll(rank) not in phases:  # noqa: ASYNC110 - the node sends no event
-            await asyncio.sleep(delay := min(1.0, delay * 1.5))
+        while await self._poll(rank) not in phases:
+            delay = min(_MAX_POLL_DELAY, delay * 1.5)
+            await asyncio.sleep(delay)
 
     async def _poll(self, rank: StartRequest) -> Phase:
+        """Return a rank's phase. Aborts the start if the rank has ended or vanished."""
         async with self._engine.open_runner(rank.node) as runner:
             reports = await runner.poll([rank.key])
         if not reports or reports[0].phase is Phase.UNKNOWN:
-            raise _refuse(rank, "the node has no record of the attempt")
-        if reports[0].phase in (Phase.ENDED, Phase.LOST):
-            raise _StartAbortedError(reports[0])
-        return reports[0].phase
+            raise _build_refusal(rank, "the node has no record of the attempt")
+        report = reports[0]
+        if report.phase in (Phase.ENDED, Phase.LOST):
+            raise _StartAbortedError(report)
+        return report.phase
 
-    async def _release(self, rank: StartRequest, variables: str) -> None:
+    async def _release(self, rank: StartRequest, export: str) -> None:
+        """Let a rank begin, after the shell text `export`."""
         async with self._engine.open_runner(rank.node) as runner:
-            await runner.release(rank.key, variables)
+            await runner.release(rank.key, export)
 
     async def _read_daemons(self, addresses: Sequence[str]) -> list[str]:
-        """Wait until mpirun has asked for a daemon on each of these nodes (see runner/mpi.sh)."""
+        """Wait until mpirun has asked for a daemon at each of these addresses, and return the daemons' commands.
+
+        The requests appear in the first rank's log; see runner/mpi.sh.
+        """
         first = self._ranks[0]
+        self._engine.progress[first.key] = "waiting for mpirun"
         log = b""
         delay = 0.05
-        self._engine.progress[first.key] = "waiting for mpirun"
         while True:
-            commands = {host.decode(errors="replace"): text for host, text in MPI_DAEMON.findall(log)}
-            with contextlib.suppress(KeyError):
-                return [commands[address].decode(errors="replace").replace("\0", "") for address in addresses]
-            await asyncio.sleep(delay := min(1.0, delay * 1.3))
-            await self._poll(first)
-            log += await self._engine.read(first.node, first.key, len(log), 1 << 16) if len(log) < 1 << 22 else b""
+            commands = _parse_daemons(log)
+            if all(address in commands for address in addresses):
+                return [commands[address] for address in addresses]
+
+            delay = min(_MAX_POLL_DELAY, delay * 1.3)
+            await asyncio.sleep(delay)
+            await self._poll(first)  # raises if mpirun has ended
+            if len(log) < _MAX_LOG_BYTES:
+                log += await self._engine.read(first.node, first.key, len(log), _LOG_CHUNK_BYTES)
 
 
-def _cancel(rank: StartRequest) -> AttemptReport:
+def _parse_daemons(log: bytes) -> dict[str, str]:
+    """Return the commands that mpirun has asked for in this log, by address."""
+    commands = {}
+    for address, command in MPI_DAEMON.findall(log):
+        commands[address.decode(errors="replace")] = command.decode(errors="replace").replace("\0", "")
+    return commands
+
+
+def _report_aborted(rank: StartRequest, failure: AttemptReport) -> AttemptReport:
+    """Return `failure` for the rank that has caused it. Any other rank is reported as cancelled."""
+    if rank.key == failure.key:
+        return failure
     return AttemptReport(rank.key, Phase.ENDED, rank.node, cause=Cause.CANCELLED, no_output=True)
 
 
-def _refuse(rank: StartRequest, reason: str, cause: Cause = Cause.REFUSED) -> _StartAbortedError:
-    return _StartAbortedError(AttemptReport(rank.key, Phase.ENDED, rank.node, cause=cause, why=clean(reason, 400)))
+def _build_refusal(rank: StartRequest, reason: str, cause: Cause = Cause.REFUSED) -> _StartAbortedError:
+    report = AttemptReport(rank.key, Phase.ENDED, rank.node, cause=cause, why=clean(reason, 400))
+    return _StartAbortedError(report)
 
 
-def _build_variables(rank: StartRequest, addresses: Sequence[Interface], port: int) -> str:
-    """Return what runner/ranks.sh needs."""
-    names = {address.name for address in addresses}
-    networks = {str(address.address.network) for address in addresses}
-    values = {
+def _build_export(rank: StartRequest, addresses: Sequence[Interface], port: int) -> str:
+    """Return the shell command that tells a rank how to reach the others. runner/ranks.sh reads these variables."""
+    variables = {
         "GRIDTUI_RANK": rank.key.rank,
         "GRIDTUI_HOSTS": " ".join(address.ip for address in addresses),
         "GRIDTUI_INTERFACE": addresses[rank.key.rank].name,
-        "GRIDTUI_NETWORK": min(names) if len(names) == 1 else min(networks) if len(networks) == 1 else "",
+        "GRIDTUI_NETWORK": _name_network(addresses),
         "MASTER_PORT": port,
     }
-    return f"export {quote(*(f'{name}={value}' for name, value in values.items()))}\n"
+    assignments = quote(*(f"{name}={value}" for name, value in variables.items()))
+    return f"export {assignments}\n"
+
+
+def _name_network(addresses: Sequence[Interface]) -> str:
+    """Return the interface name that all addresses have in common, or else their common network, or else ""."""
+    names = {address.name for address in addresses}
+    if len(names) == 1:
+        return names.pop()
+    networks = {str(address.address.network) for address in addresses}
+    if len(networks) == 1:
+        return networks.pop()
+    return ""
