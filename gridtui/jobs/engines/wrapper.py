@@ -1,72 +1,125 @@
-"""Build the script that runs attempts under a scheduler, and parse its reports.
+"""Build the wrapper, a script that runs attempts under a scheduler, and parse its reports.
 
-Run it as `sh SCRIPT POSITION NODE` in the attempt's directory; POSITION counts the requests from 0. It unpacks `inputs.tar`, if present, into
-`work/` and runs the job there. It prints the job's output within `output_limit`, enforces `wall`, forwards SIGTERM, writes the file `report`
-atomically and exits with the job's status. After SIGTERM the cause is CANCELLED: only the scheduler knows why it was sent. After SIGKILL
-there is no report. The job has its own session, so the scheduler must track descendants.
+An attempt is one run of a job. One wrapper serves several attempts of a submission. Run it as `sh SCRIPT POSITION NODE`
+in the attempt's directory. POSITION says which of the requests to run, counted from 0.
+
+The wrapper unpacks `inputs.tar`, if present, into `work/` and runs the job there. It prints the job's output within
+`output_limit`, enforces `wall` and forwards SIGTERM. At the end it writes the file `report` atomically, and exits with
+the job's status.
+
+After SIGTERM the cause is CANCELLED, because only the scheduler knows why it was sent. After SIGKILL there is no
+report. The job has its own session, so the scheduler must track descendants.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 
+from ..._base.scripts import read_stripped_script
 from ...ssh import quote
-from ..model import AttemptKey, AttemptReport, StartRequest, UnfetchedFiles
+from ..model import AttemptKey, AttemptReport, Spec, StartRequest, UnfetchedFiles
 from ..runner import wire
 from ..runner.command import build_scripts, build_variables
 
+RUNNER_FILES_SCRIPT = Path(__file__).parents[1] / "runner" / "files.sh"
+"""The part of the runner that counts the files that a job has written."""
+MAX_REPORT_BYTES = 4096
+
+_WRAPPER_SCRIPT = Path(__file__).with_name("wrapper.sh")
 _NODE_VARIABLES = ("GRIDTUI_NODE", "SLURM_JOB_NODELIST", "SLURM_NODELIST")
+"""The variables whose value is the wrapper's argument NODE."""
+_MAX_WALL_SECONDS = 1e10
+_MAX_REPORT_LINE_BYTES = 1000
+
+
+def group_requests(requests: Iterable[StartRequest]) -> list[list[StartRequest]]:
+    """Group the requests that can be submitted together: those of one submission that may use the same nodes."""
+    groups: dict[object, list[StartRequest]] = {}
+    for request in requests:
+        submission_and_nodes = (request.key.id.number, request.allowed, request.excluded)
+        groups.setdefault(submission_and_nodes, []).append(request)
+    return list(groups.values())
 
 
 def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False) -> bytes:
-    """Return one script for requests with the same specification. `under_slurm` keeps Slurm's variables, except the array index."""
-    spec = requests[0].spec
-    scripts = build_scripts(replace(requests[0], engine="slurm") if under_slurm else requests[0], variables=False)
-    command, script = (quote(text.decode("utf-8", "surrogateescape")) for text in (scripts.command, scripts.script))
-    dated = '"$MARK_START"' if spec.inputs else "''"
-    lines = [
-        "#!/bin/sh",
-        # A command comes first, so that sbatch does not read the job's own #SBATCH lines.
-        f"gt_limit={spec.output_limit} gt_wall={0 if spec.needs.wall is None else max(1, round(min(spec.needs.wall, 1e10) * 100))}",
-        f"gt_project={quote(spec.project)} gt_tar={'-xopf' if spec.project else '-xopmf'}",
-        f"gt_write_job() {{ printf '%s\\n%s' {dated} {command} >cmd && printf %s {script} >script; }}",
-        "gt_export() { case $1 in",
-        *(f"{at}) export {_quote_variables(request, under_slurm)} ;;" for at, request in enumerate(requests)),
-        '*) echo "invalid position $1"; return 1 ;; esac; }',
-        _read_body(),
-    ]
-    # sbatch rejects a script that contains CRLF. All carriage returns are inside single quotes.
-    return "\n".join(lines).replace("\r\n", "\r''\n").encode("utf-8", "surrogateescape")
+    """Return one script for requests with the same specification. The head of wrapper.sh explains its variables.
 
-
-def _quote_variables(request: StartRequest, under_slurm: bool) -> str:
-    pairs = dict(pair.split("=", 1) for pair in build_variables(request))
+    With `under_slurm`, the job keeps the variables that Slurm has set, except for the array index.
+    """
+    first = requests[0]
+    spec = first.spec
     if under_slurm:
-        pairs = {name: value for name, value in pairs.items() if not name.startswith("SLURM_")}
+        first = replace(first, engine="slurm")
+    scripts = build_scripts(first, variables=False)
+
+    variables = {
+        "gt_limit": str(spec.output_limit),
+        "gt_wall": str(_convert_wall(spec)),
+        "gt_project": spec.project,
+        # Only a project's files keep their modification times.
+        "gt_tar": "-xopf" if spec.project else "-xopmf",
+        "gt_has_inputs": "1" if spec.inputs else "",
+        "gt_cmd_text": scripts.command.decode("utf-8", "surrogateescape"),
+        "gt_script_text": scripts.script.decode("utf-8", "surrogateescape"),
+    }
+    lines = ["#!/bin/sh"]
+    # A command comes before the job's text, so that sbatch does not read the job's own #SBATCH lines.
+    for name, value in variables.items():
+        lines.append(f"{name}={quote(value)}")
+    for position, request in enumerate(requests):
+        export = _build_export(request, under_slurm)
+        lines.append(define_function(f"gt_export_{position}", [export]))
+    lines.append(read_stripped_script(RUNNER_FILES_SCRIPT, _WRAPPER_SCRIPT))
+
+    # sbatch rejects a script that contains CRLF. All carriage returns are inside single quotes, so '' can split it.
+    text = "\n".join(lines).replace("\r\n", "\r''\n")
+    return text.encode("utf-8", "surrogateescape")
+
+
+def define_function(name: str, commands: Iterable[str]) -> str:
+    """Return the definition of a shell function that runs these commands. Without any, it does nothing."""
+    body = "\n".join(commands) or ":"
+    return name + "() {\n" + body + "\n}"
+
+
+def _convert_wall(spec: Spec) -> int:
+    """Return the job's time limit in hundredths of a second, or 0 if it has none."""
+    if spec.needs.wall is None:
+        return 0
+    seconds = min(spec.needs.wall, _MAX_WALL_SECONDS)
+    return max(1, round(seconds * 100))
+
+
+def _build_export(request: StartRequest, under_slurm: bool) -> str:
+    """Return the shell command that exports an attempt's variables. It expects the node's name in `$2`."""
+    variables = dict(pair.split("=", 1) for pair in build_variables(request))
+    if under_slurm:
+        variables = {name: value for name, value in variables.items() if not name.startswith("SLURM_")}
         if request.key.id.index is not None:
-            pairs["SLURM_ARRAY_TASK_ID"] = str(request.key.id.index)
-    return " ".join(
-        f'"{name}=$2"' if name in _NODE_VARIABLES else quote(f"{name}={value}") for name, value in pairs.items()
-    )
+            variables["SLURM_ARRAY_TASK_ID"] = str(request.key.id.index)
 
-
-@cache
-def _read_body() -> str:
-    here = Path(__file__).parent
-    return "".join(path.read_text("utf-8") for path in (here.parent / "runner" / "files.sh", here / "wrapper.sh"))
+    words = ["export"]
+    for name, value in variables.items():
+        if name in _NODE_VARIABLES:
+            words.append(f'"{name}=$2"')
+        else:
+            words.append(quote(f"{name}={value}"))
+    return " ".join(words)
 
 
 def parse_report(key: AttemptKey, node: str, text: bytes) -> AttemptReport:
-    """Parse the file `report`, or its first line. An invalid one gives LOST."""
-    line = text[:1000].partition(b"\n")[0]
-    report = wire.parse_report(f"{key} ended ".encode() + line, node)
+    """Parse the file `report`, or its first line. If it is invalid, the attempt is reported as LOST."""
+    first_line, _, _ = text[:_MAX_REPORT_LINE_BYTES].partition(b"\n")
+    # With this prefix, the line is what the runner of the engine `ssh` would send.
+    prefix = f"{key} ended ".encode()
+    report = wire.parse_report(prefix + first_line, node)
     assert report is not None
-    return replace(report, no_output=b" wrote=0 " in line)
+    return replace(report, no_output=b" wrote=0 " in first_line)
 
 
 def parse_files(text: bytes) -> UnfetchedFiles:
-    """Return the files that the job wrote, from the whole file `report` (at most 4 kB)."""
-    return wire.parse_files(text[:4096].rstrip(b"\n").split(b"\n"))
+    """Return the files that the job wrote, from the whole file `report`."""
+    lines = text[:MAX_REPORT_BYTES].rstrip(b"\n").split(b"\n")
+    return wire.parse_files(lines)

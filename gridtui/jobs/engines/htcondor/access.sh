@@ -1,150 +1,370 @@
-# shellcheck shell=sh disable=SC2016,SC2164 # awk programs; callers check `enter`
-# Requests to the access point: access.sh QUEUE FUNCTION [ARGUMENT...]. Lists of keys arrive on standard input.
+# shellcheck shell=sh disable=SC2016,SC2164 # awk programs; callers check `enter_attempt`
+# Requests to the access point, which is the machine with HTCondor's queue.
+# engine.py runs this with the arguments QUEUE FUNCTION [ARGUMENT...]. QUEUE is the id of a queue of gridtui.
+# Most functions run in that queue's directory, which has these entries:
 #
-# An attempt's directory is named by its key, and moves to kept/ when the attempt is over. HTCondor writes `events` (the user log) and `live`
-# (the streamed output) there, and at the end transfers `log`, `result` and `work.tar`.
+#   KEY/       an attempt (one run of a job), named by its key. HTCondor writes `events` (its "user log") and `live`
+#              (the streamed output) there. At the end, it transfers `log`, `result` and `work.tar`.
+#   kept/KEY/  an attempt that is over, and whose files can still be fetched
+#   BATCH/     the files for one call of condor_submit, while it runs. The name is `batch.` and a random part.
+#   lock       see lock_queue
 set -u
 umask 077
 export LC_ALL=C
-INVALID=65 REJECTED=66
 
+# Exit statuses that engine.py knows: the submit file is invalid, or HTCondor has not accepted a request.
+EXIT_INVALID=65
+EXIT_REJECTED=66
+
+# The values of a job's attribute JobStatus.
+IDLE=1
+RUNNING=2
+COMPLETED=4
+HELD=5
+TRANSFERRING=6
+SUSPENDED=7
+
+queue=$1
+request=$2
+directory=$HOME/.local/state/gridtui/htcondor/$queue
+# ClassAd expressions for the jobs of this user, and for those of them that belong to the queue.
+user_jobs="Owner == \"$(id -un)\""
+queue_jobs="GridtuiQueue == \"$queue\" && $user_jobs"
+
+# die MESSAGE
+# Print an error and exit.
 die() {
     echo "$*" >&2
     exit 1
 }
 
+# Take the queue's lock, on file descriptor 9, until this script ends. Exits if that takes more than 45 seconds.
 # condor_submit inherits the lock, so nothing sees half a submission, even if its dispatcher was killed.
-lock() {
+lock_queue() {
     exec 9>>lock
     flock -w 45 9 || die 'an earlier request is still running'
 }
 
-limited() { timeout -s KILL 40 "$@"; }
-query() { limited condor_q -constraint "$mine" "$@"; }
-machines() { limited condor_status -constraint 'DynamicSlot =!= true' "$@"; }
-identify() { printf %s@ "$(id -un)" && condor_config_val FULL_HOSTNAME; }
-enter() { cd "$1" 2>/dev/null || cd "kept/$1" 2>/dev/null; }
-
-# The queue comes first: a job that has left it has its last event in the user log.
-status() { # attributes
-    lock
-    query -json -attributes "$1" || exit 1
-    printf '\0'
-    for file in */events */result; do [ ! -s "$file" ] || echo "$file"; done | xargs -r awk '
-        FILENAME ~ /result$/ { if (FNR == 1) print FILENAME, substr($0, 1, 1000); next }
-        /^[0-9][0-9][0-9] [(]/ { lines = /^0(01|05|07|09) / ? 2 : /^0(00|04|10|11|22|23|24) / }
-        lines-- > 0 { print FILENAME, substr($0, 1, 1000) }'
+# run_limited COMMAND...
+# Run a command, and kill it after 40 seconds.
+run_limited() {
+    timeout -s KILL 40 "$@"
 }
 
-explain() { # expression, job ids: prints the expression's values on all machines
-    expression=$1
-    shift
-    trap 'rm -f batch.$$' EXIT
-    machines -long >batch.$$ || exit 1
-    for id; do
-        job=$(limited condor_q -long "$id") || exit 1
-        [ -n "$job" ] || continue
-        echo "$id"
-        # The job is nested in each slot, because `condor_status -target` has no effect in 23.9.
-        printf '%s\n' "$job" | awk 'NR == FNR { job = job ";" $0; next } /^Machine =/ { print "TARGET = [TARGET = parent" job "]" } 1' - batch.$$ |
-            condor_status -ads - -af Machine "$expression" | sort -u | sed "s/^[^ ]*/$id/"
+# query_jobs OPTION...
+# Run condor_q for the jobs of this queue.
+query_jobs() {
+    run_limited condor_q -constraint "$queue_jobs" "$@"
+}
+
+# list_machines OPTION...
+# Run condor_status for all slots except the dynamic ones, which are only parts of another slot.
+list_machines() {
+    run_limited condor_status -constraint 'DynamicSlot =!= true' "$@"
+}
+
+# Print USER@HOST of this login.
+print_login() {
+    printf %s@ "$(id -un)" && condor_config_val FULL_HOSTNAME
+}
+
+# enter_attempt KEY
+# Change into an attempt's directory, wherever it is. Fails if it has none.
+enter_attempt() {
+    local key="$1"
+    cd "$key" 2>/dev/null || cd "kept/$key" 2>/dev/null
+}
+
+# Print the paths of the attempts' files `events` and `result`, except for empty ones.
+list_status_files() {
+    local file
+    for file in */events */result; do
+        if [ -s "$file" ]; then
+            echo "$file"
+        fi
     done
 }
 
-upload() { # batch, size
-    mkdir "$1" && cat >"$1/inputs.tar" && [ "$(wc -c <"$1/inputs.tar")" -eq "$2" ] && return
-    rm -rf "$1"
+# print_status ATTRIBUTES
+# Print these attributes of the queue's jobs as JSON, and a zero byte. Then print `KEY/FILE LINE` for the first line of
+# each result, and for the events that change a job's state. status.py parses this.
+print_status() {
+    local attributes="$1"
+    lock_queue
+    # The queue comes first: a job that has left it has its last event in the user log.
+    query_jobs -json -attributes "$attributes" || exit 1
+    printf '\0'
+    list_status_files | xargs -r awk '
+        FILENAME ~ /result$/ {
+            if (FNR == 1) print FILENAME, substr($0, 1, 1000)
+            next
+        }
+        # An event begins with its code and its job: 005 (41.002.000). Decide how many of its lines to print.
+        /^[0-9][0-9][0-9] [(]/ {
+            lines = 0
+            # Submitted, evicted, suspended, continued, disconnected, reconnected, and failed to reconnect.
+            if ($0 ~ /^0(00|04|10|11|22|23|24) /) lines = 1
+            # Executing, terminated, an error, and aborted. The second line has details.
+            if ($0 ~ /^0(01|05|07|09) /) lines = 2
+        }
+        lines > 0 {
+            print FILENAME, substr($0, 1, 1000)
+            lines--
+        }'
+}
+
+# nest_job_in_slots SLOTS_FILE
+# Read the ad (the attributes) of a job. Print the ads of the slots in the file, each with that job as its TARGET.
+# This is needed because `condor_status -target` has no effect in HTCondor 23.9.
+nest_job_in_slots() {
+    local slots_file="$1"
+    awk '
+        # Join the lines of the first input, which is the job.
+        NR == FNR {
+            job = job ";" $0
+            next
+        }
+        # Each slot has one such line.
+        /^Machine =/ { print "TARGET = [TARGET = parent" job "]" }
+        { print }' - "$slots_file"
+}
+
+# explain_jobs EXPRESSION JOB_ID...
+# Evaluate a ClassAd expression for each job on each machine. The expression says why the job does not run there.
+# For each job that is in the queue, print a line with its id, and then `JOB_ID VALUE` for each machine.
+explain_jobs() {
+    local expression="$1" job_id job_ad
+    shift
+    # keep_jobs removes old files with such a name, in case this script is killed.
+    trap 'rm -f batch.$$' EXIT
+    list_machines -long >batch.$$ || exit 1
+
+    for job_id; do
+        job_ad=$(run_limited condor_q -long "$job_id") || exit 1
+        [ -n "$job_ad" ] || continue
+        echo "$job_id"
+        # sort merges equal lines from the slots of one machine. sed replaces the machine's name with the job's id.
+        printf '%s\n' "$job_ad" |
+            nest_job_in_slots batch.$$ |
+            condor_status -ads - -af Machine "$expression" |
+            sort -u |
+            sed "s/^[^ ]*/$job_id/"
+    done
+}
+
+# receive_inputs BATCH SIZE
+# Write standard input to BATCH/inputs.tar. Fails unless it has SIZE bytes, because then the connection has broken.
+receive_inputs() {
+    local batch="$1" size="$2"
+    if mkdir "$batch" && cat >"$batch/inputs.tar" && [ "$(wc -c <"$batch/inputs.tar")" -eq "$size" ]; then
+        return 0
+    fi
+    rm -rf "$batch"
     exit 1
 }
 
-check() { # batch: unpacks and tests the submit file
-    batch=$PWD/$1
-    trap 'rm -rf "$batch"' EXIT
-    mkdir -p "$batch" && tar -xmf - -C "$batch" || exit 1
+# check_batch BATCH
+# Unpack a tar file from standard input into the directory BATCH, and test its submit file. Exits if that is invalid.
+# The directory is removed when this script ends.
+check_batch() {
+    local batch="$1" reply status
+    batch_path=$PWD/$batch
+    trap 'rm -rf "$batch_path"' EXIT
+    mkdir -p "$batch_path" || exit 1
+    tar -xmf - -C "$batch_path" || exit 1
     command -v condor_submit >/dev/null || die 'condor_submit is not installed'
-    echo "0 $1" >"$batch/items"
-    reply=$(limited condor_submit -dry-run /dev/null "$1/submit" 2>&1)
-    case $?$reply in
-        124* | 137*) die 'condor_submit does not respond' ;;
-        [!0]* | *'was unused'*) printf '%s\n' "$reply" >&2 && exit $INVALID ;;
+
+    # The submit file reads `POSITION KEY` from `items`. A key must name a directory, so the test uses the batch's.
+    echo "0 $batch" >"$batch_path/items"
+    reply=$(run_limited condor_submit -dry-run /dev/null "$batch/submit" 2>&1)
+    status=$?
+    # These are the statuses of `timeout`.
+    if [ $status = 124 ] || [ $status = 137 ]; then
+        die 'condor_submit does not respond'
+    fi
+    case $reply in
+        # About an unknown command, condor_submit only warns.
+        *'was unused'*) status=1 ;;
     esac
+    if [ $status != 0 ]; then
+        printf '%s\n' "$reply" >&2
+        exit $EXIT_INVALID
+    fi
 }
 
-submit() { # batch
-    check "$1"
-    lock
-    query -af GridtuiKey >"$1/queued" || exit 1
-    grep -vwFf "$1/queued" "$1/keys" | while read -r position key; do
-        [ -s "$key/events" ] || [ -e "$key/result" ] || [ -e "kept/$key" ] || echo "$position $key"
-    done >"$1/items"
-    [ -s "$1/items" ] || return 0
-    cut -d ' ' -f 2 "$1/items" | xargs mkdir -p || exit 1
-    # With hard links, the shared files disappear with the last attempt.
-    while read -r _ key; do ln -f "$1"/*.* "$key" 2>/dev/null || cp -f "$1"/*.* "$key" || exit 1; done <"$1/items"
-    timeout -s KILL 300 condor_submit -terse "$1/submit" >/dev/null 2>"$1/errors" || { cat "$1/errors" >&2; exit $REJECTED; }
-}
-
-choose() { # reads keys, and sets jobs to lines `KEY STATUS ID`
-    keys=$(cat)
-    lock
-    jobs=$(query -af GridtuiKey JobStatus 'strcat(ClusterId, ".", ProcId)') || exit 1
-    jobs=$(printf '%s\n' "$keys" "$jobs" | awk 'NF == 1 { wanted[$1] } NF == 3 && $1 in wanted')
-}
-
-act() { # values of JobStatus, command
-    states=$1
-    shift
-    echo "$jobs" | sed -n "s/.* [$states] //p" | xargs -r timeout -s KILL 40 "$@" >/dev/null
-}
-
-cancel() { choose && act 12567 condor_rm; }
-hold() { choose && act 1 condor_hold && act 2 condor_suspend || exit $REJECTED; }
-release() { choose && act 5 condor_release && act 7 condor_continue || exit $REJECTED; }
-
-forget() {
-    choose
-    act 267 condor_vacate_job -fast
-    act 124567 condor_rm || exit 1
-    echo "$keys" | sed 'p; s,^,kept/,' | xargs rm -rf
-}
-
-keep() {
-    choose
-    act 45 condor_rm
-    for key in $keys; do [ ! -d "$key" ] || { rm -f "$key/inputs.tar" "$key/job.sh" && mv "$key" kept/; }; done
-    find kept/* batch.* -prune -mtime +6 -exec rm -rf {} + 2>/dev/null || :
-}
-
-exclude() { # machine, the same again or nothing: adds it to the excluded machines of queued jobs, or removes it
-    limited condor_q -constraint "$owner && GridtuiExcluded =!= undefined" -af ClusterId GridtuiExcluded | sort -u | while read -r cluster names; do
-        limited condor_qedit "$cluster" GridtuiExcluded "\"$(echo "$names" | tr , '\n' | grep -vxF -e "$1" -e '' | tr '\n' ,)$2\""
+# list_new_attempts BATCH
+# Print those lines `POSITION KEY` of BATCH/keys whose attempt is not in BATCH/queued, and has not run before.
+list_new_attempts() {
+    local batch="$1" position key
+    grep -vwFf "$batch/queued" "$batch/keys" | while read -r position key; do
+        if [ -s "$key/events" ] || [ -e "$key/result" ] || [ -e "kept/$key" ]; then
+            continue
+        fi
+        echo "$position $key"
     done
 }
 
-log() { # key, offset, limit
-    enter "$1" || return 0
-    for file in log live; do [ ! -s $file ] || { tail -c "+$(($2 + 1))" $file | head -c "$3"; return; }; done
+# submit_batch BATCH
+# Read a batch like check_batch, and submit those of its attempts that HTCondor has never had.
+submit_batch() {
+    local batch="$1" key
+    check_batch "$batch"
+    lock_queue
+    query_jobs -af GridtuiKey >"$batch/queued" || exit 1
+    list_new_attempts "$batch" >"$batch/items"
+    [ -s "$batch/items" ] || return 0
+
+    # Give each attempt a directory with the files that have a dot in their name: the scripts and the inputs.
+    # With hard links, these shared files disappear with the last attempt.
+    cut -d ' ' -f 2 "$batch/items" | xargs mkdir -p || exit 1
+    while read -r _ key; do
+        if ! ln -f "$batch"/*.* "$key" 2>/dev/null; then
+            cp -f "$batch"/*.* "$key" || exit 1
+        fi
+    done <"$batch/items"
+
+    if ! timeout -s KILL 300 condor_submit -terse "$batch/submit" >/dev/null 2>"$batch/errors"; then
+        cat "$batch/errors" >&2
+        exit $EXIT_REJECTED
+    fi
 }
 
-result() { ! enter "$1" || [ ! -e result ] || head -c 4096 result; }
+# Read keys from standard input into chosen_keys, and lock the queue.
+# Set chosen_jobs to a line `KEY STATUS JOB_ID` for each of them that HTCondor has.
+choose_jobs() {
+    local all_jobs
+    chosen_keys=$(cat)
+    lock_queue
+    all_jobs=$(query_jobs -af GridtuiKey JobStatus 'strcat(ClusterId, ".", ProcId)') || exit 1
+    chosen_jobs=$(printf '%s\n' "$chosen_keys" "$all_jobs" | awk '
+        # The keys come first, and have one field. The jobs have three.
+        NF == 1 { wanted[$1] = 1 }
+        NF == 3 && $1 in wanted { print }')
+}
 
-outputs() { # key, script that packs them
-    enter "$1" || die 'they are no longer on the access point'
+# apply_to_jobs STATUSES COMMAND...
+# Run a command with the ids of those chosen_jobs that have one of these statuses. STATUSES is a string of digits.
+apply_to_jobs() {
+    local statuses="$1"
+    shift
+    # From the lines with such a status, sed prints the id.
+    echo "$chosen_jobs" | sed -n "s/.* [$statuses] //p" | xargs -r timeout -s KILL 40 "$@" >/dev/null
+}
+
+# Read keys from standard input, and remove their jobs from HTCondor's queue. Running jobs get their grace period.
+cancel_jobs() {
+    choose_jobs || return
+    apply_to_jobs "$IDLE$RUNNING$HELD$TRANSFERRING$SUSPENDED" condor_rm
+}
+
+# Read keys from standard input. Hold their jobs if they wait, and suspend them if they run.
+hold_jobs() {
+    choose_jobs || exit $EXIT_REJECTED
+    apply_to_jobs $IDLE condor_hold || exit $EXIT_REJECTED
+    apply_to_jobs $RUNNING condor_suspend || exit $EXIT_REJECTED
+}
+
+# Read keys from standard input, and undo hold_jobs.
+release_jobs() {
+    choose_jobs || exit $EXIT_REJECTED
+    apply_to_jobs $HELD condor_release || exit $EXIT_REJECTED
+    apply_to_jobs $SUSPENDED condor_continue || exit $EXIT_REJECTED
+}
+
+# Read keys from standard input. Kill their jobs without a grace period, and remove their directories.
+forget_jobs() {
+    choose_jobs
+    apply_to_jobs "$RUNNING$TRANSFERRING$SUSPENDED" condor_vacate_job -fast
+    apply_to_jobs "$IDLE$RUNNING$COMPLETED$HELD$TRANSFERRING$SUSPENDED" condor_rm || exit 1
+    # sed prints both KEY and kept/KEY.
+    echo "$chosen_keys" | sed 'p; s,^,kept/,' | xargs rm -rf
+}
+
+# Read the keys of ended attempts from standard input, and move their directories to kept/, without the inputs.
+# Also remove the kept attempts and the leftover batches that are a week old.
+keep_jobs() {
+    local key
+    choose_jobs
+    apply_to_jobs "$COMPLETED$HELD" condor_rm
+    for key in $chosen_keys; do
+        if [ -d "$key" ]; then
+            rm -f "$key/inputs.tar" "$key/job.sh" && mv "$key" kept/
+        fi
+    done
+    find kept/* batch.* -prune -mtime +6 -exec rm -rf {} + 2>/dev/null
+    return 0
+}
+
+# Print `CLUSTER MACHINE,MACHINE...` for this user's submissions ("clusters"), with the machines that they may not use.
+list_exclusions() {
+    run_limited condor_q -constraint "$user_jobs && GridtuiExcluded =!= undefined" -af ClusterId GridtuiExcluded |
+        sort -u
+}
+
+# edit_exclusions REMOVED ADDED
+# In all queued jobs of this user, take the machine REMOVED out of the excluded machines, and add ADDED.
+# To exclude a machine, give its name twice. To allow it again, leave ADDED empty.
+edit_exclusions() {
+    local removed="$1" added="$2" cluster machines others
+    list_exclusions | while read -r cluster machines; do
+        # Each of the other machines is followed by a comma.
+        others=$(echo "$machines" | tr , '\n' | grep -vxF -e "$removed" -e '' | tr '\n' ,)
+        run_limited condor_qedit "$cluster" GridtuiExcluded "\"$others$added\""
+    done
+}
+
+# read_log KEY OFFSET LIMIT
+# Print at most LIMIT bytes of an attempt's output, after OFFSET bytes. Until `log` arrives, use the streamed copy.
+read_log() {
+    local key="$1" offset="$2" limit="$3" file
+    enter_attempt "$key" || return 0
+    for file in log live; do
+        if [ -s $file ]; then
+            tail -c "+$((offset + 1))" $file | head -c "$limit"
+            return
+        fi
+    done
+}
+
+# read_result KEY
+# Print an attempt's result, which lists the files that the job has written. Prints nothing if there is none.
+read_result() {
+    local key="$1"
+    enter_attempt "$key" || return 0
+    if [ -e result ]; then
+        head -c 4096 result
+    fi
+}
+
+# pack_outputs KEY SCRIPT
+# Unpack an attempt's files into work/, if that has not been done. There, run SCRIPT, which prints the wanted ones.
+pack_outputs() {
+    local key="$1" script="$2"
+    enter_attempt "$key" || die 'they are no longer on the access point'
+    # This lock is the attempt's own. It keeps two requests from unpacking at the same time.
     exec 9>>lock
     flock 9
+
     if [ -s work.tar ]; then
-        mkdir -p work && tar -xif work.tar -C work && chmod -R u+rwX work && rm work.tar || exit 1
+        mkdir -p work || exit 1
+        # -i reads a series of tar files.
+        tar -xif work.tar -C work || exit 1
+        chmod -R u+rwX work || exit 1
+        rm work.tar || exit 1
     fi
-    [ ! -d work ] || { cd work && eval "$2"; }
+    if [ -d work ]; then
+        cd work && eval "$script"
+    fi
 }
 
-owner="Owner == \"$(id -un)\""
-mine="GridtuiQueue == \"$1\" && $owner"
-directory=$HOME/.local/state/gridtui/htcondor/$1
-case $2 in
-    machines | exclude) ;;
-    log | result) cd "$directory" 2>/dev/null || exit 0 ;; # read-only mode uses these, so they create nothing
-    *) mkdir -p "$directory/kept" && cd "$directory" || exit 1 ;;
+case $request in
+    list_machines | edit_exclusions) ;;
+    # Read-only mode uses these, so they create nothing.
+    read_log | read_result) cd "$directory" 2>/dev/null || exit 0 ;;
+    *)
+        mkdir -p "$directory/kept" || exit 1
+        cd "$directory" || exit 1
+        ;;
 esac
-shift
-"$@"
+shift 2
+"$request" "$@"

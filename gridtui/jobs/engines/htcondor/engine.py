@@ -1,4 +1,9 @@
-"""Run attempts in an HTCondor pool. All state is on the access point, so any dispatcher can take over."""
+"""Run attempts in an HTCondor pool. See `protocol.py` for the meaning of the engine's methods.
+
+An *attempt* is one run of a gridtui job. The *access point* is the machine with HTCondor's queue. All state is there,
+so any dispatcher can take over. Requests to it are functions of access.sh. A *machine* is a node under HTCondor's name
+for it. A *cluster* is what one call of condor_submit has submitted. HTCondor calls a waiting job *idle*.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,6 @@ import secrets
 import shutil
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +22,7 @@ from typing import ClassVar
 
 from ...._base.cancellation import time_limit
 from ...._base.compat import renamed_engine_members
+from ...._base.scripts import read_stripped_script
 from ...._base.store import write
 from ....errors import EngineError, InputError, OutputError, SshError, UsageError
 from ....model import clean
@@ -26,29 +31,41 @@ from ...model import AttemptKey, AttemptReport, Cause, EngineNode, Phase, Spec, 
 from .. import archives
 from ..login import LoginHost, NodeNames
 from ..protocol import NodeSource
-from ..wrapper import parse_files
+from ..wrapper import group_requests, parse_files
 from . import status
-from .submit import pack_batch, read_script, to_host_name
+from .submit import pack_batch, to_host_name
 
-MIN_INTERVAL, MAX_INTERVAL = 1.0, 15.0
-"""Seconds between queries after a change, and when nothing changes."""
-EXPLAIN_INTERVAL, MAX_EXPLAINED = 10.0, 5
-"""Seconds between analyses of idle jobs, and clusters per analysis."""
+MIN_INTERVAL = 1.0
+"""Seconds between queries after a change."""
+MAX_INTERVAL = 15.0
+"""Seconds between queries when nothing changes."""
+EXPLAIN_INTERVAL = 10.0
+"""Seconds between analyses of why jobs are idle."""
+MAX_EXPLAINED = 5
+"""The most clusters in one analysis."""
 NAMES_LIFETIME = 60.0
+"""Seconds before the names of the machines are read again."""
 LOG_MARGIN = 4096
-_INVALID, _REJECTED = 65, 66
-"""Exit statuses of access.sh."""
+"""Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 
-_HAS_QUEUE = "command -v condor_submit && condor_config_val DAEMON_LIST | grep -qi schedd"
-# Another access point would not know the attempts, and they would run twice.
-_ONE_QUEUE = """[ "$(timeout 5 condor_status -schedd -af Name 2>/dev/null | wc -l)" -le 1 ] ||
-{ echo the pool has several access points >&2; exit 1; }"""
-_READING_REQUESTS = ("machines", "log", "result")
+_EXIT_INVALID = 65
+"""The exit status of access.sh for an invalid submit file."""
+_EXIT_REJECTED = 66
+"""The exit status of access.sh if HTCondor has not accepted a request."""
+_READING_REQUESTS = ("list_machines", "read_log", "read_result")
 """The functions of access.sh that write nothing."""
-_DROP_ROOT = """[ "$(id -u)" = 0 ] || exec sh -c "$@"
-user=$(condor_config_val GRIDTUI_ROOT_USER 2>/dev/null) ||
-{ echo 'root cannot submit jobs; set gridtui_job_user, or jobs.htcondor.login to USER@HOST' >&2; exit 1; }
-cd / && exec setpriv --reuid "$user" --regid "$(id -g "$user")" --init-groups --reset-env sh -c "$@" """
+_PERMANENT_REJECTION = re.compile(r"Failed to commit job submission into the queue\. \S")
+"""The message if a job violates the pool's SUBMIT_REQUIREMENTS: the commit fails, and a second sentence says why.
+
+Temporary limits such as MAX_JOBS_PER_OWNER fail before the commit.
+"""
+_NOISE = re.compile(
+    rb"(?s)Extra Info:.*"  # general advice, up to the end
+    rb"|Dry-Run job\(s\)\.*|\d+ job\(s\) dry-run[^\n]*"  # progress
+    rb"|ERROR:|Error:|WARNING:"
+    rb"|<[^ <>]*sock=[^ >]*>"  # the address of a daemon
+)
+"""The parts of an HTCondor tool's message that do not help the user."""
 
 
 class _CondorRejectionError(EngineError):
@@ -57,7 +74,7 @@ class _CondorRejectionError(EngineError):
 
 @renamed_engine_members
 class HtcondorEngine:
-    """Implements `Engine`, `ClusterEngine` and `FileStoringEngine`."""
+    """Runs attempts as HTCondor jobs. It implements `Engine`, `ClusterEngine` and `FileStoringEngine`."""
 
     name: ClassVar[str] = "htcondor"
     self_placing: ClassVar[bool] = True
@@ -66,16 +83,20 @@ class HtcondorEngine:
         self._nodes = nodes
         self._queue = queue
         login = nodes.settings.jobs.htcondor.login
-        test = "" if login else _HAS_QUEUE if shutil.which("condor_submit") else f"{_ONE_QUEUE}\n{_HAS_QUEUE}"
+        test = "" if login else _build_queue_test()
         self._login = LoginHost(nodes, self.name, login, "condor_submit", test)
+        self._is_login_pinned = False
+
         self._names: dict[str, str] = {}
         """The inventory's name of each machine that was seen."""
+        self._named_at = -math.inf
         self._obstacles: dict[str, str] = {}
         """Why clusters are idle, the least recently analysed first."""
-        self._named_at = self._explained_at = -math.inf
+        self._explained_at = -math.inf
+
         self._reports: dict[AttemptKey, AttemptReport] = {}
+        """The result of the last query."""
         self._last_error = ""
-        self._pinned = False
         self._query_lock = asyncio.Lock()
         self._changed = asyncio.Event()
 
@@ -89,27 +110,36 @@ class HtcondorEngine:
         return self._last_error
 
     async def validate(self, order: StartRequest) -> None:
+        """Raise UsageError if condor_submit rejects the job in a dry run, or if the pool cannot honour `--idle`."""
+        # The dry run would look for the inputs, which are not there.
         order = replace(order, spec=replace(order.spec, inputs=()))
         batch = _name_batch()
-        await self._ask("check", batch, input=pack_batch(batch, [order], self._nodes.settings.jobs, {}), queue="check")
-        machines = await self._list_machines() if order.spec.idle else {}
-        if machines and not any("gridtuiowneridle" in slots[0] for slots in machines.values()):
+        files = pack_batch(batch, [order], self._nodes.settings.jobs, names={})
+        await self._ask("check_batch", batch, input=files, queue="check")
+        if not order.spec.idle:
+            return
+
+        machines = await self._list_machines()
+        # The policy of gridtui's playbook gives each slot this attribute.
+        has_policy = any("gridtuiowneridle" in slots[0] for slots in machines.values())
+        if machines and not has_policy:
             raise UsageError(
                 "this HTCondor pool has no policy for --idle", hint="omit it; the pool's own policy applies"
             )
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        groups: dict[object, dict[AttemptKey, StartRequest]] = defaultdict(dict)
-        for request in orders:
-            groups[request.key.id.number, request.allowed, request.excluded][request.key] = request
+        """Submit attempts, and return their first reports. Return nothing if the access point does not answer."""
         reports: dict[AttemptKey, AttemptReport] = {}
         try:
-            await self._pin_login(replace=False)
-            for group in groups.values():
-                rejection = await self._submit(list(group.values()))
-                if rejection:
-                    cause, why = rejection
-                    reports |= {key: AttemptReport(key, Phase.ENDED, cause=cause, why=clean(why, 300)) for key in group}
+            await self._pin_login(may_change=False)
+            for group in group_requests(orders):
+                requests_by_key = {request.key: request for request in group}  # a key may come twice
+                rejection = await self._submit(list(requests_by_key.values()))
+                if not rejection:
+                    continue
+                cause, why = rejection
+                for key in requests_by_key:
+                    reports[key] = AttemptReport(key, Phase.ENDED, cause=cause, why=clean(why, 300))
             # A rejection counts only for keys that HTCondor does not have: condor_submit can fail after its commit.
             reports |= await self._query()
         except (SshError, EngineError) as error:
@@ -118,59 +148,62 @@ class HtcondorEngine:
         return [reports[request.key] for request in orders if request.key in reports]
 
     async def _submit(self, requests: Sequence[StartRequest]) -> tuple[Cause, str] | None:
-        """Submit one cluster, or return why that is not possible."""
+        """Submit requests as one cluster. Return None if that has worked, and otherwise the cause and the reason."""
         batch = _name_batch()
         settings = self._nodes.settings.jobs
         await self._update_names()
         try:
             files = await asyncio.to_thread(pack_batch, batch, requests, settings, dict(self._names))
             if requests[0].spec.inputs:
-                with tempfile.TemporaryFile() as stream:
-                    await asyncio.to_thread(archives.pack_inputs, requests[0].spec, stream)
-                    upload = _build_request(self._queue, "upload", batch, str(stream.tell()))
-                    stream.seek(0)
-                    await self._login.transfer(*upload, source=stream)
-            await self._ask("submit", batch, input=files, timeout=450)
+                await self._upload_inputs(requests[0].spec, batch)
+            await self._ask("submit_batch", batch, input=files, timeout=450)
         except InputError as error:
             return Cause.EXIT, str(error)
         except UsageError as error:
             return Cause.INVALID, str(error)
         except EngineError as error:
-            # The pool's SUBMIT_REQUIREMENTS fail the commit with a second message. Limits such as MAX_JOBS_PER_OWNER fail earlier.
-            permanent = re.search(r"Failed to commit job submission into the queue\. \S", str(error))
-            return Cause.INVALID if permanent else Cause.REFUSED, str(error)
+            cause = Cause.INVALID if _PERMANENT_REJECTION.search(str(error)) else Cause.REFUSED
+            return cause, str(error)
         except OSError as error:
             return Cause.REFUSED, f"cannot pack the inputs: {error.strerror}"
         return None
 
+    async def _upload_inputs(self, spec: Spec, batch: str) -> None:
+        """Send a job's inputs to the directory `batch` on the access point."""
+        with tempfile.TemporaryFile() as archive:
+            await asyncio.to_thread(archives.pack_inputs, spec, archive)
+            size = archive.tell()
+            archive.seek(0)
+            request = _build_request(self._queue, "receive_inputs", batch, str(size))
+            await self._login.transfer(*request, source=archive)
+
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
+        """Report all attempts of the queue, and UNKNOWN for missing `keys`. Return nothing without an answer."""
         try:
-            await self._pin_login(replace=not keys)
+            await self._pin_login(may_change=not keys)
             reports = await self._query()
         except (SshError, EngineError) as error:
             self._last_error = str(error)
             return ()
-        return [*reports.values(), *(AttemptReport(key, Phase.UNKNOWN) for key in keys if key not in reports)]
+        unknown = [AttemptReport(key, Phase.UNKNOWN) for key in keys if key not in reports]
+        return [*reports.values(), *unknown]
 
-    async def _pin_login(self, *, replace: bool) -> None:
-        """Refuse another user or access point while attempts exist: they would seem lost there, and run again."""
-        if self._pinned or not self._queue:
+    async def _pin_login(self, *, may_change: bool) -> None:
+        """Record the user and the access point of this queue in a local file, once.
+
+        If the file names others, this raises EngineError: existing attempts would seem lost, and run again.
+        With `may_change`, the caller knows that there are no attempts, so the file is overwritten.
+        """
+        if self._is_login_pinned or not self._queue:
             return
         path = state_folder() / "htcondor" / self._queue
-        login = clean((await self._ask("identify")).strip(), 200)
-
-        def compare() -> None:
-            if replace or not path.exists():
-                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                write(path, login)
-            elif (pinned := path.read_text("utf-8")) != login:
-                hint = f"switch back until they end, or delete {path}"
-                raise EngineError(f"earlier HTCondor jobs belong to {pinned}, not {login}", hint=hint)
-
-        await asyncio.to_thread(compare)
-        self._pinned = True
+        reply = await self._ask("print_login")
+        login = clean(reply.strip(), 200)
+        await asyncio.to_thread(_record_login, path, login, may_change)
+        self._is_login_pinned = True
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
+        """Yield each report that has changed. This polls while attempts are active, less often if nothing changes."""
         sent: Mapping[AttemptKey, AttemptReport] = {}
         interval = MIN_INTERVAL
         while True:
@@ -182,19 +215,21 @@ class HtcondorEngine:
                 if any(report.phase not in (Phase.ENDED, Phase.LOST) for report in self._reports.values()):
                     await self.poll("", ())
                 continue
+
             self._changed.clear()
-            before = sent
-            sent = self._reports
             interval = MIN_INTERVAL
+            sent_before = sent
+            sent = self._reports
             for key, report in sent.items():
-                if before.get(key) != report:
+                if sent_before.get(key) != report:
                     yield report
 
     async def _query(self) -> dict[AttemptKey, AttemptReport]:
+        """Ask the access point about all attempts of the queue. If anything has changed, wake up `changes`."""
         async with self._query_lock:
             await self._update_names()
-            reply = await self._ask("status", status.JOB_ATTRIBUTES)
-            reports = await asyncio.to_thread(status.parse_status, reply, lambda name: self._names.get(name, name))
+            reply = await self._ask("print_status", status.JOB_ATTRIBUTES)
+            reports = await asyncio.to_thread(status.parse_status, reply, self._to_node)
             reports |= await self._explain([report for report in reports.values() if report.awaits_match])
             if reports != self._reports:
                 self._changed.set()
@@ -203,73 +238,97 @@ class HtcondorEngine:
             return reports
 
     async def _explain(self, idle: Sequence[AttemptReport]) -> dict[AttemptKey, AttemptReport]:
-        """Add reasons to idle jobs, analysing one job per cluster."""
-        ids = {_cluster_of(report): report.engine_id for report in idle}
-        known = self._obstacles = {cluster: text for cluster, text in self._obstacles.items() if cluster in ids}
+        """Return those reports of idle jobs for which we know why they wait, with that reason added."""
+        # The jobs of a cluster are alike, so one of them stands for all.
+        job_ids = {_get_cluster(report): report.engine_id for report in idle}
+        self._obstacles = {cluster: text for cluster, text in self._obstacles.items() if cluster in job_ids}
+        if job_ids and self._is_analysis_due(len(job_ids)):
+            await self._analyse(job_ids)
+
+        explained = {}
+        for report in idle:
+            obstacle = self._obstacles.get(_get_cluster(report))
+            if obstacle:
+                explained[report.key] = replace(report, why=f"{report.why}: {obstacle}")
+        return explained
+
+    def _is_analysis_due(self, idle_clusters: int) -> bool:
+        """Whether the last analysis is old enough. The pause is shorter while some idle clusters have had none."""
+        are_all_analysed = len(self._obstacles) == idle_clusters
+        interval = EXPLAIN_INTERVAL if are_all_analysed else MIN_INTERVAL
         # An analysis reads every machine's ad, so large pools get fewer.
-        interval = (EXPLAIN_INTERVAL if len(known) == len(ids) else MIN_INTERVAL) + len(self._names) / 10
-        if ids and time.monotonic() - self._explained_at > interval:
-            self._explained_at = time.monotonic()
-            due = [*(ids.keys() - known.keys()), *known][:MAX_EXPLAINED]
-            try:
-                obstacles = status.parse_obstacles(
-                    await self._ask("explain", status.OBSTACLE, *(ids[due_key] for due_key in due))
-                )
-            except EngineError as error:
-                obstacles = dict.fromkeys(due, str(error))
-            for cluster in due:
-                known.pop(cluster, None)
-                known[cluster] = obstacles.get(cluster, "")
-        return {
-            report.key: replace(report, why=f"{report.why}: {text}")
-            for report in idle
-            if (text := known.get(_cluster_of(report)))
-        }
+        interval += len(self._names) / 10
+        return time.monotonic() - self._explained_at > interval
+
+    async def _analyse(self, job_ids: Mapping[str, str]) -> None:
+        """Find out for a few clusters why they are idle, and store that. `job_ids` has one job of each idle cluster."""
+        self._explained_at = time.monotonic()
+        new_clusters = job_ids.keys() - self._obstacles.keys()
+        clusters = [*new_clusters, *self._obstacles][:MAX_EXPLAINED]
+        try:
+            reply = await self._ask("explain_jobs", status.OBSTACLE, *(job_ids[cluster] for cluster in clusters))
+            obstacles = status.parse_obstacles(reply)
+        except EngineError as error:
+            obstacles = dict.fromkeys(clusters, str(error))
+        for cluster in clusters:
+            self._obstacles.pop(cluster, None)  # so that it moves to the end
+            self._obstacles[cluster] = obstacles.get(cluster, "")
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
-        """The grace period was fixed at submission."""
-        await self._control("cancel", keys)
+        """Cancel attempts. This ignores `grace`, because their grace period was fixed when they were submitted."""
+        if await self._control("cancel_jobs", keys):
+            self._changed.set()
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
-        await self._control("hold" if frozen else "release", keys)
+        function = "hold_jobs" if frozen else "release_jobs"
+        if await self._control(function, keys):
+            self._changed.set()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        await self._control("keep", keys)
+        await self._control("keep_jobs", keys)
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        await self._control("forget", keys)
+        await self._control("forget_jobs", keys)
 
-    async def _control(self, verb: str, keys: Sequence[AttemptKey]) -> None:
+    async def _control(self, function: str, keys: Sequence[AttemptKey]) -> bool:
+        """Call a function of access.sh that reads keys. Raises EngineError if HTCondor rejects the request.
+
+        After any other failure this returns False, because the dispatcher repeats a request that had no effect.
+        """
+        if not keys:
+            return True
+        lines = "\n".join(str(key) for key in keys)
         try:
-            if keys:
-                await self._ask(verb, input="\n".join(map(str, keys)).encode(), queue=keys[0].queue)
+            await self._ask(function, input=lines.encode(), queue=keys[0].queue)
         except _CondorRejectionError:
             raise
         except (SshError, EngineError):
-            return  # the dispatcher repeats a request that had no effect
-        if verb not in ("keep", "forget"):
-            self._changed.set()
+            return False
+        return True
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
-        return await self._ask("log", str(key), str(offset), str(limit), queue=key.queue)
+        return await self._ask("read_log", str(key), str(offset), str(limit), queue=key.queue)
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
-        return parse_files(await self._ask("result", str(key), queue=key.queue))
+        return parse_files(await self._ask("read_result", str(key), queue=key.queue))
 
     async def fetch(
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
+        """Fetch the log to the file `log`, and the matching outputs to the directory `into`. Returns their names."""
         part = log.with_name(f"{log.name}.part")
         try:
             with part.open("wb") as stream:
-                request = _build_request(key.queue, "log", str(key), "0", str(limit + LOG_MARGIN))
+                request = _build_request(key.queue, "read_log", str(key), "0", str(limit + LOG_MARGIN))
                 await self._login.transfer(*request, target=stream)
-            if part.stat().st_size or not log.exists():  # noqa: ASYNC240 - a forgotten attempt's log exists only locally
+            # A removed attempt's log exists only on this machine, so do not replace it with an empty one.
+            if part.stat().st_size or not log.exists():  # noqa: ASYNC240 - quick local calls
                 part.replace(log)
             if not patterns:
                 return ()
+
             with tempfile.TemporaryFile(dir=log.parent) as archive:
-                request = _build_request(key.queue, "outputs", str(key), archives.build_pack_script(patterns))
+                request = _build_request(key.queue, "pack_outputs", str(key), archives.build_pack_script(patterns))
                 await self._login.transfer(*request, target=archive)
                 return await asyncio.to_thread(archives.unpack_outputs, archive, patterns, into)
         except OSError as error:
@@ -282,58 +341,119 @@ class HtcondorEngine:
         return [status.describe_machine(self._names[machine], slots) for machine, slots in machines.items()]
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:
-        await self._list_machines()
-        machine = to_host_name(next((theirs for theirs, ours in self._names.items() if ours == node), node))
-        # HTCondor forgets a drain when the node restarts, so this user's jobs remember it too.
-        await self._ask("exclude", machine, machine if drained else "")
-        arguments = machine, str(drained).lower(), clean(reason, 200) or "gridtui"
-        done = await self._login.run(read_script("drain.sh"), *arguments, node=await self._login.find())
-        if done.exit_status:
-            raise EngineError(f"cannot {'drain' if drained else 'undrain'} {node}: {summarise_error(done.stderr)}")
+        """Close a node for new jobs, or open it again. Raises EngineError if HTCondor refuses."""
+        await self._list_machines()  # updates the names
+        machine = to_host_name(self._to_machine(node))
+
+        # HTCondor forgets a drain when the node restarts, so this user's jobs also exclude the machine.
+        newly_excluded = machine if drained else ""
+        await self._ask("edit_exclusions", machine, newly_excluded)
+
+        should_drain = "true" if drained else "false"
+        reason = clean(reason, 200) or "gridtui"
+        # This runs as the inventory's login instead of the job login, because it may need sudo.
+        access_point = await self._login.find()
+        result = await self._login.run(_read_script("drain.sh"), machine, should_drain, reason, node=access_point)
+        if result.exit_status:
+            verb = "drain" if drained else "undrain"
+            raise EngineError(f"cannot {verb} {node}: " + summarise_error(result.stderr))
+
+    def _to_node(self, machine: str) -> str:
+        """Return the inventory's name for a machine. An unknown name stays as it is."""
+        return self._names.get(machine, machine)
+
+    def _to_machine(self, node: str) -> str:
+        """Return HTCondor's name for a node of the inventory. An unknown name stays as it is."""
+        for machine, inventory_name in self._names.items():
+            if inventory_name == node:
+                return machine
+        return node
 
     async def _list_machines(self) -> dict[str, list[status.ClassAd]]:
-        reply = await self._ask("machines", "-json", "-attributes", status.SLOT_ATTRIBUTES)
+        """Return the slots of each machine in the pool, and learn the inventory's names for the machines."""
+        reply = await self._ask("list_machines", "-json", "-attributes", status.SLOT_ATTRIBUTES)
         machines = await asyncio.to_thread(status.group_slots, reply)
-        names = NodeNames(self._nodes.nodes, {name: status.find_addresses(ads[0]) for name, ads in machines.items()})
+        addresses = {machine: status.find_addresses(slots[0]) for machine, slots in machines.items()}
+        names = NodeNames(self._nodes.nodes, addresses)
         self._names |= {machine: names.to_inventory(machine) for machine in machines}
         return machines
 
     async def _update_names(self) -> None:
+        """Read the names of the machines again, if they are old. Raises EngineError if there is no access point."""
         if time.monotonic() - self._named_at > NAMES_LIFETIME:
             await self._login.find()
-            with contextlib.suppress(EngineError):  # the queue works without the collector
+            with contextlib.suppress(EngineError):  # the queue works without the collector, which knows the machines
                 await self._list_machines()
             self._named_at = time.monotonic()
 
-    async def _ask(self, *words: str, input: bytes = b"", queue: str = "", timeout: float = 100) -> bytes:
-        """Call a function of access.sh. Raises SshError, EngineError, or UsageError for an invalid submit file."""
-        if words[0] not in _READING_REQUESTS:
+    async def _ask(
+        self, function: str, *arguments: str, input: bytes = b"", queue: str = "", timeout: float = 100
+    ) -> bytes:
+        """Call a function of access.sh for `queue`, or else for this engine's queue, and return its output.
+
+        Raises SshError, EngineError, or UsageError for an invalid submit file.
+        """
+        if function not in _READING_REQUESTS:
             self._nodes.settings.guard.allow_changes()
-        done = await self._login.run(*_build_request(queue or self._queue, *words), input=input, timeout=timeout)
-        if done.exit_status == 0:
-            return done.stdout
-        kind = {_INVALID: UsageError, _REJECTED: _CondorRejectionError}.get(done.exit_status or 1, EngineError)
-        raise kind(f"htcondor: {summarise_error(done.stderr)}")
+        request = _build_request(queue or self._queue, function, *arguments)
+        result = await self._login.run(*request, input=input, timeout=timeout)
+        if result.exit_status == 0:
+            return result.stdout
+
+        message = "htcondor: " + summarise_error(result.stderr)
+        if result.exit_status == _EXIT_INVALID:
+            raise UsageError(message)
+        if result.exit_status == _EXIT_REJECTED:
+            raise _CondorRejectionError(message)
+        raise EngineError(message)
 
     async def close(self) -> None:
         await self._login.close()
 
 
 def summarise_error(text: bytes) -> str:
-    """Join the lines of an HTCondor tool's message, without progress and general advice."""
-    noise = (
-        rb"(?s)Extra Info:.*|Dry-Run job\(s\)\.*|\d+ job\(s\) dry-run[^\n]*|ERROR:|Error:|WARNING:|<[^ <>]*sock=[^ >]*>"
-    )
-    return clean(b" ".join(re.sub(noise, b"", text[:10_000]).split()), 300) or "no response"
+    """Return an HTCondor tool's message as one line, without progress and general advice."""
+    words = _NOISE.sub(b"", text[:10_000]).split()
+    return clean(b" ".join(words), 300) or "no response"
 
 
-def _build_request(queue: str, *words: str) -> tuple[str, ...]:
-    return _DROP_ROOT, read_script("access.sh"), "access", queue, *words
+def _read_script(name: str) -> str:
+    """Return a script that is in this module's directory."""
+    return read_stripped_script(Path(__file__).with_name(name))
+
+
+def _build_queue_test() -> str:
+    """Return the script that tests whether a machine can be the access point, if the settings name none."""
+    # If this machine has HTCondor, it is the first candidate each time, so other queues do not matter.
+    function = "has_queue" if shutil.which("condor_submit") else "has_only_queue"
+    return _read_script("find_queue.sh") + function
+
+
+def _build_request(queue: str, function: str, *arguments: str) -> tuple[str, ...]:
+    """Return a script and its arguments that call a function of access.sh, as a user who may submit jobs."""
+    return _read_script("drop_root.sh"), _read_script("access.sh"), "access", queue, function, *arguments
+
+
+def _record_login(path: Path, login: str, may_change: bool) -> None:
+    """Write `login` to a file. If that already has another login, raise EngineError instead, unless `may_change`."""
+    if may_change or not path.exists():
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write(path, login)
+        return
+    recorded_login = path.read_text("utf-8")
+    if recorded_login != login:
+        raise EngineError(
+            f"earlier HTCondor jobs belong to {recorded_login}, not {login}",
+            hint=f"switch back until they end, or delete {path}",
+        )
 
 
 def _name_batch() -> str:
-    return f"batch.{secrets.token_hex(8)}"
+    """Return a new name for the directory with the files for one call of condor_submit."""
+    return "batch." + secrets.token_hex(8)
 
 
-def _cluster_of(report: AttemptReport) -> str:
-    return report.engine_id.partition(".")[0]
+def _get_cluster(report: AttemptReport) -> str:
+    """Return the cluster of an attempt's job: `41` for the job `41.2`."""
+    cluster, _, _ = report.engine_id.partition(".")
+    return cluster

@@ -1,42 +1,93 @@
-# shellcheck shell=sh disable=SC2154 # submit.py prepends gt_level, gt_name and gt_outputs
-# Run the wrapper in HTCondor's scratch directory, and pack the results: run.sh POSITION MACHINE.
+# shellcheck shell=sh disable=SC2154 # submit.py sets gt_level
+# Run the wrapper (../wrapper.py, here job.sh) in HTCondor's scratch directory, and pack the results.
+# The arguments are the wrapper's POSITION, and HTCondor's name for this machine.
+# When this ends, HTCondor transfers `log`, `result` and `work.tar` to the access point.
+# All names start with gt_, because assigning a variable that is exported would change it for the job.
+#
+# submit.py puts these before this text:
+#   gt_level          the job's sandbox level: plain or container
+#   gt_list_machines  a function that calls gt_match_machine for each machine with another name in the inventory
+#   gt_pack_outputs   a function like gt_pack that packs only the job's declared outputs
+#   gt_pack           from ../pack.sh: prints the files that arguments of `find` select, as tar files
 
-gt_pack() { # arguments of find
-    # shellcheck disable=SC2016
-    LC_ALL=C find . "$@" ! -type s -exec sh -c \
-        'exec tar -cf - $(tar --no-unquote --version >/dev/null 2>&1 && echo --no-unquote) --no-recursion "$@"' sh {} +
+gt_position=$1
+gt_machine=$2
+# The machine's name in the inventory.
+gt_node=$gt_machine
+# The process id of the wrapper, once it has started.
+gt_wrapper=''
+# 1 once HTCondor has sent SIGTERM.
+gt_stopped=''
+
+# gt_match_machine MACHINE NODE
+# If this machine is MACHINE, set gt_node to NODE.
+# shellcheck disable=SC2317 # gt_list_machines calls it
+gt_match_machine() {
+    if [ "$1" = "$gt_machine" ]; then
+        gt_node=$2
+    fi
 }
 
-gt_pack_results() ( # unchanged inputs go back only if they are outputs too
-    chmod u+rx work && cd work || exit 0
+# Print the job's files in work/ as tar files. Unchanged inputs are included only if they are declared outputs too.
+gt_pack_results() (
+    chmod u+rx work || exit 0
+    cd work || exit 0
+    # The job may have made files unreadable.
     find . ! -type l ! -perm -400 -exec chmod u+rX {} \;
-    if find . -prune -cnewer ../tmp/.gridtui- >/dev/null 2>&1; then
-        gt_pack -cnewer ../tmp/.gridtui- && gt_outputs ! -cnewer ../tmp/.gridtui-
+
+    # A job with inputs creates this file when it starts. Without it, or if `find` lacks -cnewer, pack everything.
+    gt_start_mark=../tmp/.gridtui-
+    if find . -prune -cnewer $gt_start_mark >/dev/null 2>&1; then
+        gt_pack -cnewer $gt_start_mark || exit
+        gt_pack_outputs ! -cnewer $gt_start_mark
     else
         gt_pack
     fi
 )
 
+# Run the wrapper with its output in `log`, and pass SIGTERM on to it. Sets gt_status to its exit status.
+gt_run_wrapper() {
+    trap 'gt_stopped=1; kill $gt_wrapper' TERM
+    /bin/sh job.sh "$gt_position" "$gt_node" >>log 2>&1 &
+    gt_wrapper=$!
+    # SIGTERM may have come before gt_wrapper was set.
+    if [ -n "$gt_stopped" ]; then
+        kill $gt_wrapper
+    fi
+
+    # A signal interrupts `wait`, so repeat it while the wrapper exists.
+    while :; do
+        wait $gt_wrapper
+        gt_status=$?
+        kill -0 $gt_wrapper || break
+    done
+}
+
+# Write the job's files to `work.tar`, and the wrapper's report to `result`. If packing fails, `result` says why.
+gt_write_results() {
+    if gt_error=$(gt_pack_results 2>&1 >work.tar); then
+        # The wrapper does not know whether it has run in a container.
+        sed "1s/level=plain/level=$gt_level/" report >result
+    else
+        : >work.tar
+        echo "exit=$gt_status cause=disk why=cannot pack the outputs: $gt_error" >result
+    fi
+}
+
 export PATH HOME="${HOME:-$PWD/tmp}"
-gt_job='' gt_stopped=''
+gt_list_machines
 : >log
 : >work.tar
-# HTCondor streams a copy, because its stream blocks while the access point is down.
+
+# HTCondor streams a copy of the log, because its stream blocks while the access point is down.
 tail -c +1 -f log &
 gt_tail=$!
-trap 'gt_stopped=1; kill $gt_job' TERM
-/bin/sh job.sh "$1" "$(gt_name "$2")" >>log 2>&1 &
-gt_job=$!
-[ -z "$gt_stopped" ] || kill $gt_job
-until wait $gt_job; gt_status=$?; ! kill -0 $gt_job; do :; done
-
+gt_run_wrapper
 # HTCondor discards the files of a removed or evicted job, so let the stream catch up.
-[ -z "$gt_stopped" ] || sleep 1
-kill $gt_tail
-if gt_error=$(gt_pack_results 2>&1 >work.tar); then
-    sed "1s/level=plain/level=$gt_level/" report >result
-else
-    : >work.tar
-    echo "exit=$gt_status cause=disk why=cannot pack the outputs: $gt_error" >result
+if [ -n "$gt_stopped" ]; then
+    sleep 1
 fi
-exit $gt_status
+kill $gt_tail
+
+gt_write_results
+exit "$gt_status"

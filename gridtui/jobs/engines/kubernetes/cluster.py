@@ -1,13 +1,17 @@
-"""Follow the pods of a queue with one list and one watch, and the names of the cluster's nodes."""
+"""Follow the pods of a queue with one list and one watch, and the names of the cluster's nodes.
+
+A *batch* is an indexed Job. It has a pod for each attempt (one run of a gridtui job), and a *position* is that pod's
+index in the Job.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import re
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
+from http import HTTPStatus
 
 from ....errors import ConnectError, EngineError, UsageError
 from ....model import clean
@@ -18,67 +22,99 @@ from .api import ApiClient, Json, tolerate
 from .manifests import HOSTNAME, QUEUE
 from .reports import JobBatch, PodState, build_nodes, parse_pod
 
+MIN_BACKOFF = 0.5
 MAX_BACKOFF = 30.0
+"""The limits of the seconds before a watch that has failed is started again."""
 NAMES_LIFETIME = 300.0
+"""Seconds before the names of the nodes are read again."""
 _ACTIVE = "status.phase!=Succeeded,status.phase!=Failed"
+"""A field selector for the pods that reserve resources."""
+_LABEL_VALUE = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")
+"""A host name that is valid as the value of a label."""
+_NODE_NAME = re.compile(r"[a-z0-9][a-z0-9.-]*")
 
 
 class PodWatch:
-    """The last known state of each pod. Deleted pods stay until their attempt is forgotten, because only they know the reason."""
+    """Keeps the last known state of each pod of a queue, and calls `on_change` for each new state.
+
+    A deleted pod stays, as `gone`, until its attempt is removed. Only its last state says why it was deleted.
+    """
 
     def __init__(self, api: ApiClient, queue: str, on_change: Callable[[PodState], None]) -> None:
         self._api = api
         self._selector = f"{QUEUE}={queue}"
         self._on_change = on_change
         self.pods: dict[tuple[str, int], PodState] = {}
-        """By batch and position."""
+        """The pods by the id of their batch and their position."""
         self._task: asyncio.Task[None] | None = None
-        self._current = False
+        self._is_current = False
+        """Whether `pods` has missed no change."""
         self._lock = asyncio.Lock()
 
     async def synchronize(self, batches: Collection[JobBatch]) -> None:
-        """Make sure that the watch runs, and that a missing pod of a finished position is really gone."""
+        """Make sure that the watch runs, and drop the deleted pods that these batches no longer need."""
         async with self._lock:
-            wanted = {(batch.id, at): at in batch.finished for batch in batches for at in batch.keys}
-            self.pods = {place: pod for place, pod in self.pods.items() if place in wanted or not pod.gone}
-            if not self._current or any(finished and place not in self.pods for place, finished in wanted.items()):
+            is_finished_by_place = {}
+            for batch in batches:
+                for position in batch.keys:
+                    is_finished_by_place[batch.id, position] = position in batch.finished
+            self.pods = {
+                place: pod for place, pod in self.pods.items() if place in is_finished_by_place or not pod.gone
+            }
+
+            # A finished position without a pod would count as lost. List the pods again, in case the watch lags.
+            finished_places = [place for place, is_finished in is_finished_by_place.items() if is_finished]
+            lacks_finished_pod = any(place not in self.pods for place in finished_places)
+            if not self._is_current or lacks_finished_pod:
                 await self.close()
-                self._task = asyncio.create_task(self._follow(await self._load()))
+                version = await self._load()
+                self._task = asyncio.create_task(self._follow(version))
 
     async def close(self) -> None:
-        self._current = False
+        """Stop the watch."""
+        self._is_current = False
         while self._task and not self._task.done():  # the HTTP client can swallow a cancellation while it connects
             self._task.cancel()
             await asyncio.wait([self._task], timeout=1)
 
     async def _load(self) -> str:
+        """List and store all pods. Return the resource version from which a watch can continue."""
         items, version = await self._api.list_all("pods", labelSelector=self._selector)
-        states = {pod.uid: pod for pod in map(parse_pod, items)}
-        for pod in [
-            *(replace(old, gone=True) for old in self.pods.values() if old.uid not in states),
-            *states.values(),
-        ]:
+        listed_pods = {pod.uid: pod for pod in map(parse_pod, items)}
+        deleted_pods = [pod for pod in self.pods.values() if pod.uid not in listed_pods]
+        for pod in deleted_pods:
+            self._store(replace(pod, gone=True))
+        for pod in listed_pods.values():
             self._store(pod)
-        self._current = True
+        self._is_current = True
         return version
 
     def _store(self, pod: PodState) -> None:
+        """Store a pod's state, if it is new. Another pod at the same position is replaced only if it is deleted."""
         old = self.pods.get((pod.batch, pod.position))
-        if old != pod and (old is None or old.uid == pod.uid or old.gone or old.deadline):
-            self.pods[pod.batch, pod.position] = pod
-            self._on_change(pod)
+        if old == pod:
+            return
+        if old is not None and old.uid != pod.uid:
+            is_old_deleted = old.gone or old.deadline
+            if not is_old_deleted:
+                return
+        self.pods[pod.batch, pod.position] = pod
+        self._on_change(pod)
 
     async def _follow(self, version: str) -> None:
-        delay = 0.5
+        """Store the changes after this resource version, forever. After an error, wait and list all pods again."""
+        delay = MIN_BACKOFF
         while True:
             try:
-                with contextlib.suppress(ConnectError, EngineError):  # the next poll reports it
-                    version = version or await self._load()
-                    async for kind, item in self._api.watch("pods", version, labelSelector=self._selector):
-                        self._store(parse_pod(item, gone=kind == "DELETED"))
-                        delay = 0.5
+                if not version:
+                    version = await self._load()
+                async for kind, item in self._api.watch("pods", version, labelSelector=self._selector):
+                    self._store(parse_pod(item, gone=kind == "DELETED"))
+                    delay = MIN_BACKOFF
+            except (ConnectError, EngineError):
+                pass  # the next poll reports it
             finally:
-                self._current = False
+                self._is_current = False
                 version = ""
             await asyncio.sleep(delay)
             delay = min(2 * delay, MAX_BACKOFF)
@@ -96,53 +132,67 @@ class ClusterNodes:
         self._valid_until = 0.0
 
     async def _load(self) -> list[Json]:
+        """Return the cluster's nodes, and learn their names. Without the right to list nodes, there are none."""
         nodes: list[Json] = []
-        with tolerate(403):
+        with tolerate(HTTPStatus.FORBIDDEN):
             nodes, _ = await self._api.list_all("/nodes")
+
         addresses = {}
         self._hostnames = {}
         for node in nodes:
             name = node["metadata"]["name"]
             addresses[name] = [entry["address"] for entry in node.get("status", {}).get("addresses", ())]
             self._hostnames[name] = node["metadata"].get("labels", {}).get(HOSTNAME, name)
-        self.names, self._valid_until = NodeNames(self._source.nodes, addresses), time.monotonic() + NAMES_LIFETIME
+        self.names = NodeNames(self._source.nodes, addresses)
+        self._valid_until = time.monotonic() + NAMES_LIFETIME
         return nodes
 
     async def refresh(self) -> None:
+        """Read the names of the nodes again, if they are old."""
         if time.monotonic() >= self._valid_until:
             await self._load()
 
     async def list_all(self) -> Sequence[EngineNode]:
-        """With rights in the namespace only, return the nodes that run its pods."""
+        """Return the cluster's nodes. A login with rights only in its namespace gets those that run pods of it."""
         nodes = await self._load()
         if not nodes:
-            own, _ = await self._api.list_all("pods", fieldSelector=_ACTIVE)
-            names = {clean(pod["spec"].get("nodeName", "")) for pod in own} - {""}
+            own_pods, _ = await self._api.list_all("pods", fieldSelector=_ACTIVE)
+            names = {clean(pod["spec"].get("nodeName", "")) for pod in own_pods}
+            names.discard("")
             return [EngineNode("kubernetes", name, "unknown") for name in sorted(names)]
+
         pods = None
-        with tolerate(403):
+        with tolerate(HTTPStatus.FORBIDDEN):
             pods, _ = await self._api.list_all("/pods", fieldSelector=_ACTIVE)
         engine_nodes = await asyncio.to_thread(build_nodes, nodes, pods)
         return [replace(node, name=self.names.to_inventory(node.name)) for node in engine_nodes]
 
     async def translate(self, request: StartRequest) -> StartRequest:
-        """Replace the request's inventory names with host name labels. Raises UsageError."""
+        """Return the request with host name labels in place of the inventory's names for nodes. Raises UsageError."""
+        if request.allowed and not self._to_labels(request.allowed):
+            await self._load()  # the nodes may be new
+        elif request.allowed or request.excluded:
+            await self.refresh()
 
-        def convert(names: Sequence[str]) -> tuple[str, ...]:
-            if self._hostnames:
-                return tuple(filter(None, (self._hostnames.get(self.names.to_scheduler(name)) for name in names)))
-            return tuple(name for name in names if re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?", name))
-
-        if request.allowed or request.excluded:
-            await (self.refresh() if convert(request.allowed) or not request.allowed else self._load())
-        if request.allowed and not convert(request.allowed):
+        allowed = self._to_labels(request.allowed)
+        if request.allowed and not allowed:
             raise UsageError("no selected node belongs to the Kubernetes cluster", hint="see `gridtui job nodes`")
-        return replace(request, allowed=convert(request.allowed), excluded=convert(request.excluded))
+        return replace(request, allowed=allowed, excluded=self._to_labels(request.excluded))
+
+    def _to_labels(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return the host name labels of those inventory nodes that are in the cluster."""
+        if not self._hostnames:
+            # We may not list the nodes, so assume that each name is a label, if it can be one.
+            return tuple(name for name in names if _LABEL_VALUE.fullmatch(name))
+        labels = [self._hostnames.get(self.names.to_scheduler(name)) for name in names]
+        return tuple(label for label in labels if label)
 
     async def cordon(self, node: str, closed: bool, reason: str) -> None:
+        """Close a node for new pods, or open it. The reason is stored in an annotation of the node."""
         await self.refresh()
-        if not re.fullmatch(r"[a-z0-9][a-z0-9.-]*", name := self.names.to_scheduler(node)):
+        name = self.names.to_scheduler(node)
+        if not _NODE_NAME.fullmatch(name):
             raise EngineError(f"unknown Kubernetes node {node!r}")
-        notes = {"gridtui/drained": clean(reason, 300) if closed else None}
-        patch = {"metadata": {"annotations": notes}, "spec": {"unschedulable": closed}}
+        stored_reason = clean(reason, 300) if closed else None  # None removes the annotation
+        patch = {"metadata": {"annotations": {"gridtui/drained": stored_reason}}, "spec": {"unschedulable": closed}}
         await self._api.call("PATCH", f"/nodes/{name}", patch)

@@ -1,4 +1,9 @@
-"""Implement the engine protocol with Jobs and pods."""
+"""The engine `kubernetes`. See `protocol.py` for the meaning of its methods.
+
+An *attempt* is one run of a gridtui job. A *batch* is an indexed Job with a pod for each of its attempts, and a
+*position* is an attempt's index in it. Annotations of the Job *mark* positions as cancelled, or as forgotten once the
+attempt is removed. A pod has the container `job`, and the helpers `inputs` and `files`; see pod.sh.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,7 @@ import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 
 from ...._base.cancellation import time_limit
@@ -26,6 +32,7 @@ from ...model import (
     UnfetchedFiles,
 )
 from ..protocol import NodeCapabilities, NodeSource
+from ..wrapper import group_requests
 from .api import ApiClient, ApiRefusal, KubeconfigError, tolerate
 from .batches import BatchStore, check_request
 from .cluster import ClusterNodes, PodWatch
@@ -34,13 +41,18 @@ from .reports import CANCELLED, FORGOTTEN, JobBatch, PodState, build_report, des
 from .transfers import PodFiles
 
 MAX_UPLOADS = 4
+"""The most pods that get their inputs at the same time."""
 MAX_SIGNALS = 16
+"""The most pods that are told to stop at the same time."""
 SIGNAL_TIMEOUT = 30.0
 CLOSE_TIMEOUT = 10.0
 """Seconds that `close` waits for deletions, because a remaining pod can reserve resources."""
+LOG_MARGIN = 4096
+"""Bytes by which a log may exceed its limit, for the line that reports the truncation."""
 
 
 def _is_temporary(error: Exception) -> bool:
+    """Whether a rejected job may be accepted later: after a local write error, or a refusal because of a quota."""
     return isinstance(error, OutputError) or "exceeded quota" in str(error) or "status unknown for quota" in str(error)
 
 
@@ -57,30 +69,34 @@ class KubernetesEngine:
         self._queue = queue
         self._api = ApiClient(self._settings.jobs.kubernetes)
         self._nodes = ClusterNodes(self._api, nodes)
-        self._watch = PodWatch(self._api, queue, self._handle_change)
+        self._watch = PodWatch(self._api, queue, self._on_pod_change)
         self._stores: dict[str, BatchStore] = {}
         self._store = self._get_store(queue)
         self._last_error: str | None = None
-        """None before the first contact."""
+        """Why the last contact with the cluster failed. It is "" after a success, and None before the first."""
         self._warnings: dict[str, str] = {}
+        """The latest warning about each pod and Job, by its uid."""
         self._changed: dict[tuple[str, int], None] = {}
+        """The batches and positions that `changes` has yet to report, in order."""
         self._has_changes = asyncio.Event()
         self._pod_tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
         """Running uploads and deletions, by kind and pod."""
         self._upload_slots = asyncio.Semaphore(MAX_UPLOADS)
         self._upload_errors: dict[str, str] = {}
+        """Why the last upload to a pod failed, by its uid."""
         self._removals: set[asyncio.Task[None]] = set()
         self._to_remove: dict[BatchStore, set[AttemptKey]] = defaultdict(set)
         self._removal_lock = asyncio.Lock()
 
     def _get_store(self, queue: str) -> BatchStore:
-        """An engine without a queue still reads the attempts of any."""
+        """Return the store with the Jobs of a queue. An engine without a queue may read the attempts of any queue."""
         if queue not in self._stores:
             self._stores[queue] = BatchStore(self._api, self._settings.jobs, queue)
         return self._stores[queue]
 
     @contextlib.contextmanager
     def _record_error(self) -> Iterator[None]:
+        """Store a failure of the cluster for `last_error`, instead of raising it. A success clears the last one."""
         try:
             yield
         except (ConnectError, EngineError) as error:
@@ -92,14 +108,16 @@ class KubernetesEngine:
         return self._last_error or ""
 
     def capabilities(self, node: str) -> NodeCapabilities | None:
-        return NodeCapabilities(frozenset({SandboxLevel.CONTAINER})) if self._last_error == "" else None
+        has_answered = self._last_error == ""
+        return NodeCapabilities(frozenset({SandboxLevel.CONTAINER})) if has_answered else None
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
 
     async def validate(self, order: StartRequest) -> None:
         try:
-            await check_request(self._api, self._settings.jobs, await self._nodes.translate(order))
+            request = await self._nodes.translate(order)
+            await check_request(self._api, self._settings.jobs, request)
         except (ApiRefusal, KubeconfigError) as error:
             if not _is_temporary(error):
                 raise UsageError(error.message, hint=error.hint) from None
@@ -112,34 +130,35 @@ class KubernetesEngine:
         await self._nodes.cordon(node, drained, reason)
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        groups: dict[object, list[StartRequest]] = defaultdict(list)
-        for request in orders:
-            groups[request.key.id.number, request.allowed, request.excluded].append(request)
+        """Create Jobs for the attempts that have none, and return their first reports and the rejections."""
         reports: list[AttemptReport] = []
         with self._record_error():
             await self._store.refresh()  # an attempt is rejected only if it is known not to exist
-            for group in groups.values():
+            for group in group_requests(orders):
                 reports += await self._submit(group)
+
             await self._nodes.refresh()
-            batches = self._store.find([request.key for request in orders])
+            started = self._store.find([request.key for request in orders])
             await self._watch.synchronize(list(self._store.batches.values()))
-            reports += [self._report(batch, at) for batch, positions in batches for at in positions]
+            for batch, positions in started:
+                reports += [self._report(batch, position) for position in positions]
             self._start_pod_tasks(*self._watch.pods.values())
         return reports
 
     async def _submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
-        """Return the rejections."""
+        """Submit requests of one submission. Return a report for each that was rejected."""
         try:
-            await self._store.submit(requests, await self._nodes.translate(requests[0]))
+            template = await self._nodes.translate(requests[0])
+            await self._store.submit(requests, template)
         except (UsageError, ApiRefusal, InputError, OutputError) as error:
             cause = Cause.REFUSED if _is_temporary(error) else Cause.INVALID
-            return [
-                AttemptReport(request.key, Phase.ENDED, cause=cause, why=clean(str(error), 500), no_output=True)
-                for request in self._store.find_new(requests)
-            ]
+            why = clean(str(error), 500)
+            rejected_keys = [request.key for request in self._store.find_new(requests)]
+            return [AttemptReport(key, Phase.ENDED, cause=cause, why=why, no_output=True) for key in rejected_keys]
         return []
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
+        """Report all attempts of the queue, and UNKNOWN for missing `keys`. Return nothing without an answer."""
         reports: dict[AttemptKey, AttemptReport] = {}
         with self._record_error():
             await self._store.refresh()
@@ -150,187 +169,257 @@ class KubernetesEngine:
             await self._watch.synchronize(batches)
             await self._read_warnings(batches)
             self._start_pod_tasks(*self._watch.pods.values())
+
             reports = {key: AttemptReport(key, Phase.UNKNOWN) for key in keys}
-            for listed in batches:
-                current = self._store.batches.get(listed.id)
-                if current:
-                    # Marks must be as new as the pods, and finished positions older.
-                    batch = replace(listed, keys=current.keys, cancelled=current.cancelled)
-                    reports |= {key: self._report(batch, at) for at, key in batch.keys.items()}
+            for batch in batches:
+                reports |= self._report_batch(batch)
         return list(reports.values())
 
+    def _report_batch(self, listed: JobBatch) -> dict[AttemptKey, AttemptReport]:
+        """Report the attempts of a batch that was listed before the pods were. Return none if it is deleted by now."""
+        current = self._store.batches.get(listed.id)
+        if not current:
+            return {}
+        # The marks must be as new as the pods, or a cancelled pod would seem lost. The finished positions must be
+        # older than the pods, or a pod that we have not seen yet would seem lost. So combine the two versions.
+        batch = replace(listed, keys=current.keys, cancelled=current.cancelled)
+        return {key: self._report(batch, position) for position, key in batch.keys.items()}
+
     async def _read_warnings(self, batches: Sequence[JobBatch]) -> None:
-        """Only events say why a pod cannot be created or set up."""
-        pods = (self._watch.pods.get((batch.id, at)) for batch in batches for at in batch.keys)
-        if any(pod is None or (pod.node and not pod.started) for pod in pods):
-            with tolerate(403):
-                events, _ = await self._api.list_all("events", fieldSelector="type=Warning,reason!=FailedScheduling")
-                self._warnings = {
-                    event["involvedObject"].get("uid", ""): describe(event)
-                    for event in sorted(events, key=lambda event: event.get("lastTimestamp") or "")
-                    if event.get("reason", "").startswith("Failed")
-                }
+        """Read the cluster's warnings if a pod may be stuck. Only they say why it cannot be created or set up."""
+        if not any(self._may_be_stuck(batch) for batch in batches):
+            return
+        with tolerate(HTTPStatus.FORBIDDEN):
+            events, _ = await self._api.list_all("events", fieldSelector="type=Warning,reason!=FailedScheduling")
+            events.sort(key=lambda event: event.get("lastTimestamp") or "")
+            failures = [event for event in events if event.get("reason", "").startswith("Failed")]
+            self._warnings = {event["involvedObject"].get("uid", ""): describe(event) for event in failures}
+
+    def _may_be_stuck(self, batch: JobBatch) -> bool:
+        """Whether an attempt of the batch has no pod, or a pod that has a node but has not started the job."""
+        for position in batch.keys:
+            pod = self._watch.pods.get((batch.id, position))
+            if pod is None or (pod.node and not pod.started):
+                return True
+        return False
 
     def _report(self, batch: JobBatch, position: int) -> AttemptReport:
+        """Report one attempt, from what is known without asking the cluster."""
         pod = self._watch.pods.get((batch.id, position))
         report = build_report(batch, position, pod, self._warnings)
         if pod and report.phase is Phase.WAITING and pod.get_state("inputs", "running"):
             report = replace(report, why=self._upload_errors.get(pod.uid, report.why))
         return replace(report, node=self._nodes.names.to_inventory(report.node))
 
-    def _handle_change(self, pod: PodState) -> None:
+    def _on_pod_change(self, pod: PodState) -> None:
         self._announce(pod.batch, pod.position)
         self._start_pod_tasks(pod)
         if pod.started or pod.gone:
             self._upload_errors.pop(pod.uid, None)
 
-    def _announce(self, batch: str, position: int) -> None:
-        self._changed[batch, position] = None
+    def _announce(self, batch_id: str, position: int) -> None:
+        """Let `changes` report an attempt."""
+        self._changed[batch_id, position] = None
         self._has_changes.set()
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
-        while await self._has_changes.wait():
+        while True:
+            await self._has_changes.wait()
             self._has_changes.clear()
             changed = self._changed
             self._changed = {}
-            for id, position in changed:
-                batch = self._store.batches.get(id)
+            for batch_id, position in changed:
+                batch = self._store.batches.get(batch_id)
                 if batch and position in batch.keys:
                     yield self._report(batch, position)
 
     def _start_pod_tasks(self, *pods: PodState) -> None:
-        """Send inputs to pods that wait for them, and delete pods of forgotten attempts. Each poll repeats what failed."""
+        """In the background, send inputs to pods that wait for them, and delete the pods of forgotten attempts.
+
+        Each poll calls this, and so repeats what has failed.
+        """
         for pod in pods:
-            if pod.gone or pod.deadline or not (batch := self._store.batches.get(pod.batch)):
+            batch = self._store.batches.get(pod.batch)
+            is_deleted = pod.gone or pod.deadline
+            if is_deleted or not batch:
                 continue
-            if pod.position not in batch.keys:
-                if not self._removals:
-                    self._spawn(("delete", batch.id), self._delete_unwanted(batch))
+            is_forgotten = pod.position not in batch.keys
+            if is_forgotten:
+                if not self._removals:  # a running removal deletes its own pods
+                    self._spawn(("delete", batch.id), self._delete_forgotten_pods(batch))
             elif pod.get_state("inputs", "running"):
                 self._spawn(("upload", pod.uid), self._upload(batch, pod))
 
     def _spawn(self, name: tuple[str, str], work: Coroutine[None, None, None]) -> None:
+        """Run `work` in the background, unless work with this name is already running."""
         if name in self._pod_tasks:
             work.close()
-        else:
-            self._pod_tasks[name] = asyncio.create_task(work)
-            self._pod_tasks[name].add_done_callback(lambda _: self._pod_tasks.pop(name))
+            return
+        task = asyncio.create_task(work)
+        self._pod_tasks[name] = task
+        task.add_done_callback(lambda _: self._pod_tasks.pop(name))
 
-    async def _delete_unwanted(self, batch: JobBatch) -> None:
+    async def _delete_forgotten_pods(self, batch: JobBatch) -> None:
+        """Delete the pods of a batch whose attempts were removed."""
+        positions = [position for batch_id, position in self._watch.pods if batch_id == batch.id]
+        forgotten_positions = [position for position in positions if position not in batch.keys]
         with contextlib.suppress(ConnectError, EngineError):
-            positions = [at for id, at in self._watch.pods if id == batch.id and at not in batch.keys]
-            await self._store.delete_pods(batch, positions)
+            await self._store.delete_pods(batch, forgotten_positions)
 
     async def _upload(self, batch: JobBatch, pod: PodState) -> None:
+        """Send a batch's inputs to one of its pods. An error becomes the reason why the attempt waits."""
         try:
             async with self._upload_slots:
-                await PodFiles(self._api, pod).upload(self._store.local.path(f"{batch.number}-{batch.id}.inputs"))
+                archive = self._store.local.path(f"{batch.number}-{batch.id}.inputs")
+                await PodFiles(self._api, pod).upload(archive)
         except (ConnectError, EngineError, OSError) as error:
             self._upload_errors[pod.uid] = clean(f"cannot send the inputs: {error}", 300)
         else:
-            await asyncio.sleep(5)  # the pod's status lags; do not send them twice
+            # The pod's status lags. While this task runs, no other sends the inputs again.
+            await asyncio.sleep(5)
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
-        slots = asyncio.Semaphore(MAX_SIGNALS)
-
-        async def stop(pod: PodState) -> None:
-            """Signal the job, because deleting the pod would lose its log and outputs."""
-            with contextlib.suppress(
-                ConnectError, EngineError, TimeoutError
-            ):  # it has ended, or `terminate` is repeated
-                async with slots, time_limit(SIGNAL_TIMEOUT):
-                    await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
-
+        """Cancel attempts. Running jobs get a signal, because deleting their pods would lose the logs and outputs."""
         with self._record_error():
-            running: list[PodState] = []
+            running_pods: list[PodState] = []
             for batch, positions in await self._store.locate(keys):
-                pods = await self._store.list_pods(batch, positions)
-                waiting = [at for at in positions if at not in pods or not pods[at].started]
-                await self._store.prevent_start(batch, waiting)
-                await self._store.mark(batch, positions, CANCELLED)
-                await self._store.delete_pods(batch, [at for at, pod in pods.items() if pod.node and not pod.started])
-                running += [pod for pod in pods.values() if pod.get_state("job", "running")]
-                for at in waiting:
-                    self._announce(batch.id, at)
-            await asyncio.gather(*map(stop, running))
+                running_pods += await self._cancel(batch, positions)
+            slots = asyncio.Semaphore(MAX_SIGNALS)
+            await asyncio.gather(*(self._stop_job(pod, grace, slots) for pod in running_pods))
+
+    async def _cancel(self, batch: JobBatch, positions: Sequence[int]) -> list[PodState]:
+        """Mark attempts as cancelled, and keep those from starting that have not. Return the pods that run a job."""
+        pods = await self._store.list_pods(batch, positions)
+        waiting = [position for position in positions if position not in pods or not pods[position].started]
+        await self._store.prevent_start(batch, waiting)
+        await self._store.mark(batch, positions, CANCELLED)
+
+        starting = [position for position, pod in pods.items() if pod.node and not pod.started]
+        await self._store.delete_pods(batch, starting)
+        for position in waiting:
+            self._announce(batch.id, position)
+        return [pod for pod in pods.values() if pod.get_state("job", "running")]
+
+    async def _stop_job(self, pod: PodState, grace: float, slots: asyncio.Semaphore) -> None:
+        """Send SIGTERM to the job in a pod, and SIGKILL after `grace` seconds."""
+        # After an error, either the job has ended, or the dispatcher repeats `terminate`.
+        with contextlib.suppress(ConnectError, EngineError, TimeoutError):
+            async with slots, time_limit(SIGNAL_TIMEOUT):
+                await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         if frozen and not self._last_error:
             raise EngineError("the engine kubernetes cannot hold a job that it has accepted")
 
-    async def _open(self, key: AttemptKey) -> PodFiles | None:
+    async def _find_pod_files(self, key: AttemptKey) -> PodFiles | None:
+        """Return the files in an attempt's pod, or None if it has no pod."""
         store = self._get_store(key.queue)
         for batch, positions in await store.locate([key]):
-            for pod in (await store.list_pods(batch, positions)).values():
-                return PodFiles(self._api, pod)
+            pods = await store.list_pods(batch, positions)
+            if pods:
+                first_pod = next(iter(pods.values()))
+                return PodFiles(self._api, first_pod)
         return None
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
-        with tolerate(404):
-            pod = await self._open(key)
-            if pod:
-                return await pod.read_log(offset, limit)
+        with tolerate(HTTPStatus.NOT_FOUND):
+            pod_files = await self._find_pod_files(key)
+            if pod_files:
+                return await pod_files.read_log(offset, limit)
         return b""
 
     async def fetch(
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
+        """Fetch the log to the file `log`, and the matching outputs to the directory `into`. Returns their names.
+
+        If the pod no longer has the files, the outputs come from the copy that `files` has made on this machine.
+        """
         store = self._get_store(key.queue)
-        pod = await self._open(key)
-        if pod and (pod.available or pod.released):
-            await pod.save_log(log, limit + 4096)
-            return await pod.save_outputs(patterns, into) if patterns and pod.available else ()
-        if any(batch.cancelled.issuperset(positions) for batch, positions in store.find([key])):
+        pod_files = await self._find_pod_files(key)
+        if pod_files and (pod_files.available or pod_files.released):
+            await pod_files.save_log(log, limit + LOG_MARGIN)
+            if patterns and pod_files.available:
+                return await pod_files.save_outputs(patterns, into)
             return ()
-        return await asyncio.to_thread(store.local.unpack, key, patterns, into) if patterns else ()
+
+        is_cancelled = any(batch.cancelled.issuperset(positions) for batch, positions in store.find([key]))
+        if is_cancelled or not patterns:
+            return ()
+        return await asyncio.to_thread(store.local.unpack, key, patterns, into)
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
+        """List the files that a job has written. This also copies them to this machine, if they fit."""
         local = self._get_store(key.queue).local
         kept = await asyncio.to_thread(local.list_kept, key)
         if kept:
             return kept
-        pod = await self._open(key)
-        return await pod.save_written(local, key) if pod and pod.available else UnfetchedFiles()
+        pod_files = await self._find_pod_files(key)
+        if pod_files and pod_files.available:
+            return await pod_files.save_written(local, key)
+        return UnfetchedFiles()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        """Delete the pods whose files are on this machine. The others stay, and are reported again."""
+        """Copy the files of attempts to this machine, and delete their pods. If a copy fails, the pod stays.
 
-        async def release(key: AttemptKey) -> None:
+        Such an attempt is reported again.
+        """
+
+        async def keep_attempt(key: AttemptKey) -> None:
             with contextlib.suppress(ConnectError, EngineError):
                 store = self._get_store(key.queue)
                 written = await self.files(node, key)
-                if await asyncio.to_thread(store.local.list_kept, key) or not written.files:
-                    await self._remove(store, [key])
+                local_copy = await asyncio.to_thread(store.local.list_kept, key)
+                if local_copy or not written.files:
+                    await self._remove_from_cluster(store, [key])
 
-        await asyncio.gather(*(self._run_until_close(release(key)) for key in keys))
+        await asyncio.gather(*(self._run_until_close(keep_attempt(key)) for key in keys))
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        async def remove(store: BatchStore) -> None:
+        if not keys:
+            return
+        store = self._get_store(keys[0].queue)
+
+        async def remove_attempts() -> None:
             await asyncio.to_thread(store.local.discard, keys)
             with contextlib.suppress(ConnectError):  # the next poll reports them again
-                await self._remove(store, keys)
+                await self._remove_from_cluster(store, keys)
 
-        if keys:
-            await self._run_until_close(remove(self._get_store(keys[0].queue)))
+        await self._run_until_close(remove_attempts())
 
     async def _run_until_close(self, work: Coroutine[None, None, None]) -> None:
-        """Continue even if the caller is cancelled, as when the dispatcher ends with its last job."""
-        self._removals.add(task := asyncio.create_task(work))
+        """Run a removal and wait for it. If the caller is cancelled, it goes on, and `close` waits for it.
+
+        That happens when the dispatcher ends with its last job.
+        """
+        task = asyncio.create_task(work)
+        self._removals.add(task)
         task.add_done_callback(self._removals.discard)
         await asyncio.shield(task)
 
-    async def _remove(self, store: BatchStore, keys: Sequence[AttemptKey]) -> None:
-        """Remove these attempts together with those of concurrent calls."""
+    async def _remove_from_cluster(self, store: BatchStore, keys: Sequence[AttemptKey]) -> None:
+        """Forget attempts, and delete their pods and the Jobs that have no other attempts."""
+        # Whichever call gets the lock removes the attempts of all calls that wait, which saves requests.
         self._to_remove[store].update(keys)
         async with self._removal_lock:
-            for batch, positions in await store.locate(self._to_remove.pop(store, set())):
-                pods = {at: self._watch.pods.get((batch.id, at)) for at in positions}
-                await store.prevent_start(batch, [at for at in positions if not pods[at] and at not in batch.cancelled])
-                await store.mark(batch, positions, FORGOTTEN)
-                if len(positions) == len(batch.keys):  # the cluster deletes the Job's pods, but with a grace period
-                    positions = [at for at, pod in pods.items() if not pod or pod.get_state("job", "running")]
-                await store.delete_pods(batch, positions)
+            collected_keys = self._to_remove.pop(store, set())
+            for batch, positions in await store.locate(collected_keys):
+                await self._forget(store, batch, positions)
             await store.delete_forgotten()
+
+    async def _forget(self, store: BatchStore, batch: JobBatch, positions: Sequence[int]) -> None:
+        """Mark attempts of one batch as forgotten, and delete their pods."""
+        pods = {position: self._watch.pods.get((batch.id, position)) for position in positions}
+        without_pod = [position for position in positions if not pods[position]]
+        # Cancelled attempts are already kept from starting.
+        await store.prevent_start(batch, [position for position in without_pod if position not in batch.cancelled])
+        await store.mark(batch, positions, FORGOTTEN)
+
+        is_whole_batch = len(positions) == len(batch.keys)
+        if is_whole_batch:
+            # The cluster deletes the pods with their Job, but gives them a grace period. So delete those that may run.
+            positions = [position for position, pod in pods.items() if not pod or pod.get_state("job", "running")]
+        await store.delete_pods(batch, positions)
 
     async def close(self) -> None:
         await self._watch.close()

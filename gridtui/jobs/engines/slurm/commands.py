@@ -1,4 +1,7 @@
-"""Run Slurm's programs on the login host."""
+"""Run Slurm's programs on the login host, which is the machine from which jobs are submitted.
+
+The shell functions that the scripts here call are in commands.sh. A *task* is our record of one Slurm job.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,9 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
+from ...._base.scripts import read_stripped_script
 from ....errors import EngineError, UsageError
 from ....model import Node, clean
 from ....ssh import quote
@@ -21,50 +26,43 @@ from .options import format_ranges
 from .replies import SlurmJob, SlurmNode
 
 FOREIGN_POLL = 60.0
-"""Seconds between rounds on a cluster of others. Its administrators ban accounts that ask more often."""
+"""Seconds between calls of squeue on a cluster of others. Its administrators ban accounts that ask more often."""
 
-# These variables change what the programs select and print, and sbatch exports SLURM_* even with --export=NONE.
-_PREAMBLE = r"""
-for name in $(env | sed -nE 's/^((SLURM|SBATCH|SQUEUE|SCANCEL|SCONTROL|SINFO|SACCT)_[A-Za-z0-9_]*)=.*/\1/p'); do
-    case $name in SLURM_CONF | SLURM_CONF_SERVER) ;; *) unset "$name" ;; esac
-done
-export LC_ALL=C
-"""
-# tcsh accepts -l only without other options. Sites keep a version of their profile for sh.
-_PROFILE = r"""
-read_profile() {
-    case $SHELL in */bash | */zsh | */ksh | */fish) shell=$SHELL ;; *) shell=/bin/sh ;; esac
-    timeout 20 "$shell" -l -c 'echo; exec env' 2>/dev/null </dev/null || env
-}
-"""
-_KEPT = re.compile(
-    r"^(PATH|LD_LIBRARY_PATH|SLURM_CONF(?:_SERVER)?|SBATCH_(?:ACCOUNT|QOS|PARTITION|RESERVATION|CONSTRAINT|TIMELIMIT|WCKEY"
-    r"|EXCLUSIVE|GRES\w*|GPU\w+|MEM_\w+))=([^\0\n]*)$",
+_SCRIPT = Path(__file__).with_name("commands.sh")
+_DEFAULT_DIRECTORY = ".local/state/gridtui/slurm"
+_PROFILE_VARIABLE = re.compile(
+    r"^(PATH|LD_LIBRARY_PATH|SLURM_CONF(?:_SERVER)?"
+    r"|SBATCH_(?:ACCOUNT|QOS|PARTITION|RESERVATION|CONSTRAINT|TIMELIMIT|WCKEY|EXCLUSIVE|GRES\w*|GPU\w+|MEM_\w+))"
+    r"=([^\0\n]*)$",
     re.MULTILINE,
 )
-"""What Slurm's programs get from the login profile. The other variables would keep gridtui from tracking a job."""
-# If the controller is down, sinfo is slow on every node. With PrivateData=nodes, it is denied.
-_TEST = r"""
-command -v sbatch >/dev/null || eval "$(read_profile | sed -nE "/'/d; s/^(PATH|LD_LIBRARY_PATH|SLURM_CONF|SLURM_CONF_SERVER)=(.*)/export \1='\2'/p")"
-command -v sbatch >/dev/null || exit
-error=$(timeout 5 sinfo --summarize 2>&1) || [ $? = 124 ] || case $error in *denied*) ;; *) echo "$error" >&2; exit 1 ;; esac
-"""
-_DESCRIBE = f"""
-printf 'User = %s\nHome = %s\n' "$(id -un)" "$HOME"
-config=$(scontrol show config) || exit
-printf '%s\n' "$config"
-! grep -qs '^# Written by the playbook slurm' "$(printf '%s\n' "$config" | sed -n 's/^SLURM_CONF  *= //p')" || echo 'Managed = yes'
-sinfo --noheader --Node --all '--Format={replies.NODE_FORMAT}' || printf '%s\n' "$config" | grep -q '^PrivateData.*nodes'
-"""
+"""A line `NAME=VALUE` of the login profile that Slurm's programs get. Others would keep gridtui from tracking a job."""
+
+# Lines of `scontrol show config`.
+_SETTING = re.compile(r"^(\w+) += (.*)$", re.MULTILINE)
+"""For example `ClusterName   = lab`."""
+_ARRAY_LIMIT = re.compile(r"(?:^MaxArraySize += |max_array_tasks=)([0-9]{1,9})", re.MULTILINE)
+_CONTROLLER = re.compile(r"^SlurmctldHost\S* += (\S+)", re.MULTILINE)
+"""For example `SlurmctldHost[0] = node1`."""
+
+# Messages of Slurm's programs.
+_SUBMITTED = re.compile(r"([0-9]{1,10})(;.*)?")
+"""The job id, and perhaps the cluster: `41;lab`."""
+_NOISE = re.compile(rb"sbatch: (error: )?|Batch job submission failed: |allocation failure: |Try .sbatch --help.*")
 _VERDICT = re.compile(rb"(?:Batch job submission failed|allocation failure): (.*)")
-"""Slurm's own words. The lines before them are the site's."""
+"""Slurm's own reason for a rejection. The lines before it are the site's."""
 _UNAVAILABLE = re.compile(
-    r"unable to contact|timed out|zero bytes|connection|standby mode|munge|authenticat|communication|record, try again|unexpected m",
+    r"unable to contact|timed out|zero bytes|connection|standby mode|munge|authenticat|communication"
+    r"|record, try again|unexpected m",
     re.I,
 )
+"""The controller has not answered properly."""
 _LIMITED = re.compile(r"submit_?job", re.I)
+"""The user has reached a limit on submitted jobs."""
 _BUSY = re.compile(r"temporarily|inactive or drain|submissions disabled|i/o error", re.I)
+"""The controller takes no jobs at the moment."""
 _OBSOLETE = re.compile(rb"already (finished|complet)|invalid job id|no longer pending", re.I)
+"""A command has come too late for a job."""
 
 
 class SlurmBusyError(EngineError):
@@ -78,11 +76,14 @@ class SlurmCluster:
     name: str
     """`CLUSTER@HOST` for each controller, with spaces between them. Many clusters have the same name."""
     login: str
+    """The name of the login host."""
     user: str
     directory: str
+    """The directory for the files of jobs."""
     max_array: int
     """Array indices are below this number; 0 disables arrays."""
     accounting: bool
+    """Whether the cluster has slurmdbd, so that sacct knows ended jobs."""
     nodes: Mapping[str, SlurmNode]
     names: NodeNames
     is_ours: bool = False
@@ -92,69 +93,96 @@ class SlurmCluster:
 
 
 class SlurmCommands:
-    """Methods raise SshError or EngineError."""
+    """Runs Slurm's programs and parses their replies. Methods raise SshError or EngineError."""
 
     def __init__(self, nodes: NodeSource) -> None:
         self._nodes = nodes
         self._settings = nodes.settings.jobs.slurm
-        test = _PREAMBLE + _PROFILE + _TEST
-        self._profiles: dict[str, dict[str, str]] = {}
-        """By login node."""
+        test = read_stripped_script(_SCRIPT) + "clear_slurm_variables\ntest_login_node"
         self.login = LoginHost(nodes, "slurm", self._settings.login, "sbatch", test, failover=True)
+        self._profiles: dict[str, dict[str, str]] = {}
+        """The variables that we use of the login profile, for each login host."""
         self._cluster: SlurmCluster | None = None
-        self._described = 0.0
+        self._described_at = 0.0
         self._lock = asyncio.Lock()
 
     @property
     def poll_interval(self) -> float:
-        """Least seconds between calls of squeue that no user has asked for; 0 leaves them to the engine."""
-        return self._settings.poll or (0 if self._cluster is None or self._cluster.is_ours else FOREIGN_POLL)
+        """The least seconds between calls of squeue that no user has asked for. With 0, the engine chooses."""
+        if self._settings.poll:
+            return self._settings.poll
+        if self._cluster is None or self._cluster.is_ours:
+            return 0
+        return FOREIGN_POLL
+
+    async def _read_profile(self) -> dict[str, str]:
+        """Return the variables that we use of the login profile. It is read once, because that can take seconds."""
+        login_host = await self.login.find()
+        if login_host.name not in self._profiles:
+            result = await self.login.run(read_stripped_script(_SCRIPT) + "read_profile")
+            environment = result.stdout.decode("utf-8", "surrogateescape")
+            self._profiles[login_host.name] = dict(_PROFILE_VARIABLE.findall(environment))
+        return self._profiles[login_host.name]
 
     async def _build_preamble(self) -> str:
-        """Read the login profile once: it can take seconds."""
-        login = (await self.login.find()).name
-        if login not in self._profiles:
-            done = await self.login.run(_PROFILE + "read_profile")
-            self._profiles[login] = dict(_KEPT.findall(done.stdout.decode("utf-8", "surrogateescape")))
-        profile = self._profiles[login]
-        exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in profile.items() if name != "PATH")
-        return f"{_PREAMBLE}{exports}command -v sbatch >/dev/null || PATH={quote(profile.get('PATH', '/bin'))}:$PATH\n"
+        """Return the start of each script: the functions of commands.sh, and the environment for Slurm's programs."""
+        profile = await self._read_profile()
+        preamble = read_stripped_script(_SCRIPT) + "clear_slurm_variables\n"
+        for name, value in profile.items():
+            if name != "PATH":
+                assignment = quote(f"{name}={value}")
+                preamble += f"export {assignment}\n"
+        profile_path = quote(profile.get("PATH", "/bin"))
+        return preamble + f"command -v sbatch >/dev/null || PATH={profile_path}:$PATH\n"
 
     async def _run(self, script: str, *arguments: str, node: Node | None = None) -> bytes:
-        done = await self.login.run(await self._build_preamble() + script, *arguments, node=node)
-        if done.exit_status:
-            raise EngineError(last_line(done.stderr) or f"Slurm's command ended with status {done.exit_status}")
-        return done.stdout
+        """Run a script after the preamble, and return its output. Raises EngineError if it fails."""
+        preamble = await self._build_preamble()
+        result = await self.login.run(preamble + script, *arguments, node=node)
+        if result.exit_status:
+            raise EngineError(last_line(result.stderr) or f"Slurm's command ended with status {result.exit_status}")
+        return result.stdout
 
     async def describe(self, max_age: float) -> SlurmCluster:
         """Return the configuration and the nodes, at most `max_age` seconds old."""
         async with self._lock:
-            login = (await self.login.find()).name
-            if not self._cluster or self._cluster.login != login or time.monotonic() - self._described >= max_age:
-                self._cluster = await asyncio.to_thread(self._parse_cluster, login, await self._run(_DESCRIBE))
-                self._described = time.monotonic()
+            login_host = await self.login.find()
+            age = time.monotonic() - self._described_at
+            if not self._cluster or self._cluster.login != login_host.name or age >= max_age:
+                output = await self._run('describe_cluster "$1"', replies.NODE_FORMAT)
+                self._cluster = await asyncio.to_thread(self._parse_cluster, login_host.name, output)
+                self._described_at = time.monotonic()
             return self._cluster
 
     def _parse_cluster(self, login: str, output: bytes) -> SlurmCluster:
+        """Parse what `describe_cluster` has printed on the host `login`."""
         text = output.decode("utf-8", "replace")
-        config = defaultdict(str, re.findall(r"^(\w+) += (.*)$", text, re.MULTILINE))
-        limits = re.findall(r"(?:^MaxArraySize += |max_array_tasks=)([0-9]{1,9})", text, re.MULTILINE)
-        controllers = re.findall(r"^SlurmctldHost\S* += (\S+)", text, re.MULTILINE) or [""]
+        config = defaultdict(str, _SETTING.findall(text))
+        array_limits = [int(limit) for limit in _ARRAY_LIMIT.findall(text)]
+
+        cluster_name = config["ClusterName"]
+        controllers = _CONTROLLER.findall(text) or [""]
+        full_name = " ".join(f"{cluster_name}@{host}" for host in controllers)
+
         nodes = replies.parse_nodes(output)
+        aliases = {name: node.aliases for name, node in nodes.items()}
+        directory = self._settings.directory.removeprefix("~/") or _DEFAULT_DIRECTORY
+        profile = self._profiles.get(login, {})
         return SlurmCluster(
-            clean(" ".join(f"{config['ClusterName']}@{host}" for host in controllers)),
-            login,
-            clean(config["User"], 100),
-            posixpath.join(config["Home"], self._settings.directory.removeprefix("~/") or ".local/state/gridtui/slurm"),
-            min(map(int, limits), default=0),
-            "slurmdbd" in config["AccountingStorageType"],
-            nodes,
-            NodeNames(self._nodes.nodes, {name: node.aliases for name, node in nodes.items()}),
-            bool(config["Managed"]),
-            clean(self._profiles.get(login, {}).get("SBATCH_PARTITION", ""), 200),
+            name=clean(full_name),
+            login=login,
+            user=clean(config["User"], 100),
+            directory=posixpath.join(config["Home"], directory),
+            max_array=min(array_limits, default=0),
+            accounting="slurmdbd" in config["AccountingStorageType"],
+            nodes=nodes,
+            names=NodeNames(self._nodes.nodes, aliases),
+            is_ours=bool(config["Managed"]),
+            partition=clean(profile.get("SBATCH_PARTITION", ""), 200),
         )
 
     async def list_jobs(self, users: Iterable[str]) -> list[SlurmJob]:
+        """Return the jobs of these users that squeue knows, with one entry for each element of an array."""
         script = 'exec squeue --noheader --all --array --states=all "--user=$1" "--Format=$2"'
         output = await self._run(script, ",".join(users), replies.QUEUE_FORMAT)
         return await asyncio.to_thread(replies.parse_queue, output)
@@ -162,60 +190,93 @@ class SlurmCommands:
     async def list_history(self, array: int) -> list[SlurmJob]:
         """Return the ended jobs that ever had this id. Needs slurmdbd."""
         script = 'exec sacct --noheader --parsable2 --allocations --duplicates "--jobs=$1" "--format=$2"'
-        return replies.parse_history(await self._run(script, str(array), replies.HISTORY_FORMAT))
+        output = await self._run(script, str(array), replies.HISTORY_FORMAT)
+        return replies.parse_history(output)
 
     async def submit(self, options: Sequence[str], excluded: Iterable[str], body: bytes) -> int:
-        """Return the job id, or 0. Raises UsageError or SlurmBusyError if Slurm rejects the job; after other errors, the job may exist."""
-        given = [option for option in options if option.startswith("--exclude=")]
-        options = [option for option in options if option not in given]
-        # These may be too many for a command line.
-        names = ",".join([*sorted(excluded), *(option.partition("=")[2] for option in given)])
-        header = "#!/bin/sh\n" + (f"#SBATCH --exclude={names}\n" if names else "")
+        """Submit the script `body` with sbatch, for any nodes except `excluded`. Return the job id, or 0 without one.
+
+        Raises UsageError or SlurmBusyError if Slurm rejects the job. After other errors, the job may exist.
+        """
+        excluded_names = sorted(excluded)
+        arguments = []
+        for option in options:
+            if option.startswith("--exclude="):
+                excluded_names.append(option.removeprefix("--exclude="))
+            else:
+                arguments.append(option)
+
+        # The excluded nodes may be too many for a command line, so they go into the script.
+        header = "#!/bin/sh\n"
+        exclusion = ",".join(excluded_names)
+        if exclusion:
+            header += f"#SBATCH --exclude={exclusion}\n"
+
         # At MaxJobCount, sbatch would retry for two minutes.
         command = 'exec timeout 40 sbatch --parsable --ignore-pbs --export=NONE --chdir=/ --output=/dev/null "$@"'
-        done = await self.login.run(await self._build_preamble() + command, *options, input=header.encode() + body)
-        if done.exit_status:
-            raise explain_rejection(done.exit_status, done.stderr)
-        match = re.fullmatch(r"([0-9]{1,10})(;.*)?", last_line(done.stdout))
+        preamble = await self._build_preamble()
+        result = await self.login.run(preamble + command, *arguments, input=header.encode() + body)
+        if result.exit_status:
+            raise explain_rejection(result.exit_status, result.stderr)
+        match = _SUBMITTED.fullmatch(last_line(result.stdout))
         return int(match[1]) if match else 0
 
     async def apply(self, tasks: Iterable[SlurmTask], *commands: str) -> None:
-        """Run each command with the job ids as its last argument. Ids are reused, so squeue must just have listed the jobs."""
-        arrays: dict[int, list[int]] = defaultdict(list)
+        """Run commands such as `scancel` for the Slurm jobs of these tasks.
+
+        Slurm reuses job ids, so squeue must just have listed these jobs.
+        """
+        indices_by_array: dict[int, list[int]] = {}
         for task in tasks:
-            arrays[task.array.id] += [] if task.index is None else [task.index]
-        await self.apply_to_ids(
-            [f"{id}_[{format_ranges(own)}]" if own else str(id) for id, own in arrays.items()], *commands
-        )
+            indices = indices_by_array.setdefault(task.array.id, [])
+            if task.index is not None:
+                indices.append(task.index)
+        ids = [_format_job_id(array, indices) for array, indices in indices_by_array.items()]
+        await self.apply_to_ids(ids, *commands)
 
     async def apply_to_ids(self, ids: Sequence[str], *commands: str) -> None:
+        """Run each command for each job id, which becomes its last argument. It is no error if a job has moved on."""
         if not ids:
             return
-        steps = "".join(f'{command} "$id" || status=1; ' for command in commands)
-        done = await self.login.run(
-            f"{await self._build_preamble()}status=0; for id; do {steps}done; exit $status", *ids
-        )
-        if done.exit_status and (errors := [line for line in done.stderr.splitlines() if not _OBSOLETE.search(line)]):
-            raise EngineError(last_line(errors[-1]))
+        command_list = "".join(f"{command};" for command in commands)
+        preamble = await self._build_preamble()
+        result = await self.login.run(preamble + 'apply_commands "$@"', command_list, *ids)
+        if result.exit_status:
+            errors = [line for line in result.stderr.splitlines() if not _OBSOLETE.search(line)]
+            if errors:
+                raise EngineError(last_line(errors[-1]))
 
     async def update_node(self, name: str, *values: str) -> None:
-        """Uses the inventory's login instead of the job login, and sudo if that is no Slurm operator."""
-        script = """
-            error=$(scontrol update "$@" 2>&1) && exit
-            case $error in *'user id'* | *denied*) sudo -n "$(command -v scontrol)" update "$@" && exit
-                error='this needs a Slurm operator, or sudo without a password' ;; esac
-            printf '%s\n' "$error" >&2; exit 1"""
-        await self._run(script, f"nodename={name}", *values, node=await self.login.find())
+        """Change a node in Slurm, with values such as `state=drain`.
+
+        This runs as the inventory's login instead of the job login, and with sudo if that is no Slurm operator.
+        """
+        login_host = await self.login.find()
+        await self._run('update_node "$@"', f"nodename={name}", *values, node=login_host)
+
+
+def _format_job_id(array: int, indices: Sequence[int]) -> str:
+    """Return `41_[1-3,7]` for elements of an array, or `41` without indices."""
+    if not indices:
+        return str(array)
+    ranges = format_ranges(indices)
+    return f"{array}_[{ranges}]"
 
 
 def explain_rejection(status: int, stderr: bytes) -> EngineError | UsageError:
-    """Classify a failure of sbatch. Sites reject jobs in their own words, so an unknown message is permanent."""
-    noise = rb"sbatch: (error: )?|Batch job submission failed: |allocation failure: |Try .sbatch --help.*"
-    text = clean(b"; ".join(filter(None, re.sub(noise, b"", stderr).splitlines())), 400)
+    """Return the exception for a failure of sbatch.
+
+    SlurmBusyError means that the job may be accepted later. Another EngineError means that Slurm has not answered.
+    UsageError is permanent. It is also used for unknown messages, because sites reject jobs in their own words.
+    """
+    lines = [line for line in _NOISE.sub(b"", stderr).splitlines() if line]
+    message = clean(b"; ".join(lines), 400)
     match = _VERDICT.search(stderr)
-    verdict = clean(match[1], 400) if match else text
-    if _LIMITED.search(text) or _BUSY.search(verdict):
-        return SlurmBusyError(f"Slurm takes no more jobs now: {text}")
-    if status not in (1, 255) or not text or _UNAVAILABLE.search(verdict):
-        return EngineError(f"sbatch: {text or 'no answer'}")
-    return UsageError(f"Slurm rejects the job: {text}")
+    verdict = clean(match[1], 400) if match else message
+
+    if _LIMITED.search(message) or _BUSY.search(verdict):
+        return SlurmBusyError(f"Slurm takes no more jobs now: {message}")
+    is_status_of_sbatch = status in (1, 255)  # others come from `timeout`, the shell or a signal
+    if not is_status_of_sbatch or not message or _UNAVAILABLE.search(verdict):
+        return EngineError("sbatch: " + (message or "no answer"))
+    return UsageError(f"Slurm rejects the job: {message}")

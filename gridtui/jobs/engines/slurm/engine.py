@@ -1,11 +1,14 @@
-"""The engine `slurm`. See `protocol.py` for the meaning of its methods."""
+"""The engine `slurm`. See `protocol.py` for the meaning of its methods.
+
+An *attempt* is one run of a gridtui job. A *task* is our record of it in the journal, and a *job* is Slurm's record.
+In a *round*, the tracker asks squeue once about all jobs.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +20,7 @@ from ....errors import EngineError, SshError
 from ....model import clean
 from ...model import AttemptKey, AttemptReport, EngineNode, Phase, Spec, StartRequest, UnfetchedFiles
 from ..protocol import NodeCapabilities, NodeSource
+from ..wrapper import group_requests
 from .commands import SlurmBusyError, SlurmCommands
 from .files import AttemptFiles
 from .inputs import InputUploader
@@ -24,17 +28,19 @@ from .journal import SlurmJournal, SlurmTask
 from .submitter import ArraySubmitter
 from .tracker import TaskTracker
 
-MIN_INTERVAL, MAX_INTERVAL = 1.0, 30.0
-"""Seconds between calls of squeue. The interval is a fifth of the time since the last change, unless `poll_interval` is set."""
+MIN_INTERVAL = 1.0
+MAX_INTERVAL = 30.0
+"""The limits of the seconds between rounds, unless `poll_interval` is set."""
 CANCEL_INTERVAL = 5.0
+"""The most seconds between rounds while a job is being cancelled, even if `poll_interval` is longer."""
 _RESUME = ("scancel --signal=CONT", "scancel --batch --signal=CONT")
 _FREEZE = ("scancel --batch --signal=URG", "scancel --signal=STOP")
-"""`batch.sh` stops the job. Slurm stops its steps, and shows it as STOPPED."""
+"""On the first signal, `batch.sh` stops the job. On the second, Slurm stops its steps and shows it as STOPPED."""
 
 
 @renamed_engine_members
 class SlurmEngine:
-    """Use it within one event loop, and call `close` at the end."""
+    """Runs attempts as Slurm jobs. Use it within one event loop, and call `close` at the end."""
 
     name: ClassVar[str] = "slurm"
     self_placing: ClassVar[bool] = True
@@ -46,10 +52,9 @@ class SlurmEngine:
         self._commands = SlurmCommands(nodes)
         self._journal = SlurmJournal()
         self._files = AttemptFiles(nodes, self._commands.login)
-        uploader = InputUploader(self._commands.login, self._files, self._journal)
-        parts = (self._commands, self._journal, self._files, uploader)
-        self._submitter = ArraySubmitter(settings.slurm, *parts)
-        self._tracker = TaskTracker(queue, settings.lost_after, *parts)
+        uploader = InputUploader(self._files, self._journal)
+        self._submitter = ArraySubmitter(settings.slurm, self._commands, self._journal, self._files, uploader)
+        self._tracker = TaskTracker(queue, settings.lost_after, self._commands, self._journal, self._files, uploader)
         self._last_change = time.monotonic()
         self._submit_error = ""
         self._is_outdated = False
@@ -69,104 +74,149 @@ class SlurmEngine:
             await self._submitter.validate(order)
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        groups: dict[object, list[StartRequest]] = defaultdict(list)
-        for request in orders:
-            groups[request.key.id.number, request.allowed, request.excluded].append(request)
-        rejected: list[AttemptReport] = []
+        """Submit attempts, and return their first reports. If Slurm does not answer, return only the rejections."""
+        rejections: list[AttemptReport] = []
         try:
-            for group in groups.values():
-                rejected += await self._submitter.submit(group)
+            for group in group_requests(orders):
+                rejections += await self._submitter.submit(group)
         except (SshError, EngineError) as error:
             self._submit_error = str(error)
-            return rejected
+            return rejections
         self._submit_error = ""
-        is_sparing = self._commands.poll_interval and not self._tracker.last_error
-        if (
-            not (is_sparing and await self._tracker.release([request.key for request in orders]))
-            and not await self._refresh()
-        ):
-            return rejected
-        await self._tracker.wait_for_results(request.key for request in orders)
+
+        keys = [request.key for request in orders]
+        if not await self._release_submitted(keys):
+            return rejections
+        await self._tracker.wait_for_results(keys)
         reports = self._tracker.build_reports()
-        return rejected + [reports[request.key] for request in orders if request.key in reports]
+        return rejections + [reports[key] for key in keys if key in reports]
+
+    async def _release_submitted(self, keys: Sequence[AttemptKey]) -> bool:
+        """Release the jobs that were just submitted on hold. Return whether Slurm answered."""
+        # A round releases them too, but some clusters allow only few calls of squeue.
+        should_avoid_round = self._commands.poll_interval and not self._tracker.last_error
+        if should_avoid_round and await self._tracker.release(keys):
+            return True
+        return await self._refresh()
 
     async def _refresh(self) -> bool:
-        """Ask Slurm now, and again soon."""
+        """Run a round now, and let the next ones follow soon. Return whether Slurm answered."""
         self._last_change = time.monotonic()
         return await self._tracker.refresh()
 
-    def _choose_interval(self, otherwise: float) -> float:
-        """Seconds for which a round stays valid. A cancellation needs rounds to end."""
-        jobs = self._tracker.select(key for key, task in self._tracker.tasks.items() if task.kill_at is not None)
+    def _choose_interval(self, default: float) -> float:
+        """Return the seconds for which a round stays valid. `default` applies if `poll_interval` is not set."""
         interval = self._commands.poll_interval
-        return (min(interval, CANCEL_INTERVAL) if jobs else interval) or otherwise
+        if not interval:
+            return default
+        # Cancelled jobs are only killed during rounds.
+        cancelled_keys = [key for key, task in self._tracker.tasks.items() if task.kill_at is not None]
+        if self._tracker.select(cancelled_keys):
+            return min(interval, CANCEL_INTERVAL)
+        return interval
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
-        untracked = [key for key in keys if key not in self._tracker.tasks]
-        is_outdated = self._is_outdated
+        """Report all attempts of the queue, and UNKNOWN for missing `keys`. Return nothing if Slurm does not answer."""
+        untracked_keys = [key for key in keys if key not in self._tracker.tasks]
+        needs_new_round = untracked_keys or self._is_outdated
+        max_age = 0 if needs_new_round else self._choose_interval(default=MIN_INTERVAL)
         self._is_outdated = False
-        if not await self._tracker.refresh(0 if untracked or is_outdated else self._choose_interval(MIN_INTERVAL)):
+        if not await self._tracker.refresh(max_age):
             return ()
-        if not untracked:
+        if not untracked_keys:
             self._submit_error = ""
-        unknown = await self._journal.abandon(untracked)
-        unknown += [task.key for task in await self._journal.find(keys) if task.state != "open"]
-        return list(
-            (self._tracker.build_reports() | {key: AttemptReport(key, Phase.UNKNOWN) for key in unknown}).values()
-        )
+
+        unknown_keys = await self._journal.abandon(untracked_keys)
+        for task in await self._journal.find(keys):
+            if task.state != "open":
+                unknown_keys.append(task.key)
+        reports = self._tracker.build_reports()
+        for key in unknown_keys:
+            reports[key] = AttemptReport(key, Phase.UNKNOWN)
+        return list(reports.values())
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
-        tracker = self._tracker
-        sent: dict[AttemptKey, object] = {}
+        """Run rounds, and yield an attempt's report whenever its phase, node or reason has changed."""
+        states: dict[AttemptKey, object] = {}
         while True:
-            quiet = time.monotonic() - self._last_change
-            interval = self._choose_interval(min(MAX_INTERVAL, max(MIN_INTERVAL, quiet / 5)))
-            try:
-                async with time_limit(
-                    max(0.1, tracker.refreshed + interval - time.monotonic()) if tracker.tasks else None
-                ):
-                    await tracker.changed.wait()
-            except TimeoutError:
-                await tracker.refresh(interval)
-            tracker.changed.clear()
-            reports = tracker.build_reports()
-            before = sent
-            sent = {key: (report.phase, report.node, report.why) for key, report in reports.items()}
+            await self._wait_for_news()
+            reports = self._tracker.build_reports()
+            old_states = states
+            states = {key: (report.phase, report.node, report.why) for key, report in reports.items()}
             for key, report in reports.items():
-                if before.get(key) != sent[key]:
+                if old_states.get(key) != states[key]:
                     self._last_change = time.monotonic()
                     yield report
 
+    async def _wait_for_news(self) -> None:
+        """Wait until the tracker has learned something. If a round becomes due before that, run it."""
+        tracker = self._tracker
+        # The longer nothing has changed, the less often we ask.
+        quiet_seconds = time.monotonic() - self._last_change
+        default_interval = min(MAX_INTERVAL, max(MIN_INTERVAL, quiet_seconds / 5))
+        interval = self._choose_interval(default_interval)
+
+        timeout = None  # without tasks, no round is due
+        if tracker.tasks:
+            timeout = max(0.1, tracker.refreshed + interval - time.monotonic())
+        try:
+            async with time_limit(timeout):
+                await tracker.changed.wait()
+        except TimeoutError:
+            await tracker.refresh(interval)
+        tracker.changed.clear()
+
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
+        """Cancel waiting jobs, and send SIGTERM to running ones. The tracker kills those after `grace` seconds."""
         await self._journal.abandon(keys)
         if not await self._refresh():
             return
         chosen = [(task, job) for task, job in self._tracker.select(keys) if task.kill_at is None]
-        await self._journal.update("kill_at", {task.key: time.time() + grace * job.on_node for task, job in chosen})
-        self._tracker.tasks |= {task.key: task for task in await self._journal.find([task.key for task, _ in chosen])}
+
+        kill_times = {}
+        for task, job in chosen:
+            delay = grace if job.on_node else 0
+            kill_times[task.key] = time.time() + delay
+        await self._journal.update("kill_at", kill_times)
+        chosen_keys = list(kill_times)
+        self._tracker.tasks |= {task.key: task for task in await self._journal.find(chosen_keys)}
         self._tracker.changed.set()
+
+        waiting = [task for task, job in chosen if not job.on_node]
+        frozen = [task for task, job in chosen if job.state == "STOPPED"]
+        running = [task for task, job in chosen if job.state in ("RUNNING", "STOPPED")]
         with contextlib.suppress(SshError, EngineError):  # the tracker kills them in any case
-            await self._commands.apply([task for task, job in chosen if not job.on_node], "scancel")
-            await self._commands.apply([task for task, job in chosen if job.state == "STOPPED"], *_RESUME)
-            running = [task for task, job in chosen if job.state in ("RUNNING", "STOPPED")]
+            await self._commands.apply(waiting, "scancel")
+            await self._commands.apply(frozen, *_RESUME)
             await self._commands.apply(running, "scancel --batch --signal=TERM")
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        """Hold waiting jobs and stop running ones, or undo that."""
         if not await self._refresh():
             return
         chosen = self._tracker.select(keys)
-        waiting = [task for task, job in chosen if job.phase is (Phase.WAITING if frozen else Phase.HELD)]
-        running = [task for task, job in chosen if job.state == ("RUNNING" if frozen else "STOPPED")]
         try:
-            await self._commands.apply(waiting, "scontrol uhold" if frozen else "scontrol release")
-            await self._commands.apply(running, *(_FREEZE if frozen else _RESUME))
+            if frozen:
+                waiting = [task for task, job in chosen if job.phase is Phase.WAITING]
+                running = [task for task, job in chosen if job.state == "RUNNING"]
+                await self._commands.apply(waiting, "scontrol uhold")
+                await self._commands.apply(running, *_FREEZE)
+            else:
+                held = [task for task, job in chosen if job.phase is Phase.HELD]
+                stopped = [task for task, job in chosen if job.state == "STOPPED"]
+                await self._commands.apply(held, "scontrol release")
+                await self._commands.apply(stopped, *_RESUME)
         except SshError as error:  # also a timeout, while scancel retries
             raise EngineError(f"no confirmation from Slurm: {error}") from error
         finally:
             self._is_outdated = True
 
     async def _find(self, key: AttemptKey) -> SlurmTask | None:
-        return next((task for task in await self._journal.find([key]) if task.state != "forgotten"), None)
+        """Return an attempt's task, or None if it is unknown or was removed."""
+        for task in await self._journal.find([key]):
+            if task.state != "forgotten":
+                return task
+        return None
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
         task = await self._find(key)
@@ -191,25 +241,33 @@ class SlurmEngine:
         await self._tracker.clean_up(())
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        """Remove attempts and their files. Active ones are killed, and a later round removes their files."""
         await self._journal.abandon(keys)
-        chosen = set(keys)
-        await self._journal.remove([task for task in self._tracker.foreign if task.key in chosen])
+        # Of jobs on another cluster, only our records can be removed.
+        key_set = set(keys)
+        await self._journal.remove([task for task in self._tracker.foreign if task.key in key_set])
+
         tasks = {task.key: task for task in await self._journal.find(keys)}
         ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
         await self._set_state(list(ended), "forgotten")
         removals = await self._tracker.clean_up(list(ended.values()))
-        active = list(tasks.keys() - ended.keys())
-        if active and await self._refresh():
-            await self._journal.update("kill_at", dict.fromkeys(active, 0))
-            await self._set_state(active, "forgotten")
+
+        active_keys = list(tasks.keys() - ended.keys())
+        if active_keys and await self._refresh():
+            # The time 0 has passed, so the next round kills them.
+            await self._journal.update("kill_at", dict.fromkeys(active_keys, 0))
+            await self._set_state(active_keys, "forgotten")
             await self._refresh()
         if removals:
             await asyncio.wait(removals)
 
     async def _set_state(self, keys: Sequence[AttemptKey], state: Literal["kept", "forgotten"]) -> None:
+        """Change the state of tasks, in the journal and in the tracker's copy of them."""
         await self._journal.update("state", dict.fromkeys(keys, state))
         tasks = self._tracker.tasks
-        tasks.update({key: replace(tasks[key], state=state) for key in keys if key in tasks})
+        for key in keys:
+            if key in tasks:
+                tasks[key] = replace(tasks[key], state=state)
 
     async def list_nodes(self) -> Sequence[EngineNode]:
         cluster = await self._commands.describe(max_age=0)
@@ -220,11 +278,10 @@ class SlurmEngine:
         cluster = await self._commands.describe(max_age=0)
         name = cluster.names.to_scheduler(node)
         if name not in cluster.nodes:
-            raise EngineError(f"Slurm has no node {clean(node, 100)}")
+            raise EngineError("Slurm has no node " + clean(node, 100))
         if drained:
-            await self._commands.update_node(
-                name, "state=drain", f"reason={clean(reason, 200) or 'drained by gridtui'}"
-            )
+            reason = clean(reason, 200) or "drained by gridtui"
+            await self._commands.update_node(name, "state=drain", f"reason={reason}")
         elif "drain" in cluster.nodes[name].summary.state:
             await self._commands.update_node(name, "state=undrain")
 

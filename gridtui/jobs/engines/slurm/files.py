@@ -1,6 +1,8 @@
-"""Find, read and remove attempt directories.
+"""Find, read and remove the directories of attempts.
 
-A directory has the same path everywhere. With a shared file system the login node sees it; otherwise only the compute node does.
+An *attempt* is one run of a job, and a *task* is our record of its Slurm job. A directory has the same path everywhere.
+With a shared file system the login node sees it; otherwise only the compute node does. A *host* is either of them, by
+its name in the inventory. The shell functions that run there are in files.sh.
 """
 
 from __future__ import annotations
@@ -15,8 +17,10 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO
 
 from ...._base.cancellation import time_limit
+from ...._base.scripts import read_stripped_script
 from ....errors import ConnectError, EngineError, OutputError, SshError
 from ....model import Node
 from ...model import AttemptKey, UnfetchedFiles
@@ -31,121 +35,153 @@ CONNECT_TIMEOUT = 20.0
 HEAD_START = 2.0
 """Seconds for the most likely host to answer before the others are asked."""
 LOG_MARGIN = 4096
-_SCAN = r"""
-cd "$1" 2>/dev/null || exit 0
-: ./* # listing a directory refreshes the NFS client's cache
-while read -r key; do
-    : "$key"/*
-    read -r node <"$key/node" || continue
-    read -r report <"$key/report" || report=
-    printf '%s|%.255s|%s|%.1000s\n' "$key" "$node" "$(head -c 4096 "$key/log" | base64 -w 0)" "$report"
-done 2>/dev/null
-"""
-_SCANNED = re.compile(
-    rb"^([0-9a-f.-]+)\|([\w.-]*)\|((?:[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/][A-Za-z0-9+/=]|==))*)\|(.*)$", re.M
+"""Bytes by which a log may exceed its limit, for the line that reports the truncation."""
+_SCRIPT = Path(__file__).with_name("files.sh")
+_SCANNED_LINE = re.compile(
+    rb"^([0-9a-f.-]+)\|"  # the key
+    rb"([\w.-]*)\|"  # the node
+    rb"((?:[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/][A-Za-z0-9+/=]|==))*)\|"  # the log, in valid base64
+    rb"(.*)$",  # the report
+    re.M,
 )
-_REMOVE = """cd "$1" && xargs sh -c 'rm -rf "$@" 2>/dev/null || { chmod -R u+rwx "$@"; rm -rf "$@"; }' sh"""
+"""A line that `scan_attempts` prints."""
 
 
 @dataclass(frozen=True, slots=True)
 class AttemptDirectory:
+    """The directory of an attempt, as one host has seen it."""
+
     host: str
     """A machine that sees the directory."""
     node: str
     """Slurm's name of the node that created it."""
     log: bytes
-    """The first 4 kB."""
+    """The first 4 kB of the job's output."""
     report: bytes
+    """The first line of the wrapper's report. It is empty if there is no report."""
 
 
 class AttemptFiles:
-    """Methods raise SshError or EngineError."""
+    """Reaches the files of attempts, on whichever host has them. Methods raise SshError or EngineError."""
 
     def __init__(self, nodes: NodeSource, login: LoginHost) -> None:
         self._nodes = nodes
         self._login = login
         self._hosts: dict[AttemptKey, str] = {}
-        self._likely: dict[str, str] = {}
+        """The host on which each attempt's directory was found."""
+        self._likely_hosts: dict[str, str] = {}
         """The host that last had the files of each compute node."""
         self.current_login = ""
+        """The name of the login host that is in use now."""
         self.unreachable_since: dict[AttemptKey, float] = {}
+        """Since when the host of an attempt has not answered, by `time.monotonic`."""
 
     def is_reachable(self, name: str, user: str) -> bool:
         """Whether the inventory has a login for the node that can read this user's files."""
-        return name in self._nodes.nodes and self._nodes.nodes[name].for_jobs().user in (None, user)
+        node = self._nodes.nodes.get(name)
+        return node is not None and node.for_jobs().user in (None, user)
 
     def list_reachable(self, cluster: SlurmCluster) -> list[str]:
-        return [
-            name for name in map(cluster.names.to_inventory, cluster.nodes) if self.is_reachable(name, cluster.user)
-        ]
+        """Return the inventory's names of the cluster's nodes on which gridtui can read the files of jobs."""
+        names = [cluster.names.to_inventory(name) for name in cluster.nodes]
+        return [name for name in names if self.is_reachable(name, cluster.user)]
 
     async def connect(self, host: str) -> Node:
-        """Return the job login of an inventory node or a login host, without waiting for a long back-off."""
-        node = (self._nodes.nodes.get(host) or await self._login.find()).for_jobs()
+        """Connect to a host, and return it with the user that runs jobs.
+
+        A name outside the inventory means the login host. This does not wait through a long pause between tries.
+        """
+        node = self._nodes.nodes.get(host) or await self._login.find()
+        job_login = node.for_jobs()
         try:
             async with time_limit(CONNECT_TIMEOUT):
-                await self._login.connect(node)
+                await self._login.connect(job_login)
         except TimeoutError:
             raise ConnectError(f"{host}: no answer within {CONNECT_TIMEOUT:g} s") from None
-        return node
+        return job_login
 
     async def run(self, host: str, script: str, *arguments: str, tasks: Sequence[SlurmTask] = ()) -> bytes:
-        """Run a script that gets the keys of `tasks` as lines of input."""
+        """Run a script on a host, and return its output. It gets the keys of `tasks` as lines of input."""
         keys = "".join(f"{task.key}\n" for task in tasks).encode()
-        done = await self._login.run(script, *arguments, input=keys, node=await self.connect(host))
-        if done.exit_status:
-            raise EngineError(f"{host}: {last_line(done.stderr) or 'cannot access the job directory'}")
-        return done.stdout
+        job_login = await self.connect(host)
+        result = await self._login.run(script, *arguments, input=keys, node=job_login)
+        if result.exit_status:
+            reason = last_line(result.stderr) or "cannot access the job directory"
+            raise EngineError(f"{host}: {reason}")
+        return result.stdout
+
+    async def call(self, host: str, function: str, *arguments: str, tasks: Sequence[SlurmTask] = ()) -> bytes:
+        """Like `run`, for a function of files.sh."""
+        return await self.run(host, _build_call(function), *arguments, tasks=tasks)
+
+    async def upload(self, host: str, source: IO[bytes], size: int, path: str) -> None:
+        """Copy `source`, which has `size` bytes, to a path on a host, atomically."""
+        job_login = await self.connect(host)
+        await self._login.transfer(_build_call("receive_file"), path, str(size), source=source, node=job_login)
 
     async def locate(
         self, tasks: Sequence[SlurmTask], others: Sequence[str] = ()
     ) -> tuple[dict[AttemptKey, AttemptDirectory], SshError | EngineError | None]:
-        """Find the directories of tasks with the same array and node. Without an error, the remaining ones do not exist."""
+        """Find the directories of tasks with the same array and node. `others` are further hosts to ask.
+
+        Returns the directories that were found, and the error of a host that may have the remaining ones. If there is
+        no error, the remaining ones do not exist.
+        """
         array = tasks[0].array
         node = tasks[0].node
-        keys = {str(task.key).encode(): task.key for task in tasks}
-        directories: dict[AttemptKey, AttemptDirectory] = {}
-        errors: dict[str, SshError | EngineError] = {}
+        is_node_reachable = bool(node) and self.is_reachable(node, array.user)
+        hosts = [self._likely_hosts.get(node, ""), self.current_login, array.login]
+        if is_node_reachable:
+            hosts.append(node)
+        hosts += others
+        distinct_hosts = [host for host in dict.fromkeys(hosts) if host]
 
-        async def scan(host: str) -> None:
-            try:
-                output = await self.run(host, _SCAN, array.root, tasks=tasks)
-            except (SshError, EngineError) as error:
-                errors[host] = error
-                return
-            for name, origin, log, report in _SCANNED.findall(output):
-                # A requeued job leaves a directory without a report on its earlier node.
-                key = keys.get(name)
-                if key and (report or key not in directories or host == node):
-                    directories[key] = AttemptDirectory(
-                        host, parse_node_name(origin.decode()), base64.b64decode(log), report
-                    )
-                    self._hosts[key] = self._likely[node] = host
+        search = _DirectorySearch(tasks)
+        await self._scan_hosts(distinct_hosts, search)
 
-        def is_complete() -> bool:
-            return sum(
-                bool(directory.report) or node in (directory.host, directory.node) for directory in directories.values()
-            ) == len(keys)
+        if is_node_reachable:
+            # The node itself certainly sees the directories, so only its error matters.
+            return search.directories, search.errors.get(node)
+        first_error = next(iter(search.errors.values()), None)
+        return search.directories, first_error
 
-        own = node if self.is_reachable(node, array.user) else ""
-        hosts = (self._likely.get(node), self.current_login, array.login, own, *others)
-        first, *rest = dict.fromkeys(filter(None, hosts))
-        pending = {asyncio.create_task(scan(first))}
+    async def _scan_hosts(self, hosts: Sequence[str], search: _DirectorySearch) -> None:
+        """Ask hosts until the search is complete, or all have answered. The first one gets a head start."""
+        first_host, *other_hosts = hosts
+        pending = {asyncio.create_task(self._scan(first_host, search))}
         try:
             await asyncio.wait(pending, timeout=HEAD_START)
-            if not is_complete():
-                pending |= {asyncio.create_task(scan(host)) for host in rest}
-            while pending and not is_complete():
+            if not search.is_complete():
+                pending |= {asyncio.create_task(self._scan(host, search)) for host in other_hosts}
+            while pending and not search.is_complete():
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for other in pending:
-                other.cancel()
+            for scan in pending:
+                scan.cancel()
             await asyncio.gather(*pending, return_exceptions=True)
-        return directories, errors.get(own) if own else next(iter(errors.values()), None)
+
+    async def _scan(self, host: str, search: _DirectorySearch) -> None:
+        """Ask one host for the directories, and add its answer or its error to the search."""
+        try:
+            output = await self.call(host, "scan_attempts", search.root, tasks=search.tasks)
+        except (SshError, EngineError) as error:
+            search.errors[host] = error
+            return
+
+        for key_text, node_text, log, report in _SCANNED_LINE.findall(output):
+            key = search.keys_by_text.get(key_text)
+            if key is None:
+                continue
+            # A requeued job leaves a directory without a report on its earlier node. That must not replace another.
+            if report or host == search.node or key not in search.directories:
+                node = parse_node_name(node_text.decode())
+                search.directories[key] = AttemptDirectory(host, node, base64.b64decode(log), report)
+                self._hosts[key] = host
+                self._likely_hosts[search.node] = host
 
     @contextlib.asynccontextmanager
     async def _visit(self, task: SlurmTask) -> AsyncIterator[str]:
-        """Yield a host that sees the directory; "" if there is none."""
+        """Yield a host that sees the task's directory, or "" if there is none. Notes since when SSH fails for it."""
         try:
             if task.key not in self._hosts and task.node:
                 directories, error = await self.locate([task])
@@ -159,55 +195,98 @@ class AttemptFiles:
         self.unreachable_since.pop(task.key, None)
 
     async def read(self, task: SlurmTask, offset: int, limit: int) -> bytes:
+        """Return at most `limit` bytes of a task's output, after `offset` bytes."""
         async with self._visit(task) as host:
+            if not host:
+                return b""
             script = 'tail -c "+$2" "$1/log" 2>/dev/null | head -c "$3"'
-            return await self.run(host, script, task.directory, str(offset + 1), str(limit)) if host else b""
+            return await self.run(host, script, task.directory, str(offset + 1), str(limit))
 
     async def list_files(self, task: SlurmTask) -> UnfetchedFiles:
-        counter = await asyncio.to_thread((Path(__file__).parents[2] / "runner" / "files.sh").read_text)
+        """Return the files that a task's job has written."""
+        runner_functions = await asyncio.to_thread(read_stripped_script, wrapper.RUNNER_FILES_SCRIPT)
+        script = runner_functions + _build_call("print_report")
+        report = b""
         async with self._visit(task) as host:
-            # A killed wrapper leaves no report.
-            script = f'{counter}\ncd "$1" 2>/dev/null || exit 0\nhead -c 4096 report || LC_ALL=C count_files'
-            output = await self.run(host, script, task.directory) if host else b""
-        return wrapper.parse_files(output) if output else UnfetchedFiles()
+            if host:
+                report = await self.run(host, script, task.directory)
+        return wrapper.parse_files(report) if report else UnfetchedFiles()
 
     async def fetch(self, task: SlurmTask, patterns: Sequence[str], into: Path, log: Path, limit: int) -> Sequence[str]:
-        """Implement `Engine.fetch`."""
+        """Fetch a task's log to the file `log`, and its matching outputs to the directory `into`.
+
+        Returns the names of the outputs. `limit` is the job's `output_limit`. Also raises OutputError.
+        """
         async with self._visit(task) as host:
             if not host:
                 if patterns and task.node:
                     raise EngineError(f"the files of job {task.key.id} are no longer on {task.node}")
                 return ()
-            node = await self.connect(host)
-            part = log.with_name(f"{log.name}.part")
+            job_login = await self.connect(host)
             try:
-                with part.open("wb") as stream:
-                    size = str(limit + LOG_MARGIN)
-                    await self._login.transfer('head -c "$2" "$1/log"', task.directory, size, target=stream, node=node)
-                part.replace(log)
+                await self._fetch_log(task, job_login, log, max_size=limit + LOG_MARGIN)
                 if not patterns:
                     return ()
                 with tempfile.TemporaryFile(dir=log.parent) as archive:  # /tmp may be in memory
-                    script = f'cd "$1/work" && {archives.build_pack_script(patterns)}'
-                    await self._login.transfer(script, task.directory, target=archive, node=node)
+                    script = 'cd "$1/work" || exit\n' + archives.build_pack_script(patterns)
+                    await self._login.transfer(script, task.directory, target=archive, node=job_login)
                     return await asyncio.to_thread(archives.unpack_outputs, archive, patterns, into)
             except OSError as error:
                 raise OutputError(f"cannot write {log}: {error.strerror}") from error
 
+    async def _fetch_log(self, task: SlurmTask, job_login: Node, log: Path, max_size: int) -> None:
+        """Write the first `max_size` bytes of a task's output to the file `log`, atomically."""
+        part = log.with_name(f"{log.name}.part")
+        with part.open("wb") as stream:
+            script = 'head -c "$2" "$1/log"'
+            await self._login.transfer(script, task.directory, str(max_size), target=stream, node=job_login)
+        part.replace(log)
+
     async def remove(self, tasks: Sequence[SlurmTask]) -> None:
         """Remove the directories of tasks with the same array and node."""
-        unknown = [task for task in tasks if task.key not in self._hosts]
-        if unknown:
-            directories, error = await self.locate(unknown)
-            if error and len(directories) < len(unknown):
+        unlocated = [task for task in tasks if task.key not in self._hosts]
+        if unlocated:
+            directories, error = await self.locate(unlocated)
+            if error and len(directories) < len(unlocated):
                 raise error
-        by_host: dict[str, list[SlurmTask]] = defaultdict(list)
+
+        tasks_by_host: dict[str, list[SlurmTask]] = defaultdict(list)
         for task in tasks:
-            by_host[self.drop(task.key)].append(task)
-        for host in filter(None, by_host):
-            await self.run(host, _REMOVE, tasks[0].array.root, tasks=by_host[host])
+            host = self.drop(task.key)
+            if host:
+                tasks_by_host[host].append(task)
+        for host, own_tasks in tasks_by_host.items():
+            await self.call(host, "remove_attempts", tasks[0].array.root, tasks=own_tasks)
 
     def drop(self, key: AttemptKey) -> str:
-        """Forget an attempt's host, and return it."""
+        """Forget on which host an attempt's directory is. Returns that host, or "" if it was not known."""
         self.unreachable_since.pop(key, None)
         return self._hosts.pop(key, "")
+
+
+class _DirectorySearch:
+    """The state of one search for the directories of tasks with the same array and node."""
+
+    def __init__(self, tasks: Sequence[SlurmTask]) -> None:
+        self.tasks = tasks
+        self.root = tasks[0].array.root
+        self.node = tasks[0].node
+        self.keys_by_text = {str(task.key).encode(): task.key for task in tasks}
+        self.directories: dict[AttemptKey, AttemptDirectory] = {}
+        self.errors: dict[str, SshError | EngineError] = {}
+        """Why hosts could not be asked."""
+
+    def is_complete(self) -> bool:
+        """Whether each task has a directory that is from its last run, so that further hosts cannot add anything."""
+        if len(self.directories) < len(self.keys_by_text):
+            return False
+        for directory in self.directories.values():
+            is_from_last_node = self.node in (directory.host, directory.node)
+            if not directory.report and not is_from_last_node:
+                return False
+        return True
+
+
+def _build_call(function: str) -> str:
+    """Return a script that passes its arguments to a function of files.sh."""
+    return read_stripped_script(_SCRIPT) + f'{function} "$@"'

@@ -1,8 +1,10 @@
-"""Record which Slurm job belongs to which attempt, in `slurm.db` in the state directory.
+"""Record which Slurm job belongs to which attempt (one run of a gridtui job), in `slurm.db` in the state directory.
 
-Slurm forgets ended jobs and reuses their ids, and login nodes may change, so the record is on the controller. It also makes a key run only
-once. An array is recorded under a random name and submitted on hold. It is then either confirmed and released, or abandoned, never both. An
-abandoned array that appears late, for example after sbatch timed out, is cancelled without having run.
+The record is on this machine, because Slurm forgets ended jobs and reuses their ids, and login nodes may change.
+
+The journal also makes sure that an attempt runs only once. An array is recorded under a random name, and submitted on
+hold. It is then either *confirmed* (its id is recorded) and released, or *abandoned* (its record is deleted), never
+both. An abandoned array that appears late, for example after sbatch timed out, is cancelled without having run.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class SlurmArray:
-    """One call of sbatch."""
+    """What one call of sbatch has submitted: an array of jobs, or a single job."""
 
     name: str
     cluster: str
@@ -45,25 +47,28 @@ class SlurmArray:
     root: str
     """The directory that contains the attempts' directories."""
     id: int = 0
-    """0 until the array is confirmed."""
+    """Slurm's job id. It is 0 until the array is confirmed."""
     released: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class SlurmTask:
+    """Our record of one attempt in an array."""
+
     key: AttemptKey
     array: SlurmArray
     index: int | None
-    """Slurm's array index."""
+    """Slurm's array index, or None for a single job."""
     node: str
-    """Where it was last seen, by inventory name."""
+    """The inventory's name of the node where it was last seen, or ""."""
     state: Literal["open", "kept", "forgotten"]
-    """A forgotten task stays until its files are removed."""
+    """An open task is reported. A kept one only has files to fetch. A forgotten one stays until they are removed."""
     kill_at: float | None
-    """The end of a cancelled task's grace period."""
+    """When the grace period of a cancelled task ends. It is None if the task is not cancelled."""
 
     @property
     def id(self) -> str:
+        """The id that Slurm shows: `41`, or `41_2` for an element of an array."""
         return str(self.array.id) if self.index is None else f"{self.array.id}_{self.index}"
 
     @property
@@ -72,44 +77,62 @@ class SlurmTask:
 
 
 class SlurmJournal:
-    """Calls run in order on one thread. They raise StateError."""
+    """The database of arrays, tasks and uploaded inputs. Calls run in order on one thread, and raise StateError."""
 
     def __init__(self) -> None:
         self._thread: ThreadPoolExecutor | None = None
         self._database: Database | None = None
 
     async def _call(self, work: Callable[[Database], _T]) -> _T:
+        """Run `work` on the database's thread, and return its result. The first call opens the database."""
+
         def run() -> _T:
-            self._database = self._database or Database.open("slurm", _MIGRATIONS)
+            if not self._database:
+                self._database = Database.open("slurm", _MIGRATIONS)
             return work(self._database)
 
-        self._thread = self._thread or ThreadPoolExecutor(1)
+        if not self._thread:
+            self._thread = ThreadPoolExecutor(1)
         return await asyncio.wrap_future(self._thread.submit(run))
 
     async def _write(self, *statements: tuple[str, Sequence[Sequence[object]]]) -> None:
+        """Run statements in one transaction. Each is its SQL and the rows of parameters to run it with.
+
+        This does nothing if the first statement has no rows.
+        """
+
         def write(database: Database) -> None:
             with database.write() as cursor:
                 for sql, rows in statements:
                     cursor.executemany(sql, rows)
 
-        if statements[0][1]:
+        _, first_rows = statements[0]
+        if first_rows:
             await self._call(write)
 
     async def _select(self, condition: str, values: Sequence[str]) -> list[SlurmTask]:
-        return await self._call(
-            lambda database: [
-                _load_task(row) for value in values for row in database.rows(_SELECT + condition, (value,))
-            ]
-        )
+        """Return the tasks for which an SQL condition holds, with any of `values` as its one parameter."""
+
+        def select(database: Database) -> list[SlurmTask]:
+            tasks: list[SlurmTask] = []
+            for value in values:
+                rows = database.rows(_SELECT + condition, (value,))
+                tasks += [_load_task(row) for row in rows]
+            return tasks
+
+        return await self._call(select)
 
     async def find(self, keys: Iterable[AttemptKey]) -> list[SlurmTask]:
-        return await self._select("key = ?", list(map(str, keys)))
+        """Return the tasks of those keys that have one, whatever their state."""
+        return await self._select("key = ?", [str(key) for key in keys])
 
     async def list_tasks(self, queue: str) -> list[SlurmTask]:
-        """Return the confirmed tasks that are not merely kept."""
+        """Return a queue's tasks in confirmed arrays, except for the kept ones."""
+        # `id` is the array's, and is 0 until it is confirmed. A key begins with the 8 characters of its queue.
         return await self._select("state IN ('open', 'forgotten') AND id AND substr(key, 1, 8) = ?", [queue])
 
     async def add(self, array: SlurmArray, indices: Mapping[AttemptKey, int | None]) -> None:
+        """Record a new array, and a task for each key, with its index in the array."""
         rows = [(str(key), array.name, index) for key, index in indices.items()]
         await self._write(
             ("INSERT INTO array VALUES (?, ?, ?, ?, ?, ?, ?)", [astuple(array)]),
@@ -117,13 +140,16 @@ class SlurmJournal:
         )
 
     async def confirm(self, name: str, id: int) -> bool:
-        """Return whether this job is the one that may run."""
+        """Record the id that Slurm has given to the array `name`, and return whether that Slurm job may run.
+
+        It may not if the array was abandoned, or already has another id.
+        """
         await self._write(("UPDATE array SET id = ? WHERE name = ? AND NOT id", [(id, name)]))
         sql = "SELECT 1 FROM array WHERE name = ? AND id = ?"
         return bool(await self._call(lambda database: database.value(sql, (name, id))))
 
     async def abandon(self, keys: Sequence[AttemptKey]) -> list[AttemptKey]:
-        """Drop the unconfirmed arrays of these keys. Return the keys that are now certain not to run."""
+        """Drop the unconfirmed arrays of these keys. Return the keys that now have no task, and so cannot run."""
         sql = "DELETE FROM array WHERE NOT id AND name = (SELECT name FROM task WHERE key = ?)"
         await self._write((sql, [(str(key),) for key in keys]))
         known = {task.key for task in await self.find(keys)}
@@ -133,10 +159,12 @@ class SlurmJournal:
         await self._write(("UPDATE array SET released = 1 WHERE name = ?", [(name,) for name in names]))
 
     async def update(self, column: Literal["node", "state", "kill_at"], values: Mapping[AttemptKey, object]) -> None:
+        """Set one column of several tasks, each to its own value."""
         sql = f"UPDATE task SET {column} = ? WHERE key = ?"  # noqa: S608 - a literal
         await self._write((sql, [(value, str(key)) for key, value in values.items()]))
 
     async def remove(self, tasks: Sequence[SlurmTask]) -> None:
+        """Delete tasks, and their arrays if those have no others."""
         names = list({(task.array.name,) for task in tasks})
         await self._write(
             ("DELETE FROM task WHERE key = ?", [(str(task.key),) for task in tasks]),
@@ -144,6 +172,7 @@ class SlurmJournal:
         )
 
     async def add_uploads(self, key: AttemptKey, hosts: Iterable[str], path: str) -> None:
+        """Record that these hosts may have the inputs of this attempt's submission, in the folder `path`."""
         rows = [(key.queue, key.id.number, host, path) for host in hosts]
         await self._write(("INSERT OR IGNORE INTO upload VALUES (?, ?, ?, ?)", rows))
 
@@ -159,14 +188,21 @@ class SlurmJournal:
         await self._write(("DELETE FROM upload WHERE host = ? AND path = ?", [(host, path)]))
 
     async def close(self) -> None:
+        def close_database() -> None:
+            if self._database:
+                self._database.close()
+
         thread = self._thread
         if thread:
-            await asyncio.wrap_future(thread.submit(lambda: self._database.close() if self._database else None))
+            await asyncio.wrap_future(thread.submit(close_database))
             thread.shutdown()
-            self._thread = self._database = None
+            self._thread = None
+            self._database = None
 
 
 def _load_task(row: Sequence[Any]) -> SlurmTask:
-    key = AttemptKey.parse(row[0])
+    """Return the task in a row of `_SELECT`."""
+    key_text, index, node, state, kill_at, *array_columns = row
+    key = AttemptKey.parse(key_text)
     assert key is not None
-    return SlurmTask(key, SlurmArray(*row[5:]), *row[1:5])
+    return SlurmTask(key, SlurmArray(*array_columns), index, node, state, kill_at)

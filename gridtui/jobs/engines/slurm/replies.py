@@ -1,10 +1,15 @@
-"""Parse the delimited output of squeue, sacct and sinfo, and interpret job states. Their JSON changes with every release."""
+"""Parse the output of squeue, sacct and sinfo, and interpret the states of jobs.
+
+We ask these programs for fields that are separated by `|`, because their JSON changes with every release.
+An *attempt* is one run of a gridtui job. The *wrapper* is the script that runs it on the node, and writes its report.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from ....model import clean
 from ...model import AttemptReport, Cause, EngineNode, Phase
@@ -15,12 +20,20 @@ NODE_FORMAT = (
     "NodeList:|,NodeHost:|,NodeAddr:|,Partition:|,StateComplete:|,CPUsState:|,Memory:|,AllocMem:|,Gres:|,GresUsed:|,"
     "Disk:|,Features:|,Reason:"
 )
-EXIT_UNWRITABLE, EXIT_UNSHARED = 73, 78
-"""Exit statuses of `batch.sh` before the attempt has a directory."""
+EXIT_UNWRITABLE = 73
+"""The exit status of `batch.sh` if it cannot create the attempt's directory or inputs."""
+EXIT_UNSHARED = 78
+"""The exit status of `batch.sh` on a node whose files gridtui could not reach."""
 
-_EXIT_LAUNCH_FAILED = 128 + 53
+_SIGNAL_STATUS = 128
+"""A shell's exit status after a signal is this plus the signal's number."""
+_EXIT_KILLED = _SIGNAL_STATUS + 9
+_EXIT_LAUNCH_FAILED = _SIGNAL_STATUS + 53
 """Slurm records `0:53` if it cannot start the batch script."""
+_MIB = 2**20
 _NODE_NAME = re.compile(r"\w[\w.-]{0,254}", re.ASCII)
+_DURATION = re.compile(r"(?:([0-9]{1,5})-)?(?:([0-9]{1,2}):)?([0-9]{1,2}):([0-9]{2})")
+"""`DAYS-HOURS:MINUTES:SECONDS`, where the days and hours may be missing."""
 _CAUSES = {
     "COMPLETED": Cause.EXIT,
     "FAILED": Cause.EXIT,
@@ -39,16 +52,18 @@ _PHASES = {
     **dict.fromkeys(("REQUEUE_HOLD", "RESV_DEL_HOLD", "SPECIAL_EXIT"), Phase.HELD),
 }
 _CLOSED = re.compile(r"\bdown|drain|fail|maint|respond|inval|future|unk|\*")
+"""A word in the state of a node that takes no jobs. A star means that it does not respond."""
 
 
 @dataclass(frozen=True, slots=True)
 class SlurmJob:
-    """A job or an array element."""
+    """Slurm's record of a job, or of one element of an array."""
 
     name: str
     array: int
     """The job id of the whole array, or of a single job."""
     task: int | None
+    """The index in the array, or None for a single job."""
     state: str
     node: str = ""
     exit: int = 0
@@ -58,131 +73,225 @@ class SlurmJob:
 
     @property
     def phase(self) -> Phase:
-        return _PHASES.get(self.state, Phase.HELD if "held" in self.reason.lower() else Phase.WAITING)
+        """The job's state in gridtui's terms."""
+        if self.state in _PHASES:
+            return _PHASES[self.state]
+        # A held job is PENDING, with a reason such as JobHeldUser.
+        return Phase.HELD if "held" in self.reason.lower() else Phase.WAITING
 
     @property
     def active(self) -> bool:
+        """Whether the job has not ended."""
         return self.phase not in (Phase.ENDED, Phase.LOST)
 
     @property
     def on_node(self) -> bool:
+        """Whether the job has started, and not ended."""
         return self.phase in (Phase.RUNNING, Phase.FROZEN)
 
 
 @dataclass(frozen=True, slots=True)
 class SlurmNode:
+    """A compute node, as sinfo describes it."""
+
     summary: EngineNode
-    """With Slurm's name."""
+    """Its state and resources, under Slurm's name for it."""
     aliases: tuple[str, ...]
+    """Its host name and its address."""
     partitions: tuple[str, ...]
-    """Includes "" for the default partition."""
+    """The partitions that have the node. If the default partition is among them, this includes "" too."""
     disk: int
+    """Bytes of temporary disk space."""
+
+
+class _NodeRow(NamedTuple):
+    """The fields of `NODE_FORMAT`. Sizes are in MiB."""
+
+    name: str
+    host: str
+    address: str
+    partition: str
+    state: str
+    cpus: str
+    """`ALLOCATED/IDLE/OTHER/TOTAL`."""
+    memory: str
+    used_memory: str
+    resources: str
+    used_resources: str
+    disk: str
+    features: str
+    reason: str
 
 
 def parse_queue(output: bytes) -> list[SlurmJob]:
     """Parse `squeue --array --Format=QUEUE_FORMAT`."""
     jobs = []
-    for name, array, task, state, node, code, elapsed, reason in _split_lines(output, 8):
-        number = _parse_number(array)
-        if number:
-            details = (parse_node_name(node), _parse_status(code), _parse_time(elapsed))
-            jobs.append(SlurmJob(name, number, _parse_number(task), state, *details, _drop_placeholder(reason)))
+    for name, array, task, state, node, status, elapsed, reason in _split_lines(output, field_count=8):
+        array_id = _parse_number(array)
+        if not array_id:
+            continue
+        job = SlurmJob(
+            name=name,
+            array=array_id,
+            task=_parse_number(task),
+            state=state,
+            node=parse_node_name(node),
+            exit=_parse_status(status),
+            elapsed=_parse_time(elapsed),
+            reason=_drop_placeholder(reason),
+        )
+        jobs.append(job)
     return jobs
 
 
 def parse_history(output: bytes) -> list[SlurmJob]:
     """Parse `sacct --parsable2 --format=HISTORY_FORMAT`, without jobs that have not ended."""
     jobs = []
-    for name, id, state, node, code, elapsed in _split_lines(output, 6):
-        array, task = map(_parse_number, id.partition("_")[::2])
-        details = (parse_node_name(node), _parse_status(code), _parse_time(elapsed))
-        jobs.append(SlurmJob(name, array or 0, task, state.partition(" ")[0], *details))
-    return [job for job in jobs if not job.active]
+    for name, job_id, state, node, status, elapsed in _split_lines(output, field_count=6):
+        array, _, task = job_id.partition("_")  # `41_2` is an element of an array
+        state_name, _, _ = state.partition(" ")  # as in `CANCELLED by 1000`
+        job = SlurmJob(
+            name=name,
+            array=_parse_number(array) or 0,
+            task=_parse_number(task),
+            state=state_name,
+            node=parse_node_name(node),
+            exit=_parse_status(status),
+            elapsed=_parse_time(elapsed),
+        )
+        if not job.active:
+            jobs.append(job)
+    return jobs
 
 
 def parse_nodes(output: bytes) -> dict[str, SlurmNode]:
     """Parse `sinfo --Node --Format=NODE_FORMAT`, which has a line per node and partition."""
     nodes: dict[str, SlurmNode] = {}
-    for name, host, address, partition, state, cpus, *amounts, features, reason in _split_lines(output, 13):
-        if not parse_node_name(name) or cpus.count("/") != 3:
+    for fields in _split_lines(output, field_count=len(_NodeRow._fields)):
+        row = _NodeRow(*fields)
+        if not parse_node_name(row.name) or row.cpus.count("/") != 3:
             continue
-        memory, used_memory, _, _, disk = ((_parse_number(text) or 0) << 20 for text in amounts)
-        gpus, used_gpus = map(_count_gpus, amounts[2:4])
-        _, idle, _, total = map(_parse_number, cpus.split("/"))
-        partitions = (*(nodes[name].partitions if name in nodes else ()), *partition.split("*"))
-        labels = {"partition": ",".join(filter(None, partitions)), "features": _drop_placeholder(features)}
-        summary = EngineNode(
-            "slurm",
-            name,
-            state,
-            closed=(_drop_placeholder(reason) or state) if _CLOSED.search(state) else "",
-            cpus=total,
-            free_cpus=idle,
-            memory=memory,
-            free_memory=max(0, memory - used_memory),
-            gpus=gpus,
-            free_gpus=max(0, gpus - used_gpus),
-            labels={label: value for label, value in labels.items() if value},
-        )
-        nodes[name] = SlurmNode(summary, (host, address), partitions, disk)
+        # The default partition ends with a star, so splitting there also gives "".
+        partitions = tuple(row.partition.split("*"))
+        if row.name in nodes:
+            partitions = nodes[row.name].partitions + partitions
+        summary = _summarise_node(row, partitions)
+        nodes[row.name] = SlurmNode(summary, (row.host, row.address), partitions, _parse_size(row.disk))
     return nodes
 
 
-def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, cancelled: bool) -> AttemptReport:
-    """Combine the wrapper's report (UNKNOWN if there is none) with Slurm's record (None if Slurm has forgotten the job).
+def _summarise_node(row: _NodeRow, partitions: tuple[str, ...]) -> EngineNode:
+    """Return a node's state, resources and labels, in the form that all engines use."""
+    _, idle_cpus, _, total_cpus = row.cpus.split("/")
+    memory = _parse_size(row.memory)
+    gpus = _count_gpus(row.resources)
 
-    `began`: the attempt's directory exists. `cancelled`: by gridtui.
-    """
-    cause = Cause.CANCELLED if cancelled else _CAUSES.get(job.state) if job else None
-    lost = replace(
-        report, phase=Phase.LOST, why=f"Slurm reports {job.state}" if job else "Slurm has no record of the job"
+    closed = ""
+    if _CLOSED.search(row.state):
+        closed = _drop_placeholder(row.reason) or row.state
+    labels = {
+        "partition": ",".join(name for name in partitions if name),
+        "features": _drop_placeholder(row.features),
+    }
+    return EngineNode(
+        "slurm",
+        row.name,
+        row.state,
+        closed=closed,
+        cpus=_parse_number(total_cpus),
+        free_cpus=_parse_number(idle_cpus),
+        memory=memory,
+        free_memory=max(0, memory - _parse_size(row.used_memory)),
+        gpus=gpus,
+        free_gpus=max(0, gpus - _count_gpus(row.used_resources)),
+        labels={label: value for label, value in labels.items() if value},
     )
+
+
+def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, cancelled: bool) -> AttemptReport:
+    """Return the final report of an attempt, from the wrapper's report and Slurm's record.
+
+    `report` has the phase UNKNOWN if the wrapper has left none. `job` is None if Slurm has forgotten the job.
+    `began` says whether the attempt's directory exists, and `cancelled` whether the job was cancelled.
+    """
+    cause = None
+    if cancelled:
+        cause = Cause.CANCELLED
+    elif job:
+        cause = _CAUSES.get(job.state)
+
     if report.phase is Phase.ENDED:
-        if report.cause is not Cause.CANCELLED:
-            # Slurm signals all processes, so the job may end before the wrapper notices.
-            return replace(report, cause=cause) if cause and report.exit and report.cause is Cause.EXIT else report
-        if cause not in (None, Cause.EXIT):
-            return replace(report, cause=cause)
-        if job and job.state in _LOST:
-            return lost
-        return replace(report, cause=Cause.EXIT, exit=report.exit or None, why="terminated by Slurm or on the node")
+        return _complete_report(report, job, cause)
     if cause is None:
-        return lost
+        return _report_lost(report, job)
+
     report = replace(report, phase=Phase.ENDED, cause=cause, no_output=not began, files=None if began else 0, why="")
     if job and began:
         report = replace(report, elapsed=job.elapsed)
     if job is None or cause is not Cause.EXIT:
         return report
-    if began:  # without cgroups, Slurm does not name the memory limit as the reason
-        detail = "killed; check its memory limit" if job.exit == 137 else "no report; check the node's disk space"
-        return replace(report, exit=job.exit or None, why=f"{lost.why}: {detail}")
+    if began:
+        return _explain_missing_report(report, job)
+    return _explain_missing_directory(report, job)
+
+
+def _complete_report(report: AttemptReport, job: SlurmJob | None, cause: Cause | None) -> AttemptReport:
+    """Add to the wrapper's report what only Slurm knows: why a signal has ended the job. `cause` is Slurm's."""
+    if report.cause is not Cause.CANCELLED:
+        # The wrapper has seen no SIGTERM. But Slurm signals all processes, so the job may have ended first.
+        has_failed = report.cause is Cause.EXIT and report.exit
+        if cause and has_failed:
+            return replace(report, cause=cause)
+        return report
+
+    if cause not in (None, Cause.EXIT):
+        return replace(report, cause=cause)
+    if job and job.state in _LOST:
+        return _report_lost(report, job)
+    return replace(report, cause=Cause.EXIT, exit=report.exit or None, why="terminated by Slurm or on the node")
+
+
+def _report_lost(report: AttemptReport, job: SlurmJob | None) -> AttemptReport:
+    why = f"Slurm reports {job.state}" if job else "Slurm has no record of the job"
+    return replace(report, phase=Phase.LOST, why=why)
+
+
+def _explain_missing_report(report: AttemptReport, job: SlurmJob) -> AttemptReport:
+    """Add the likely reason why a job has exited with a directory, but without the wrapper's report."""
+    # Without cgroups, Slurm does not name the memory limit as the reason.
+    is_killed = job.exit == _EXIT_KILLED
+    detail = "killed; check its memory limit" if is_killed else "no report; check the node's disk space"
+    return replace(report, exit=job.exit or None, why=f"Slurm reports {job.state}: {detail}")
+
+
+def _explain_missing_directory(report: AttemptReport, job: SlurmJob) -> AttemptReport:
+    """Add the reason why a job has exited without a directory."""
     if job.exit == EXIT_UNSHARED:
-        return replace(
-            report,
-            cause=Cause.INVALID,
-            why=f"{report.node} does not share the login node's files; set jobs.slurm.directory to a shared directory,"
-            " or add the node to the inventory with the same user",
+        why = (
+            f"{report.node} does not share the login node's files; set jobs.slurm.directory to a shared directory,"
+            " or add the node to the inventory with the same user"
         )
+        return replace(report, cause=Cause.INVALID, why=why)
     if job.exit == EXIT_UNWRITABLE:
-        return replace(
-            report,
-            cause=Cause.BROKEN,
-            why="cannot create the job directory or read the inputs; check jobs.slurm.directory",
-        )
+        why = "cannot create the job directory or read the inputs; check jobs.slurm.directory"
+        return replace(report, cause=Cause.BROKEN, why=why)
+
+    why = f"Slurm reports {job.state} {job.reason}"
     if job.reason == "JobLaunchFailure" or job.exit == _EXIT_LAUNCH_FAILED:
-        return replace(report, cause=Cause.BROKEN, why=f"{lost.why} {job.reason}")
-    return replace(report, why=f"{lost.why} {job.reason}".strip() + ", but the job's directory is missing")
+        return replace(report, cause=Cause.BROKEN, why=why)
+    return replace(report, why=why.strip() + ", but the job's directory is missing")
 
 
 def parse_node_name(text: str) -> str:
-    """Return "" for anything else, such as `n/a` and `None assigned`."""
+    """Return the text if it is the name of a node, and "" for anything else, such as `n/a` and `None assigned`."""
     return text if _NODE_NAME.fullmatch(text) else ""
 
 
-def _split_lines(output: bytes, count: int) -> Iterator[list[str]]:
+def _split_lines(output: bytes, field_count: int) -> Iterator[list[str]]:
+    """Yield the sanitised fields of each line that has enough of them. The last field may contain `|`."""
     for line in output.splitlines():
-        fields = clean(line, 4000).split("|", count - 1)
-        if len(fields) == count:
+        fields = clean(line, 4000).split("|", field_count - 1)
+        if len(fields) == field_count:
             yield [field.strip() for field in fields]
 
 
@@ -190,25 +299,51 @@ def _parse_number(text: str) -> int | None:
     return int(text) if re.fullmatch(r"[0-9]{1,15}", text) else None
 
 
+def _parse_size(text: str) -> int:
+    """Return the bytes in a number of MiB, or 0 if the text is no number."""
+    mebibytes = _parse_number(text) or 0
+    return mebibytes * _MIB
+
+
 def _parse_status(text: str) -> int:
-    """Parse `STATUS:SIGNAL`, or the wait(2) status that squeue 22.05 prints."""
-    status, signal = (_parse_number(part) or 0 for part in text.partition(":")[::2])
-    if ":" not in text:
-        status, signal = status >> 8, status & 127
-    return 128 + signal if signal else status & 255
+    """Return a job's exit status as a shell would show it.
+
+    The text is `STATUS:SIGNAL`, or else the raw status of wait(2), which squeue 22.05 prints.
+    """
+    if ":" in text:
+        status_text, _, signal_text = text.partition(":")
+        status = _parse_number(status_text) or 0
+        signal = _parse_number(signal_text) or 0
+    else:
+        # The second byte has the status, and the lowest seven bits have the signal.
+        raw_status = _parse_number(text) or 0
+        status = raw_status >> 8
+        signal = raw_status & 0x7F
+    if signal:
+        return _SIGNAL_STATUS + signal
+    return status & 0xFF
 
 
 def _parse_time(text: str) -> float | None:
-    match = re.fullmatch(r"(?:([0-9]{1,5})-)?(?:([0-9]{1,2}):)?([0-9]{1,2}):([0-9]{2})", text)
-    units = (86400, 3600, 60, 1)
-    return sum(int(part) * unit for part, unit in zip(match.groups("0"), units, strict=True)) if match else None
+    """Return the seconds in a duration such as `1-02:03:04` or `3:04`, or None if the text is something else."""
+    match = _DURATION.fullmatch(text)
+    if not match:
+        return None
+    days, hours, minutes, seconds = map(int, match.groups(default="0"))
+    return days * 86400 + hours * 3600 + minutes * 60 + seconds
 
 
 def _drop_placeholder(text: str) -> str:
+    """Return "" for the words with which Slurm shows an empty field, and any other text as it is."""
     return "" if text.lower() in ("none", "(null)") else text
 
 
 def _count_gpus(gres: str) -> int:
-    """Parse `gpu:a100:2(S:0,1),gpu:1`."""
-    parts = [part.split(":") for part in re.sub(r"\([^)]*\)", "", gres).split(",")]
-    return sum(_parse_number(part[-1]) or 0 for part in parts if part[0] == "gpu")
+    """Return the number of GPUs in a list of generic resources. For `gpu:a100:2(S:0,1),gpu:1`, that is 3."""
+    without_brackets = re.sub(r"\([^)]*\)", "", gres)
+    count = 0
+    for resource in without_brackets.split(","):
+        fields = resource.split(":")
+        if fields[0] == "gpu":
+            count += _parse_number(fields[-1]) or 0
+    return count

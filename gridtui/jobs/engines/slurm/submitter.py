@@ -1,4 +1,9 @@
-"""Submit start requests as held arrays. The tracker releases them; `journal.py` explains why."""
+"""Submit start requests as held arrays. The tracker releases them; `journal.py` explains why.
+
+A *start request* asks for one attempt (one run of a job). A *submission* is what one `gridtui job submit` has added, so
+its requests have the same specification. An *array* is what one call of sbatch submits. Nodes have Slurm's names here,
+unless something else is said.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +12,27 @@ import re
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
+from ...._base.scripts import read_stripped_script
 from ....errors import EngineError, InputError, StagingError, UsageError
 from ....model import clean
 from ....settings import SlurmSettings
 from ....ssh import quote
-from ...model import AttemptReport, Cause, Phase, StartRequest
-from ..wrapper import build_wrapper
+from ...model import AttemptReport, Cause, Phase, Spec, StartRequest
+from ..wrapper import build_wrapper, define_function
 from .commands import SlurmBusyError, SlurmCluster, SlurmCommands
 from .files import AttemptFiles
-from .inputs import PREPARE_ROOT, InputUploader
+from .inputs import InputUploader
 from .journal import SlurmArray, SlurmJournal
 from .options import build_options, could_fit, format_options, format_ranges
+from .replies import SlurmNode
 
 MAX_SCRIPT = 3 << 20
-"""Bytes; Slurm's default limit is 4 MB."""
+"""The most bytes in a batch script. Slurm's default limit is 4 MB."""
 MIN_UPLOADS = 8
-"""Without a shared file system, large inputs go to this many nodes, or to one per element."""
+"""Without a shared file system, large inputs go to this many nodes, or to one per element if that is more."""
+_BATCH_SCRIPT = Path(__file__).with_name("batch.sh")
 _NODE_OPTIONS = (
     "constraint",
     "nodelist",
@@ -35,12 +44,31 @@ _NODE_OPTIONS = (
     "ntasks",
     "exclude",
 )
-"""With these, only Slurm knows which nodes are suitable."""
-_NOT_YET = r"Invalid time specified|reservation is not usable|node (configuration is )?not available"
+"""Options of sbatch with which only Slurm knows which nodes are suitable."""
+_RESERVATION_NOT_BEGUN = re.compile(
+    r"Invalid time specified|reservation is not usable|node (configuration is )?not available"
+)
+"""What `sbatch --test-only` says about a job for a reservation that is not usable yet."""
+_NO_NODES = re.compile(r"node (configuration is )?not available|nodes are busy")
+
+
+class _SubmissionPlan(NamedTuple):
+    """What all arrays of one submission have in common."""
+
+    cluster: SlurmCluster
+    options: dict[str, str]
+    allowed: set[str]
+    """The nodes on which the jobs may run."""
+    root: str
+    """The directory that contains the attempts' directories."""
+    write_inputs: str
+    """The shell command that creates `inputs.tar`."""
+    reachable: dict[str, str]
+    """The inventory's name for each node that gridtui can log in to."""
 
 
 class ArraySubmitter:
-    """Methods raise SshError or EngineError while Slurm is unavailable."""
+    """Checks start requests and submits them. Methods raise SshError or EngineError while Slurm is unavailable."""
 
     def __init__(
         self,
@@ -57,149 +85,227 @@ class ArraySubmitter:
         self._uploader = uploader
 
     async def validate(self, request: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
-        """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""
+        """Let Slurm test a job without submitting it. Raises UsageError or SlurmBusyError.
+
+        Returns the cluster, the options for sbatch, and the nodes on which the job may run.
+        """
         options = build_options(request.spec, self._settings)
         cluster = await self._commands.describe(max_age=self._commands.poll_interval or 2)
         if cluster.partition:
             options.setdefault("partition", cluster.partition)
-        allowed = cluster.nodes.keys() & (
-            map(cluster.names.to_scheduler, request.allowed) if request.allowed else cluster.nodes
-        )
-        if request.allowed and not allowed:
-            problem = "has none of the selected nodes" if cluster.nodes else "does not show its nodes"
-            raise UsageError(f"Slurm {problem}", hint="change --where, or use --engine ssh")
+        allowed = _find_allowed_nodes(request, cluster)
+
         try:
-            await self._commands.submit(
-                ["--test-only", *format_options(options)], cluster.nodes.keys() - allowed, b":\n"
-            )
+            arguments = ["--test-only", *format_options(options)]
+            await self._commands.submit(arguments, excluded=cluster.nodes.keys() - allowed, body=b":\n")
         except UsageError as error:
-            if "reservation" in options and re.search(_NOT_YET, error.message):
+            if "reservation" in options and _RESERVATION_NOT_BEGUN.search(error.message):
                 return cluster, options, allowed  # sbatch accepts the job, but cannot say when it starts
-            # The message is the same whether nodes are too small or merely down.
-            if not re.search(r"node (configuration is )?not available|nodes are busy", error.message):
+            if not _NO_NODES.search(error.message):
                 raise
+
+            # The message is the same whether the nodes are too small or merely down. So look at their current state.
             cluster = await self._commands.describe(max_age=0)
-            nodes = [cluster.nodes[name] for name in allowed & cluster.nodes.keys()]
-            if "configuration" in error.message and not any(
-                node.summary.closed and could_fit(node, request.spec, options) for node in nodes
-            ):
-                wanted = " ".join(format_options({name: value for name, value in options.items() if value}))
+            allowed &= cluster.nodes.keys()
+            nodes = [cluster.nodes[name] for name in allowed]
+            if "configuration" in error.message and not _could_fit_closed_node(nodes, request.spec, options):
+                options_with_values = {name: value for name, value in options.items() if value}
+                wanted = " ".join(format_options(options_with_values))
                 raise UsageError(error.message, hint=f"compare {wanted} with: sinfo -Nl") from None
-        return cluster, options, allowed & cluster.nodes.keys()
+        return cluster, options, allowed
 
     async def submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
-        """Submit the new requests of one submission, and return the rejections."""
-        async with self._uploader.locks[requests[0].key.id.number]:
-            by_key = {request.key: request for request in requests}
-            left = [by_key[key] for key in await self._journal.abandon(list(by_key))]
+        """Submit those requests of one submission that Slurm does not have yet. Return a report for each rejection."""
+        submission = requests[0].key.id.number
+        async with self._uploader.locks[submission]:
+            requests_by_key = {request.key: request for request in requests}
+            new_keys = await self._journal.abandon(list(requests_by_key))
+            unsent = [requests_by_key[key] for key in new_keys]
+            if not unsent:
+                return []
+
             try:
-                if left:
-                    await self._submit_all(left)
+                await self._submit_all(unsent)
             except (UsageError, StagingError, SlurmBusyError) as error:
                 cause = Cause.INVALID if isinstance(error, UsageError | InputError) else Cause.REFUSED
-                keys = await self._journal.abandon([request.key for request in left])
-                return [
-                    AttemptReport(key, Phase.ENDED, cause=cause, why=clean(str(error)), no_output=True) for key in keys
-                ]
+                why = clean(str(error))
+                rejected_keys = await self._journal.abandon([request.key for request in unsent])
+                return [AttemptReport(key, Phase.ENDED, cause=cause, why=why, no_output=True) for key in rejected_keys]
             return []
 
-    async def _submit_all(self, left: list[StartRequest]) -> None:
-        """Removes requests from `left` as Slurm accepts them."""
-        first = left[0]
-        cluster, options, allowed = await self.validate(first)  # Slurm does not check held jobs
-        usable = {name for name in allowed if could_fit(cluster.nodes[name], first.spec, options)} or set(allowed)
-        # An exclusion would outlast a drain that Slurm knows of.
-        closed = allowed.intersection(map(cluster.names.to_scheduler, first.excluded))
-        allowed -= {name for name in closed if "drain" not in cluster.nodes[name].summary.state}
-        if cluster.nodes and not usable & allowed:
-            raise SlurmBusyError("all suitable nodes are drained, quarantined or in maintenance")
-        root = f"{cluster.directory}/gridtui-{first.key.queue}"
-        try:
-            await self._files.run(cluster.login, PREPARE_ROOT + ': >"$1/shared"', root)
-        except EngineError as error:
-            raise StagingError(error.message, hint="check jobs.slurm.directory") from None
-        targets = self._choose_targets(cluster, usable & allowed, options, len(left))
-        inputs, supplied = await self._uploader.deliver(first, root, cluster.login, targets)
-        names = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
-        if supplied is not None:
-            allowed -= {theirs for theirs, ours in names.items() if ours not in supplied}
-            if cluster.nodes and not usable & allowed:
-                raise SlurmBusyError("cannot deliver the inputs to a suitable node")
-        size = max(1, cluster.max_array)
-        while requests := left[:size]:
-            indices = choose_indices(requests, cluster.max_array)
-            script = await asyncio.to_thread(build_script, requests, indices, root, inputs, names)
-            if len(script) > MAX_SCRIPT and requests[1:]:
+    async def _submit_all(self, unsent: list[StartRequest]) -> None:
+        """Submit requests in as few arrays as possible, and remove them from `unsent` as Slurm accepts them.
+
+        If an array is too large for a script, or for what Slurm takes now, this tries half of it.
+        """
+        plan = await self._prepare(unsent[0], len(unsent))
+        size = max(1, plan.cluster.max_array)
+        while unsent:
+            requests = unsent[:size]
+            indices = choose_indices(requests, plan.cluster.max_array)
+            script = await asyncio.to_thread(
+                build_script, requests, indices, plan.root, plan.write_inputs, plan.reachable
+            )
+            if len(script) > MAX_SCRIPT and len(requests) > 1:
                 size = len(requests) // 2
                 continue
-            array = SlurmArray(_make_name(first), cluster.name, cluster.login, cluster.user, root)
-            keys = [request.key for request in requests]
-            own = {"hold": "", "job-name": array.name}
-            ranges = format_ranges(index for index in indices if index is not None)
-            if ranges:
-                own["array"] = ranges
-            await self._journal.add(array, dict(zip(keys, indices, strict=True)))
+
             try:
-                id = await self._commands.submit(format_options(options | own), cluster.nodes.keys() - allowed, script)
+                await self._submit_array(plan, requests, indices, script)
             except SlurmBusyError:
-                if await self._journal.abandon(keys):
-                    size = len(requests) // 2
-                    if not size:
+                unsubmitted_keys = await self._journal.abandon([request.key for request in requests])
+                # If there are none, Slurm has the array after all, and the tracker has confirmed it.
+                if unsubmitted_keys:
+                    if len(requests) == 1:
                         raise
+                    size = len(requests) // 2
                     continue
-            else:
-                await self._journal.confirm(array.name, id)
-            del left[:size]
+            del unsent[:size]
+
+    async def _prepare(self, request: StartRequest, count: int) -> _SubmissionPlan:
+        """Choose the nodes for `count` requests like this one, and deliver their inputs."""
+        cluster, options, allowed = await self.validate(request)  # Slurm does not check held jobs
+        suitable = {name for name in allowed if could_fit(cluster.nodes[name], request.spec, options)}
+        if not suitable:
+            suitable = set(allowed)
+
+        allowed -= _find_nodes_to_exclude(request, cluster)
+        if cluster.nodes and suitable.isdisjoint(allowed):
+            raise SlurmBusyError("all suitable nodes are drained, quarantined or in maintenance")
+
+        root = f"{cluster.directory}/gridtui-{request.key.queue}"
+        try:
+            await self._files.call(cluster.login, "mark_root", root)
+        except EngineError as error:
+            raise StagingError(error.message, hint="check jobs.slurm.directory") from None
+
+        targets = self._choose_targets(cluster, suitable & allowed, options, count)
+        write_inputs, supplied = await self._uploader.deliver(request, root, cluster.login, targets)
+        reachable = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
+        if supplied is not None:
+            allowed -= {name for name, inventory_name in reachable.items() if inventory_name not in supplied}
+            if cluster.nodes and suitable.isdisjoint(allowed):
+                raise SlurmBusyError("cannot deliver the inputs to a suitable node")
+        return _SubmissionPlan(cluster, options, allowed, root, write_inputs, reachable)
+
+    async def _submit_array(
+        self, plan: _SubmissionPlan, requests: Sequence[StartRequest], indices: Sequence[int | None], script: bytes
+    ) -> None:
+        """Record an array in the journal, submit it on hold, and record the id that Slurm has given it."""
+        cluster = plan.cluster
+        array = SlurmArray(_make_name(requests[0]), cluster.name, cluster.login, cluster.user, plan.root)
+        options = plan.options | {"hold": "", "job-name": array.name}
+        ranges = format_ranges(index for index in indices if index is not None)
+        if ranges:
+            options["array"] = ranges
+
+        keys = [request.key for request in requests]
+        await self._journal.add(array, dict(zip(keys, indices, strict=True)))
+        excluded = cluster.nodes.keys() - plan.allowed
+        job_id = await self._commands.submit(format_options(options), excluded, script)
+        await self._journal.confirm(array.name, job_id)
 
     def _choose_targets(
         self, cluster: SlurmCluster, usable: Collection[str], options: Mapping[str, str], count: int
     ) -> list[str]:
-        """Return the inventory nodes that get large inputs, the least busy first."""
-        nodes = sorted(
-            (cluster.nodes[name].summary for name in usable),
-            key=lambda node: (-(node.free_cpus or 0), node.closed, node.name),
-        )
+        """Return the nodes that get large inputs for `count` jobs, by inventory name. The least busy come first."""
+        nodes = [cluster.nodes[name].summary for name in usable]
+        nodes.sort(key=lambda node: (-(node.free_cpus or 0), node.closed, node.name))
         names = [cluster.names.to_inventory(node.name) for node in nodes]
-        names = [name for name in names if self._files.is_reachable(name, cluster.user)]
-        return names[: max(count, MIN_UPLOADS)] if options.keys().isdisjoint(_NODE_OPTIONS) else names
+        reachable = [name for name in names if self._files.is_reachable(name, cluster.user)]
+        if any(name in options for name in _NODE_OPTIONS):
+            return reachable
+        return reachable[: max(count, MIN_UPLOADS)]
+
+
+def _find_allowed_nodes(request: StartRequest, cluster: SlurmCluster) -> set[str]:
+    """Return the cluster's nodes that the request selects; all without a selection. Raises UsageError for none."""
+    if not request.allowed:
+        return set(cluster.nodes)
+    selected = {cluster.names.to_scheduler(name) for name in request.allowed}
+    allowed = selected & cluster.nodes.keys()
+    if not allowed:
+        problem = "has none of the selected nodes" if cluster.nodes else "does not show its nodes"
+        raise UsageError(f"Slurm {problem}", hint="change --where, or use --engine ssh")
+    return allowed
+
+
+def _find_nodes_to_exclude(request: StartRequest, cluster: SlurmCluster) -> set[str]:
+    """Return the nodes that gridtui has closed for the request, except for those that are drained in Slurm.
+
+    Slurm avoids those by itself, and an exclusion would stay after their drain has ended.
+    """
+    closed = {cluster.names.to_scheduler(name) for name in request.excluded}
+    return {name for name in closed & cluster.nodes.keys() if "drain" not in cluster.nodes[name].summary.state}
+
+
+def _could_fit_closed_node(nodes: Sequence[SlurmNode], spec: Spec, options: Mapping[str, str]) -> bool:
+    """Whether one of the nodes is large enough for the job, but down or drained."""
+    return any(node.summary.closed and could_fit(node, spec, options) for node in nodes)
 
 
 def choose_indices(requests: Sequence[StartRequest], limit: int) -> Sequence[int | None]:
-    """Return Slurm's array indices: the jobs' own if possible, so that squeue shows them."""
-    own = [request.key.id.index for request in requests]
-    if not limit or own == [None]:
+    """Return Slurm's array index for each request, or `[None]` for a single job that is no array.
+
+    Slurm's indices must be below `limit`, and 0 forbids arrays. If possible, they are the jobs' own indices, so that
+    squeue shows those.
+    """
+    own_indices = [request.key.id.index for request in requests]
+    if not limit or own_indices == [None]:
         return [None]
-    return own if len({index for index in own if index is not None and index < limit}) == len(own) else range(len(own))
+    valid_indices = {index for index in own_indices if index is not None and index < limit}
+    if len(valid_indices) == len(requests):
+        return own_indices
+    return range(len(requests))
 
 
 def build_script(
     requests: Sequence[StartRequest], indices: Sequence[int | None], root: str, inputs: str, names: Mapping[str, str]
 ) -> bytes:
-    """Return the batch script without its header. `names` maps Slurm's names of reachable nodes to those of the inventory."""
+    """Return the batch script without its header: the values that batch.sh needs, then batch.sh, then the wrapper.
+
+    `indices` are Slurm's array indices of the requests. `inputs` is the command that creates `inputs.tar`. `names` has
+    the inventory's name for each node that gridtui can log in to.
+    """
+    elements = []
+    for position, index in enumerate(indices):
+        slurm_index = index or 0  # batch.sh uses 0 for a job that is no array
+        elements.append(f"gt_match_element {slurm_index} {position} {requests[position].key}")
+    nodes = ["gt_match_node " + quote(name, inventory_name) for name, inventory_name in names.items()]
+    job_name = clean(requests[0].spec.name) or "gridtui"
+
     lines = [
-        f"gt_root={quote(root)} gt_reachable=1",
-        f"gt_write_inputs() {{ {inputs}; }}",
-        "case ${SLURM_ARRAY_TASK_ID:-0} in",
-        *(f"{index or 0}) gt_position={at} gt_key={requests[at].key} ;;" for at, index in enumerate(indices)),
-        "esac",
-        "case $SLURMD_NODENAME in",
-        *(f"({theirs}) gt_node={quote(ours)} ;;" for theirs, ours in names.items()),
-        "*) gt_node=$SLURMD_NODENAME gt_reachable= ;; esac",
-        f"export SLURM_JOB_NAME={quote(clean(requests[0].spec.name) or 'gridtui')}",
-        *_name_array(requests),
-        Path(__file__).with_name("batch.sh").read_text("utf-8"),
+        f"gt_root={quote(root)}",
+        define_function("gt_write_inputs", [inputs]),
+        define_function("gt_list_elements", elements),
+        define_function("gt_list_nodes", nodes),
+        f"export SLURM_JOB_NAME={quote(job_name)}",
     ]
+    if _needs_own_array_id(requests):
+        lines.append(f"export SLURM_ARRAY_JOB_ID={requests[0].key.id.number}")
+    lines.append(read_stripped_script(_BATCH_SCRIPT))
     return "\n".join(lines).encode() + build_wrapper(requests, under_slurm=True)
 
 
-def _name_array(requests: Sequence[StartRequest]) -> list[str]:
-    """All elements must see one id. Slurm's serves only if they are in one of its arrays."""
+def _needs_own_array_id(requests: Sequence[StartRequest]) -> bool:
+    """Whether these jobs must see the number of their submission in SLURM_ARRAY_JOB_ID, instead of Slurm's id.
+
+    All elements of the user's array must see the same id. Slurm's id is the same only if they are all in this one
+    array of Slurm, and none will be submitted again as a retry.
+    """
     first = requests[0]
-    is_whole = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(requests)) and not first.spec.retries
-    return [] if is_whole or first.key.id.index is None else [f"export SLURM_ARRAY_JOB_ID={first.key.id.number}"]
+    if first.key.id.index is None:
+        return False
+    has_all_elements = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(requests))
+    return not has_all_elements or bool(first.spec.retries)
 
 
 def _make_name(request: StartRequest) -> str:
-    """The user's name comes first, because squeue shows eight characters."""
-    name = re.sub(r"[^\w-]+", "_", request.spec.name, flags=re.ASCII)[:30] or "job"
-    return f"{name}.{request.key.id.number}.gridtui-{request.key.queue}-{secrets.token_hex(5)}"
+    """Return a unique job name for a new array, such as `train.12.gridtui-c0ffee00-0123456789`.
+
+    The name that the user has chosen comes first, because squeue shows only eight characters.
+    """
+    safe_name = re.sub(r"[^\w-]+", "_", request.spec.name, flags=re.ASCII)
+    short_name = safe_name[:30] or "job"
+    token = secrets.token_hex(5)
+    return f"{short_name}.{request.key.id.number}.gridtui-{request.key.queue}-{token}"
