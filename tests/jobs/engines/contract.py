@@ -265,7 +265,8 @@ class EngineContract:
     async def test_inputs_and_outputs_are_transferred(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         (tmp_path / "in").write_bytes(b"2 3\n")
         request = bench.build_request(
-            'read a b < "data/my file"; mkdir out; echo $((a + b)) > "out/sum of $GREETING"; echo no > left; echo "\033[2Jlog"; exit 5',
+            'read a b < "data/my file"; mkdir out; echo $((a + b)) > "out/sum of $GREETING"; '
+            'echo no > left; echo "\033[2Jlog"; exit 5',
             inputs=(Input(str(tmp_path / "in"), "data/my file"),),
             env={"GREETING": "it's $HOME"},
             outputs=("out/*",),
@@ -363,7 +364,10 @@ class ClusterContract(EngineContract):
     async def test_an_array_runs_once_in_any_grouping(self, bench, engine, tmp_path):
         effects = bench.path(tmp_path)
         (tmp_path / "in").write_text("input\n")
-        command = f'echo $GRIDTUI_INDEX >> {effects}; cat in; printf %s "$GRIDTUI_ITEM $GRIDTUI_NODE"; [ $GRIDTUI_INDEX != 7 ]'
+        command = (
+            f"echo $GRIDTUI_INDEX >> {effects}; cat in; "
+            'printf %s "$GRIDTUI_ITEM $GRIDTUI_NODE"; [ $GRIDTUI_INDEX != 7 ]'
+        )
         requests = bench.array(command, (0, 7, 8, 999_999), name=HOSTILE, inputs=(Input(str(tmp_path / "in"), "in"),))
         await engine.engine.start(requests[:3])
         async with watched(bench) as second:

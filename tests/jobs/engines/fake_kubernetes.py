@@ -1,6 +1,7 @@
 """An API server with a Job controller and one node, which runs the containers' commands as local processes.
 
-Objects must match the published OpenAPI schema. Messages and statuses are those of Kubernetes 1.34 (tests/lab/test_kubernetes.py).
+Objects must match the published OpenAPI schema. Messages and statuses are those of Kubernetes 1.34
+(tests/lab/test_kubernetes.py).
 """
 
 from __future__ import annotations
@@ -92,7 +93,10 @@ class FakeCluster:
 
     async def __aenter__(self):
         self.folder.mkdir()
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out ca -subj /CN=fake -addext subjectAltName=IP:127.0.0.1"
+        command = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out ca"
+            " -subj /CN=fake -addext subjectAltName=IP:127.0.0.1"
+        )
         await asyncio.to_thread(subprocess.run, command.split(), cwd=self.folder, check=True, capture_output=True)
         tls = self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self.folder / "ca", self.folder / "key")

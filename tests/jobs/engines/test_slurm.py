@@ -1,4 +1,7 @@
-"""The Slurm engine's translations and journal. Replies are recorded from Slurm 22.05 and 24.11; the GPU fields follow sinfo(1)."""
+"""The Slurm engine's translations and journal.
+
+Replies are recorded from Slurm 22.05 and 24.11; the GPU fields follow sinfo(1).
+"""
 
 from __future__ import annotations
 
@@ -100,7 +103,11 @@ other|name|12|N/A|RUNNING|node1|0|0:00|None
 
 
 def test_history() -> None:
-    output = b"a|4_1|FAILED|node1|3:0|00:01:01\na|4_2|RUNNING|node1|0:0|00:00:01\na|4_[3-9]|CANCELLED by 0|None assigned|0:0|00:00:00\n"
+    output = (
+        b"a|4_1|FAILED|node1|3:0|00:01:01\n"
+        b"a|4_2|RUNNING|node1|0:0|00:00:01\n"
+        b"a|4_[3-9]|CANCELLED by 0|None assigned|0:0|00:00:00\n"
+    )
     assert replies.parse_history(output) == [
         replies.SlurmJob("a", 4, 1, "FAILED", "node1", 3, 61),
         replies.SlurmJob("a", 4, None, "CANCELLED", "", 0, 0),
