@@ -45,14 +45,22 @@ debian() {
             command -v dockerd >/dev/null || echo docker.io
             # From Debian 13 on the client is a package of its own.
             if ! present docker; then
-                if apt-cache show docker-cli 2>/dev/null | grep -q .; then echo docker-cli; else echo docker.io; fi
+                if apt-cache show docker-cli 2>/dev/null | grep -q .; then
+                    echo docker-cli
+                else
+                    echo docker.io
+                fi
             fi
             ;;
         debootstrap) echo debootstrap debian-archive-keyring ;;
         node_exporter) echo prometheus-node-exporter ;;
         promtool)
             # From Debian 13 on it is a package of its own.
-            if apt-cache show promtool 2>/dev/null | grep -q .; then echo promtool; else echo prometheus; fi
+            if apt-cache show promtool 2>/dev/null | grep -q .; then
+                echo promtool
+            else
+                echo prometheus
+            fi
             ;;
         chromedriver) echo chromium-driver ;;
         man) echo man-db ;;
@@ -102,7 +110,9 @@ for program; do
 done
 [ -n "$missing" ] || exit 0
 case "$missing " in
-    *" micromamba "*) fail "micromamba is missing, and no distribution packages it; fix: see https://mamba.readthedocs.io" ;;
+    *" micromamba "*)
+        fail "micromamba is missing, and no distribution packages it; fix: see https://mamba.readthedocs.io"
+        ;;
 esac
 
 if command -v apt-get >/dev/null; then
@@ -115,7 +125,11 @@ fi
 
 list_wanted() {
     for program in $missing; do
-        if [ $family = debian ]; then debian "$program"; else fedora "$program"; fi
+        if [ $family = debian ]; then
+            debian "$program"
+        else
+            fedora "$program"
+        fi
     done | sort -u | xargs
 }
 
@@ -141,16 +155,21 @@ fi
 
 sudo=
 if [ "$(id -u)" != 0 ]; then
-    command -v sudo >/dev/null || fail "only root may install packages, and there is no sudo; fix, as root: tests/needs.sh$missing"
+    command -v sudo >/dev/null ||
+        fail "only root may install packages, and there is no sudo; fix, as root: tests/needs.sh$missing"
     sudo=sudo
     [ -t 0 ] || sudo="sudo -n" # nobody is there to type a password
 fi
 case ${CI:-} in
     "" | false | 0)
-        [ -t 0 ] || fail "nothing was installed, because there is no terminal to ask on; fix: CI=true tests/needs.sh$missing"
+        [ -t 0 ] ||
+            fail "nothing was installed, because there is no terminal to ask on; fix: CI=true tests/needs.sh$missing"
         printf 'Install them? [y/N] ' >&2
         read -r answer || answer=
-        case $answer in [yY] | [yY][eE][sS]) ;; *) fail "nothing was installed" ;; esac
+        case $answer in
+            [yY] | [yY][eE][sS]) ;;
+            *) fail "nothing was installed" ;;
+        esac
         ;;
 esac
 $sudo true || fail "sudo failed; fix, as root: tests/needs.sh$missing"
@@ -158,7 +177,11 @@ $sudo true || fail "sudo failed; fix, as root: tests/needs.sh$missing"
 # Packages enable their services. Those of new packages are disabled again, also where they came as a dependency.
 disable_new_services() {
     for package in $(list_installed | grep -vxF "$before" | grep -vE '^(systemd|dbus|udev)'); do
-        if [ $family = debian ]; then dpkg-query --listfiles "$package"; else rpm --query --list "$package"; fi
+        if [ $family = debian ]; then
+            dpkg-query --listfiles "$package"
+        else
+            rpm --query --list "$package"
+        fi
     done | while read -r file; do
         case $file in
             */systemd/system/*/*) ;;
@@ -172,7 +195,9 @@ disable_new_services() {
 
 # invoke-rc.d(8): 101 forbids a package to start its service. A policy that the machine has is left as it is.
 policy=/usr/sbin/policy-rc.d
-if [ $family != debian ] || [ -e "$policy" ]; then policy=; fi
+if [ $family != debian ] || [ -e "$policy" ]; then
+    policy=
+fi
 before=$(list_installed)
 trap 'disable_new_services; [ -z "$policy" ] || $sudo rm -f "$policy"' EXIT
 trap 'exit 1' HUP INT TERM

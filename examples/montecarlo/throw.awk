@@ -1,5 +1,6 @@
 # Throw `darts` at the unit square. Print their number and how many hit the quarter circle.
-# rand() differs between awk implementations, so use Park and Miller's generator (1988) for the same result on every node.
+# rand() differs between awk implementations.
+# So use Park and Miller's generator (1988) for the same result on every node.
 function uniform() { state = (state * 48271) % 2147483647; return state / 2147483647 }
 BEGIN {
     state = (seed * 7919 + 12345) % 2147483647

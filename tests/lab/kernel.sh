@@ -12,7 +12,8 @@ if [ ! -e /disks/a.img ]; then
     cat /etc/hosts >/mnt/etc/hosts
     echo "$RESOLVER" >/mnt/etc/resolv.conf
     gateway=$(ip -4 route show default | awk '{ print $3 }')
-    printf '[Match]\nName=vec0\n[Network]\nAddress=%s\nGateway=%s\n' "$address" "$gateway" >/mnt/etc/systemd/network/lab.network
+    printf '[Match]\nName=vec0\n[Network]\nAddress=%s\nGateway=%s\n' "$address" "$gateway" \
+        >/mnt/etc/systemd/network/lab.network
     mkfs.ext4 -q -d /mnt /disks/root.img 4G
     umount /mnt
     truncate -s 256M /disks/b.img /disks/a.img
@@ -23,13 +24,19 @@ ip tuntap add tap0 mode tap
 # With more segments, large frames are dropped and connections stall.
 ip link set tap0 gso_max_segs 1
 ip link add bridge0 type bridge
-for link in eth0 tap0; do ip link set $link master bridge0 up; done
+for link in eth0 tap0; do
+    ip link set $link master bridge0 up
+done
 ip link set bridge0 up
 
 # The guest's memory is a file that must be executable.
 export TMPDIR=/tmp
-# To reboot, the kernel executes its own name, but then cannot open the tap again. So give it a name that fails, and start it anew.
+# To reboot, the kernel executes its own name, but then cannot open the tap again.
+# So give it a name that fails, and start it anew.
 until (
-    exec -a /bin/false linux.uml mem=1200M ubd0=/disks/root.img ubd1=/disks/a.img ubd2=/disks/b.img root=/dev/ubda rw quiet \
-        con=null con0=null,fd:1 ssl=null vec0:transport=tap,ifname=tap0,mac="02:00:00:00:00:$(printf %02x "${number%/*}")"
-); do sleep 2; done
+    exec -a /bin/false linux.uml mem=1200M ubd0=/disks/root.img ubd1=/disks/a.img ubd2=/disks/b.img \
+        root=/dev/ubda rw quiet con=null con0=null,fd:1 ssl=null \
+        vec0:transport=tap,ifname=tap0,mac="02:00:00:00:00:$(printf %02x "${number%/*}")"
+); do
+    sleep 2
+done

@@ -1,13 +1,20 @@
 #!/bin/sh
-# On a lab node, `kubernetes.sh image` makes localhost/busybox:lab, and `kubernetes.sh cluster ADDRESS` then starts a one-node cluster.
+# On a lab node, `kubernetes.sh image` makes localhost/busybox:lab.
+# `kubernetes.sh cluster ADDRESS` then starts a one-node cluster.
 set -eu
 mkdir -p /srv/k8s
 cd /srv/k8s
 
 if [ "$1" = image ]; then
-    mount -t tmpfs | grep -q ' /sys/fs/cgroup ' && mount -o remount,rw /sys/fs/cgroup # the node's own directory of cgroup v1 mounts
-    for mount in /sys/fs/cgroup /sys/fs/cgroup/*/; do mount -o remount,bind,rw "${mount%/}" 2>/dev/null || true; done
-    printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n' >/etc/containers/storage.conf
+    # With cgroup v1, this is the node's own directory of mounts.
+    if mount -t tmpfs | grep -q ' /sys/fs/cgroup '; then
+        mount -o remount,rw /sys/fs/cgroup
+    fi
+    for mount in /sys/fs/cgroup /sys/fs/cgroup/*/; do
+        mount -o remount,bind,rw "${mount%/}" 2>/dev/null || true
+    done
+    printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers"\ngraphroot = "/var/lib/containers"\n' \
+        >/etc/containers/storage.conf
     cat >/etc/containers/containers.conf <<'EOF'
 [containers]
 default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
@@ -19,14 +26,18 @@ EOF
     chmod 1777 image/tmp
     cp /bin/busybox /usr/bin/catatonit image/bin/
     chroot image /bin/busybox --install -s /bin
-    tar -C image -c . | podman import --quiet --change 'CMD ["/bin/catatonit", "-P"]' --change 'ENV PATH=/bin' - localhost/busybox:lab
+    tar -C image -c . |
+        podman import --quiet --change 'CMD ["/bin/catatonit", "-P"]' --change 'ENV PATH=/bin' - localhost/busybox:lab
     exit
 fi
 
 address=$2
-start() { systemd-run --quiet --unit="$1" --same-dir --setenv=GOGC=400 --property=Restart=always --property=RestartSec=2 "$@"; }
+start() {
+    systemd-run --quiet --unit="$1" --same-dir --setenv=GOGC=400 --property=Restart=always --property=RestartSec=2 "$@"
+}
 
-# The kubelet wants these values, but the kernel is the host's. It gets private files, and protectKernelDefaults forbids writing.
+# The kubelet wants these values, but the kernel is the host's.
+# It gets private files, and protectKernelDefaults forbids writing.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
     kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
     file=$(mktemp)
@@ -41,7 +52,9 @@ echo "$token,admin,admin,system:masters" >tokens
 cat >kubeconfig <<EOF
 current-context: lab
 contexts: [{name: lab, context: {cluster: lab, user: lab}}]
-clusters: [{name: lab, cluster: {server: "https://$address:6443", certificate-authority-data: $(base64 -w0 certificate)}}]
+clusters:
+  - name: lab
+    cluster: {server: "https://$address:6443", certificate-authority-data: $(base64 -w0 certificate)}
 users: [{name: lab, user: {token: "$token"}}]
 EOF
 start etcd --data-dir=/run/etcd --unsafe-no-fsync --log-level=error
@@ -62,7 +75,8 @@ cni.bin_dir = "/usr/lib/cni"
 EOF
 mkdir -p /etc/cni/net.d /var/lib/containerd /var/lib/kubelet
 cat >/etc/cni/net.d/10-lab.conflist <<'EOF'
-{"cniVersion": "1.0.0", "name": "lab", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "198.19.251.0/24"}}]}
+{"cniVersion": "1.0.0", "name": "lab",
+ "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "198.19.251.0/24"}}]}
 EOF
 systemctl stop containerd
 mount -t tmpfs -o size=2g none /var/lib/containerd
@@ -82,7 +96,9 @@ oomScoreAdj: 0
 makeIPTablesUtilChains: false
 evictionHard: {memory.available: 1Mi}
 EOF
-until kubectl --kubeconfig=kubeconfig get --raw=/readyz >/dev/null 2>&1; do sleep 2; done
+until kubectl --kubeconfig=kubeconfig get --raw=/readyz >/dev/null 2>&1; do
+    sleep 2
+done
 start kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0 \
     --controllers=job,garbagecollector,namespace,serviceaccount,resourcequota,nodelifecycle,podgc
 start kube-scheduler --kubeconfig=kubeconfig --leader-elect=false --secure-port=0
