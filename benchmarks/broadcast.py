@@ -1,7 +1,9 @@
-"""The broadcast to lab nodes behind slow links, against our star, plain parallel rsync, and the physical limit (size ÷ rate).
+"""Compare the broadcast to lab nodes behind slow links with other ways to copy.
 
-Every node's uplink, and this machine's towards the lab, is shaped with `tc tbf`. All nodes share this machine's processors, so its load
-during each run is printed: near 100 % the result is limited by CPU rather than by the links.
+These are our star, plain parallel rsync, and the physical limit (size ÷ rate).
+
+Every node's uplink, and this machine's towards the lab, is shaped with `tc tbf`. All nodes share this machine's
+processors, so its load during each run is printed: near 100 % the result is limited by CPU rather than by the links.
 
     python -m benchmarks.broadcast [--nodes 8] [--rate 100] [--large 100] [--small 10000] [--peers-only]
 """
@@ -172,7 +174,8 @@ async def compare(lab: Lab, payload: Payload, rate: int, methods: list[str], ver
         if set(run_on_all(lab, f"cd {TARGET} && {DIGEST}")) != {f"{payload.digest}  -"}:
             raise SystemExit(f"{method}: a copy differs from the source")
         print(
-            f"  {method:6} {wall:7.1f} s  {wall / limit:5.2f} times the limit   processors {100 * busy / all_:3.0f} % busy",
+            f"  {method:6} {wall:7.1f} s  {wall / limit:5.2f} times the limit   "
+            f"processors {100 * busy / all_:3.0f} % busy",
             flush=True,
         )
         if method == "peers":

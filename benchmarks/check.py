@@ -1,8 +1,10 @@
-"""`gridtui check` of one node against ssh, of 200 OpenSSH logins against clush, and of 1,000 simulated nodes against bare logins.
+"""Compare `gridtui check` with ssh, clush and bare logins.
 
-The peers only log in, and ssh and clush run `true`. A check also runs all probes and evaluates them. Peers have gridtui's
-cryptography unless their row says "defaults". The floor is the servers' CPU during the check, spread over all cores.
-Rules about load are off: the benchmark would trigger them, and every node would then list its processes.
+One node is compared with ssh, 200 OpenSSH logins with clush, and 1,000 simulated nodes with bare logins.
+
+The peers only log in, and ssh and clush run `true`. A check also runs all probes and evaluates them. Peers have
+gridtui's cryptography unless their row says "defaults". The floor is the servers' CPU during the check, spread over all
+cores. Rules about load are off: the benchmark would trigger them, and every node would then list its processes.
 """
 
 from __future__ import annotations
@@ -25,7 +27,8 @@ _LOGINS = """
 import asyncio, json, sys, asyncssh
 async def main(addresses, user, key, known_hosts):
     options = asyncssh.SSHClientConnectionOptions(
-        username=user, client_keys=[key], known_hosts=asyncssh.read_known_hosts(known_hosts), config=None, agent_path=None,
+        username=user, client_keys=[key], known_hosts=asyncssh.read_known_hosts(known_hosts), config=None, \
+agent_path=None,
         kex_algs=["curve25519-sha256"], encryption_algs=["aes128-gcm@openssh.com"])
     turn = asyncio.Semaphore(16)
     async def log_in(address, port):

@@ -1,6 +1,7 @@
 """What one `gridtui check` costs a lab node with systemd: the CPU of all its processes, against `ssh NODE true`.
 
-Logins follow each other within seconds, so neither pays for the start of the user's systemd, which would hide the difference.
+Logins follow each other within seconds, so neither pays for the start of the user's systemd, which would hide the
+difference.
 """
 
 from __future__ import annotations

@@ -1,18 +1,20 @@
 """Measure the dashboard's CPU, memory, key latency and startup in a real terminal, at 200, 1,000 and 5,000 nodes.
 
-    python -m benchmarks.dashboard [--rows 200 1000 5000] [--seconds 20] [--keys 300] [--starts 5] [--only fleet streams start machine]
+    python -m benchmarks.dashboard [--rows 200 1000 5000] [--seconds 20] [--keys 300] [--starts 5]
+        [--only fleet streams start machine]
 
 Each child runs in a pseudo-terminal of 160x50 whose output is read as fast as it comes.
 
-*fleet*: the real program with 25 simulated nodes at 120x40. Its first screen is compared with an empty Textual app, and its CPU with
-btop for this machine, in turn with and without the terminal's focus, once for each of `--starts`.
+*fleet*: the real program with 25 simulated nodes at 120x40. Its first screen is compared with an empty Textual app, and
+its CPU with btop for this machine, in turn with and without the terminal's focus, once for each of `--starts`.
 
-*streams*: fake nodes each emit a sample every 2 s; the feed's own CPU is subtracted. Key latency ends with the frame that shows
-the moved cursor. The peer is Textual's `DataTable` with `update_cell`, for visible rows and for all rows.
+*streams*: fake nodes each emit a sample every 2 s; the feed's own CPU is subtracted. Key latency ends with the frame
+that shows the moved cursor. The peer is Textual's `DataTable` with `update_cell`, for visible rows and for all rows.
 
 *start*: time to the first painted row, and until all rows have values. Library imports are timed separately.
 
-*machine*: one machine, this one, shown by gridtui (its table, and the page of the node), glances and btop, each every 2 s; their children count too.
+*machine*: one machine, this one, shown by gridtui (its table, and the page of the node), glances and btop, each every
+2 s; their children count too.
 """
 
 from __future__ import annotations
@@ -140,7 +142,8 @@ _TARGETS = {1000: 6.0, 5000: 10.0}
 
 def _streams(options: argparse.Namespace) -> None:
     print(
-        f"\n{'one sample a node every 2 s':28} {'CPU':>7} {'ratio':>6} {'memory':>8} {'key, median':>12} {'99 %':>8} {'worst':>8}"
+        f"\n{'one sample a node every 2 s':28} {'CPU':>7} {'ratio':>6} {'memory':>8} {'key, median':>12} {'99 %':>8} "
+        f"{'worst':>8}"
     )
     for rows in options.rows:
         feed = _child("feed", rows, options.seconds, 0)
@@ -193,7 +196,12 @@ def _press(program: Program, count: int) -> list[float]:
     for step in range(count):
         down = step % (2 * STEPS) < STEPS
         line = cursor.line(program.screen) + (1 if down else -1)
-        times.append(program.press(DOWN if down else UP, lambda screen, line=line: cursor.line(screen) == line))  # type: ignore[misc]
+        times.append(
+            program.press(
+                DOWN if down else UP,
+                lambda screen, line=line: cursor.line(screen) == line,  # type: ignore[misc]
+            )
+        )
         program.rest(0.03 + 0.07 * ((step * 37) % 101) / 101)
     return sorted(times)
 
@@ -244,7 +252,8 @@ class Start:
 
 def _starts(options: argparse.Namespace) -> None:
     print(
-        f"\n{'start, median of ' + str(options.starts):28} {'libraries':>10} {'ours':>7} {'(CPU)':>9} {'first paint':>12} {'all rows':>10}"
+        f"\n{'start, median of ' + str(options.starts):28} {'libraries':>10} {'ours':>7} {'(CPU)':>9} "
+        f"{'first paint':>12} {'all rows':>10}"
     )
     for rows in options.rows:
         libraries = _start(rows, ())[1]
@@ -256,7 +265,8 @@ def _starts(options: argparse.Namespace) -> None:
         ours = middle(lambda start: start.ours)
         cpu = middle(lambda start: start.ours_cpu)
         print(
-            f"{f'gridtui, {rows}':28} {middle(lambda start: start.libraries):8.2f} s {ours:5.2f} s ({cpu:.2f} s) {middle(lambda start: start.paint):10.2f} s"
+            f"{f'gridtui, {rows}':28} {middle(lambda start: start.libraries):8.2f} s {ours:5.2f} s ({cpu:.2f} s) "
+            f"{middle(lambda start: start.paint):10.2f} s"
             f" {middle(lambda start: start.everything):8.2f} s",
             flush=True,
         )
@@ -335,7 +345,8 @@ def _machine(options: argparse.Namespace) -> None:
         for name, argv, word, key in _viewers():
             environment = _folders(folder)
             with Program(argv, {**environment, "LANG": "C.UTF-8", "GRIDTUI_INVENTORY": ""}, cwd=folder) as program:
-                paint = program.until(lambda screen, word=word: word in screen.text().lower()) - program.started  # type: ignore[misc]
+                shown = program.until(lambda screen, word=word: word in screen.text().lower())  # type: ignore[misc]
+                paint = shown - program.started
                 program.rest(WARM)
                 if key:
                     os.write(program.terminal, key)
@@ -344,7 +355,8 @@ def _machine(options: argparse.Namespace) -> None:
         ours = found["gridtui, the node's page"]
         for name, (cpu, memory, paint) in found.items():
             print(
-                f"{name:28} {cpu:6.1f}% {cpu / ours[0]:5.1f}x {memory / 1e6:5.0f} MB {memory / ours[1]:5.1f}x {paint:10.2f} s",
+                f"{name:28} {cpu:6.1f}% {cpu / ours[0]:5.1f}x {memory / 1e6:5.0f} MB {memory / ours[1]:5.1f}x "
+                f"{paint:10.2f} s",
                 flush=True,
             )
 

@@ -2,7 +2,8 @@
 
     python -m benchmarks.du [--files 1000000]
 
-The tree has directories of 50 files with three owners; every tenth file has a second link. Memory is the largest process on the node.
+The tree has directories of 50 files with three owners; every tenth file has a second link. Memory is the largest
+process on the node.
 """
 
 from __future__ import annotations
@@ -74,7 +75,8 @@ def compare(lab: Lab, files: int) -> None:
     with open(re.sub(r"py$", "sh", space.__file__)) as script:
         peak, traffic = map(int, lab.run("node1", ["python3", "-c", PEAK, script.read()], timeout=600).stdout.split())
     print(
-        f"  {files:,} files: gridtui {own:.2f} s, ssh and du {other:.2f} s; {peak / 1024:.0f} MB on the node, {traffic / 1000:.0f} kB of output"
+        f"  {files:,} files: gridtui {own:.2f} s, ssh and du {other:.2f} s; "
+        f"{peak / 1024:.0f} MB on the node, {traffic / 1000:.0f} kB of output"
     )
     measure.check_target("time relative to du -x", own / other, 1.5)
 

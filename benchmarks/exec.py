@@ -1,11 +1,11 @@
 """`true` and a command with 1,000 lines on 1, 50 and 200 OpenSSH nodes, against ssh, the parallel shells and Ansible.
 
 - cold: each run logs in. `gridtui exec -b` is a command, so Python's start is included.
-- warm: connections are already open. `Fleet.exec` in one process that holds them, against the same peers over ssh's master
-  connections, and the library parallel-ssh. The masters' CPU is not counted, which favours the peers.
+- warm: connections are already open. `Fleet.exec` in one process that holds them, against the same peers over ssh's
+  master connections, and the library parallel-ssh. The masters' CPU is not counted, which favours the peers.
 
-Peers run 64 logins at once, with gridtui's cryptography unless their row says "defaults". All nodes are logins of one sshd on this
-machine. The floor is the CPU that it used during gridtui's run, spread over all cores.
+Peers run 64 logins at once, with gridtui's cryptography unless their row says "defaults". All nodes are logins of one
+sshd on this machine. The floor is the CPU that it used during gridtui's run, spread over all cores.
 """
 
 from __future__ import annotations

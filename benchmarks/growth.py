@@ -1,4 +1,7 @@
-"""How the cost of parsing grows: CPU for ten times the input, against the usual input. Quadratic code shows 100 instead of 10."""
+"""Measure how the cost of parsing grows with the input.
+
+It divides the CPU time for ten times the input by that for the usual input. Quadratic code shows 100 instead of 10.
+"""
 
 from __future__ import annotations
 

@@ -2,8 +2,9 @@
 
     python -m benchmarks.hardening [--debian 12|13] [PLAYBOOK...]
 
-Needs root and a lab that is down (docs/DEVELOPMENT.md); the node is removed afterwards. It also runs a web server on port 8080, as an example of a
-forgotten service. A container shares its host's kernel, so kernel settings and auditing improve less than on a real machine.
+Needs root and a lab that is down (docs/DEVELOPMENT.md); the node is removed afterwards. It also runs a web server on
+port 8080, as an example of a forgotten service. A container shares its host's kernel, so kernel settings and auditing
+improve less than on a real machine.
 """
 
 from __future__ import annotations

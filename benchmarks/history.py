@@ -2,8 +2,8 @@
 
     python -m benchmarks.history [--nodes 100] [--rounds 5]
 
-The real program watches simulated nodes in a pseudo-terminal of 160x50, and has a full recording of 90 days. A time ends with the
-frame that shows the result. `key meanwhile` is a cursor key that follows the zoom key at once.
+The real program watches simulated nodes in a pseudo-terminal of 160x50, and has a full recording of 90 days. A time
+ends with the frame that shows the result. `key meanwhile` is a cursor key that follows the zoom key at once.
 """
 
 from __future__ import annotations
@@ -75,7 +75,10 @@ def write_recording(source: Path, now: float) -> None:
 def zoom_through(program: Program, view: str, times: dict[tuple[str, str], list[float]]) -> None:
     for key, labels in ((b"-", LABELS[1:]), (b"+", LABELS[-2:0:-1])):
         for label in labels:
-            seconds = program.press(key, lambda screen, label=label: f" {label}  " in screen.text())  # type: ignore[misc]
+            seconds = program.press(
+                key,
+                lambda screen, label=label: f" {label}  " in screen.text(),  # type: ignore[misc]
+            )
             times[view, label].append(seconds)
             program.rest(0.4)
     program.send(b"+")

@@ -1,17 +1,19 @@
-"""1,000 jobs of `true` over four systemd nodes: gridtui against GNU parallel and Slurm; and the time from a submit until the job runs.
+"""Compare gridtui with GNU parallel and Slurm: 1,000 jobs of `true` over four systemd nodes.
+
+It also measures the time from a submit until the job runs.
 
     python -m benchmarks.jobs [--jobs 1000] [--starts 50] [--no-slurm]
 
-- `gridtui, LEVEL`: `gridtui job submit --sandbox LEVEL --array 1-1000 --wait -- true` as a command, Python's start, the logins and the end of the
-  last job included, with the state on disk. `plain` is what GNU parallel does, `systemd` what a job gets unless it asks for something else. A container's
-  cost is podman's own: `tests/lab/sandbox_cost.py`.
-- `GNU parallel`: `--sshlogin` of the same nodes over ssh's master connections, opened beforehand. The masters' CPU is not counted, which
-  favours the peer. With its defaults, it logs in for each job.
-- `Slurm`: an array of 1,000, from sbatch until the queue is empty. Its daemons are ready on the nodes, without accounting and without cgroups.
-  The row describes this small lab: Slurm publishes 500 jobs a second.
+- `gridtui, LEVEL`: `gridtui job submit --sandbox LEVEL --array 1-1000 --wait -- true` as a command, Python's start, the
+  logins and the end of the last job included, with the state on disk. `plain` is what GNU parallel does, `systemd` what
+  a job gets unless it asks for something else. A container's cost is podman's own: `tests/lab/sandbox_cost.py`.
+- `GNU parallel`: `--sshlogin` of the same nodes over ssh's master connections, opened beforehand. The masters' CPU is
+  not counted, which favours the peer. With its defaults, it logs in for each job.
+- `Slurm`: an array of 1,000, from sbatch until the queue is empty. Its daemons are ready on the nodes, without
+  accounting and without cgroups. The row describes this small lab: Slurm publishes 500 jobs a second.
 
-Each tool runs one job per CPU on a node. The nodes are temporary containers on this machine (docs/DEVELOPMENT.md), so wall time
-mostly reflects total CPU. The columns `nodes` and `here` show CPU per job on the nodes and on the controller.
+Each tool runs one job per CPU on a node. The nodes are temporary containers on this machine (docs/DEVELOPMENT.md), so
+wall time mostly reflects total CPU. The columns `nodes` and `here` show CPU per job on the nodes and on the controller.
 """
 
 from __future__ import annotations
@@ -205,7 +207,10 @@ async def _end(fleet: Fleet, number: int) -> None:
 
 def _node_cpu(lab: Lab) -> float:
     """Seconds of CPU of all processes in the nodes so far (cgroup-v1 cpuacct, else cgroup-v2)."""
-    script = "cat /sys/fs/cgroup/cpuacct/cpuacct.usage 2>/dev/null || sed -n 's/^usage_usec \\(.*\\)/\\1000/p' /sys/fs/cgroup/cpu.stat"
+    script = (
+        "cat /sys/fs/cgroup/cpuacct/cpuacct.usage 2>/dev/null || "
+        "sed -n 's/^usage_usec \\(.*\\)/\\1000/p' /sys/fs/cgroup/cpu.stat"
+    )
     return sum(int(lab.run(node.name, ["sh", "-c", script]).stdout) for node in lab.nodes) / 1e9
 
 
@@ -217,7 +222,8 @@ def _throughput(runs: Mapping[str, Run], count: int) -> None:
         here = "-" if title == SLURM else f"{1000 * run.cost.cpu / count:.1f}"
         print(
             f"  {title:22} {run.cost.wall:8.1f} {count / run.cost.wall:8.1f}"
-            f" {walls[0] / run.cost.wall:7.1f}x {walls[1] / run.cost.wall:7.1f}x  {here:>7} {1000 * run.nodes / count:7.1f}"
+            f" {walls[0] / run.cost.wall:7.1f}x {walls[1] / run.cost.wall:7.1f}x  "
+            f"{here:>7} {1000 * run.nodes / count:7.1f}"
         )
 
 

@@ -1,4 +1,7 @@
-"""The cost of the post-quantum key exchange: `python -m benchmarks.key_exchange`. Needs OpenSSH 9.9 or later on PATH."""
+"""The cost of the post-quantum key exchange: `python -m benchmarks.key_exchange`.
+
+Needs OpenSSH 9.9 or later on PATH.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,8 @@ class Cost:
     memory: int
     """Peak resident set: of the largest process of a command, of the whole measuring process so far for `call`.
 
-    Linux carries the parent's high-water mark over exec(2), so it is 0, unknown, for a command that is smaller than this process.
+    Linux carries the parent's high-water mark over exec(2), so it is 0, unknown, for a command that is smaller than
+    this process.
     """
     status: int = 0
     """Exit status; minus the signal's number when it was killed."""
@@ -159,14 +160,18 @@ def table(title: str, costs: Mapping[str, Cost], against: str) -> None:
     print(f"  {'':{width}}  {'wall s':>9} {'ratio':>7}  {'CPU s':>9} {'ratio':>7}  {'MB':>7} {'ratio':>7}")
     for name, cost in costs.items():
         print(
-            f"  {name:{width}}  {cost.wall:9.3f} {_ratio(cost.wall, peer.wall)}  {cost.cpu:9.3f} {_ratio(cost.cpu, peer.cpu)}"
+            f"  {name:{width}}  {cost.wall:9.3f} {_ratio(cost.wall, peer.wall)}  "
+            f"{cost.cpu:9.3f} {_ratio(cost.cpu, peer.cpu)}"
             + (f"  {cost.memory / 1e6:7.1f} {_ratio(cost.memory, peer.memory)}" if cost.memory else "")
         )
     sys.stdout.flush()
 
 
 def check_target(text: str, value: float, limit: float, floor: float = 0.0) -> None:
-    """Print whether `value` is at most `limit`. A limit below the `floor` cannot be met on this machine, and is no target."""
+    """Print whether `value` is at most `limit`.
+
+    A limit below the `floor` cannot be met on this machine, and is no target.
+    """
     if limit < floor:
         print(f"  floor  {text}: {value:.3g} (the servers alone take {floor:.3g})")
     else:
@@ -182,7 +187,10 @@ def interleave(runs: Mapping[str, Callable[[], Cost]], times: int) -> dict[str, 
 def machine() -> str:
     """Describe this machine in one line."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    return f"{os.cpu_count()} CPUs ({model[1] if model else platform.machine()}), {platform.system()} {platform.release()}, Python {platform.python_version()}"
+    return (
+        f"{os.cpu_count()} CPUs ({model[1] if model else platform.machine()}), "
+        f"{platform.system()} {platform.release()}, Python {platform.python_version()}"
+    )
 
 
 def _cpu() -> float:

@@ -44,7 +44,10 @@ class Farm:
 
 
 def measure_floor(run: Callable[[], measure.Cost]) -> measure.Cost:
-    """Return what `run` costs besides its own processes: on a quiet machine, the servers. The wall time is that CPU on all cores."""
+    """Return what `run` costs besides its own processes.
+
+    On a quiet machine, that is the cost of the servers. The wall time is that CPU time, spread over all cores.
+    """
 
     def read_busy() -> float:
         user, nice, system, _, _, irq, soft = map(int, Path("/proc/stat").read_text().split()[1:8])

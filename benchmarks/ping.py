@@ -85,8 +85,10 @@ def against_fping(count: int, runs: int, command: bool) -> None:
     measure.table(f"{count} loopback addresses, one echo each", costs, against="fping -i1")
     theirs = [float(number) / 1000 for number in re.findall(r"max = [\d.]+/([\d.]+)/", costs["fping -i1"].output)]
     print(
-        f"  median round trip: fping {statistics.median(theirs) * 1e6:.0f} µs, ours {statistics.median(trips) * 1e6:.0f} µs;"
-        f" 99th percentile: {statistics.quantiles(theirs, n=100)[98] * 1e6:.0f} µs, {statistics.quantiles(trips, n=100)[98] * 1e6:.0f} µs"
+        f"  median round trip: fping {statistics.median(theirs) * 1e6:.0f} µs, "
+        f"ours {statistics.median(trips) * 1e6:.0f} µs;"
+        f" 99th percentile: {statistics.quantiles(theirs, n=100)[98] * 1e6:.0f} µs, "
+        f"{statistics.quantiles(trips, n=100)[98] * 1e6:.0f} µs"
     )
     name, ours = list(costs.items())[-1]
     peer = costs["fping -i1"]
@@ -114,7 +116,8 @@ async def measure_monitoring(count: int, seconds: float) -> None:
     lost = sum(one.sent - one.received for one in figures)
     median = statistics.median(one.avg or 0.0 for one in figures)
     print(
-        f"  {echoes} echoes, {lost} lost, {cost.cpu / echoes * 1e6:.0f} µs of CPU each, median round trip {median * 1e6:.0f} µs"
+        f"  {echoes} echoes, {lost} lost, {cost.cpu / echoes * 1e6:.0f} µs of CPU each, "
+        f"median round trip {median * 1e6:.0f} µs"
     )
     start = time.perf_counter()
     for ring in rings.values():

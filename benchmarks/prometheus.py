@@ -1,4 +1,6 @@
-"""Monitor many nodes through a real Prometheus with synthetic series: the cost of one round, and the delays of the event loop.
+"""Monitor many nodes through a real Prometheus with synthetic series.
+
+It measures the cost of one round, and the delays of the event loop.
 
 python -m benchmarks.prometheus [--nodes 5000]
 """

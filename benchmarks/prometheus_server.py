@@ -1,4 +1,7 @@
-"""A real Prometheus on loopback that receives synthetic node_exporter series by remote write. For tests and benchmarks."""
+"""A real Prometheus on loopback that receives synthetic node_exporter series by remote write.
+
+For tests and benchmarks.
+"""
 
 from __future__ import annotations
 

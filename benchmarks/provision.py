@@ -2,9 +2,10 @@
 
     python -m benchmarks.provision [--runs 1]
 
-The peer has an easier start: the key is on the node and in known_hosts before its clock runs. A play with `script` installs Python, then come the very
-playbooks that gridtui runs; it has pipelining and gridtui's cryptography, and checks nothing at the end. `again` is the same command once more, with nothing left to do.
-Needs the lab (docs/DEVELOPMENT.md): a real systemd node in Docker, on the same processors as both controllers.
+The peer has an easier start: the key is on the node and in known_hosts before its clock runs. A play with `script`
+installs Python, then come the very playbooks that gridtui runs; it has pipelining and gridtui's cryptography, and
+checks nothing at the end. `again` is the same command once more, with nothing left to do. Needs the lab
+(docs/DEVELOPMENT.md): a real systemd node in Docker, on the same processors as both controllers.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ from tests.ssh.openssh import keygen, public
 BIN = Path(sys.executable).parent
 SHIPPED = Path(__file__).parents[1] / "playbooks"
 TARGET = 1.25
-"""Target relative to the peer's wall time. gridtui also installs the key, confirms changes with new logins and verifies the result."""
+"""The target, relative to the peer's wall time.
+
+gridtui also installs the key, confirms changes with new logins and verifies the result.
+"""
 
 
 def main() -> None:

@@ -1,12 +1,15 @@
-"""Compare `gridtui push` with plain parallel rsync (`xargs -P`) and `clush --copy`: one file of 200 MB and 5,000 small ones, to 4 OpenSSH nodes.
+"""Compare `gridtui push` with plain parallel rsync (`xargs -P`) and `clush --copy`.
+
+Each copies one file of 200 MB and 5,000 small ones to 4 OpenSSH nodes.
 
     python -m benchmarks.push [--times 5] [--size 200] [--files 5000]
 
-All nodes are one sshd on loopback, each login in a mount namespace of its own (root is needed), so that each has its own destination. The
-work of both ends is on the same processors: the comparison shows each tool's overhead. The broadcast is measured in `benchmarks.broadcast`.
+All nodes are one sshd on loopback, each login in a mount namespace of its own (root is needed), so that each has its
+own destination. The work of both ends is on the same processors: the comparison shows each tool's overhead. The
+broadcast is measured in `benchmarks.broadcast`.
 
-The peers use AES-GCM and curve25519. gridtui leaves the key exchange to ssh, whose default is slow from OpenSSH 9.0 to 9.9, so a second row
-chooses the peers' in the inventory.
+The peers use AES-GCM and curve25519. gridtui leaves the key exchange to ssh, whose default is slow from OpenSSH 9.0 to
+9.9, so a second row chooses the peers' in the inventory.
 """
 
 from __future__ import annotations
@@ -29,7 +32,8 @@ TARGET = 1.2
 # Each node sees its own folder at PLACE, and a /tmp of its own.
 ENTER = f"""#!/bin/sh
 set -- $SSH_CONNECTION
-exec unshare --mount sh -c 'mount --bind FOLDER/'$3' {PLACE} && mount -t tmpfs none /tmp && exec sh -c "$SSH_ORIGINAL_COMMAND"'
+exec unshare --mount sh -c 'mount --bind FOLDER/'$3' {PLACE} && mount -t tmpfs none /tmp && \
+exec sh -c "$SSH_ORIGINAL_COMMAND"'
 """
 
 

@@ -4,8 +4,8 @@
 
 The peers are huey's storage, litequeue and persist-queue.
 All commit with synchronous=FULL, as gridtui does. They track no attempts, nodes, retries, dependencies or counts,
-and huey deletes a job when it hands it out. `--alone` commits every step of every job; `--many` enqueues in one batch and takes
-64 at a time, where supported.
+and huey deletes a job when it hands it out. `--alone` commits every step of every job; `--many` enqueues in one batch
+and takes 64 at a time, where supported.
 """
 
 from __future__ import annotations
@@ -152,7 +152,8 @@ def compare(base: Path, jobs: int, batch: int) -> None:
     for name, make in list(QUEUES.items()) * (5 if batch == 1 else 1):
         with tempfile.TemporaryDirectory(dir=base) as folder:
             method = make(Path(folder))
-            runs.setdefault(name, []).append(measure.call(lambda method=method: process_all(method, jobs, batch))[1])  # type: ignore[misc]
+            _, cost = measure.call(lambda method=method: process_all(method, jobs, batch))  # type: ignore[misc]
+            runs.setdefault(name, []).append(cost)
     costs = {name: measure.median_of(each) for name, each in runs.items()}
     peers = [name for name in costs if name != "gridtui"]
     best = min(peers, key=lambda name: costs[name].wall)

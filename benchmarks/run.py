@@ -1,11 +1,15 @@
-"""Everyday work on three lab nodes: `gridtui run` against rsync and ssh, and `Executor.map` against `ProcessPoolExecutor` and Dask.
+"""Time everyday work on three lab nodes.
+
+`gridtui run` is compared with rsync and ssh, and `Executor.map` with `ProcessPoolExecutor` and Dask.
 
     python -m benchmarks.run [--calls 5000] [--files 2000] [--megabytes 8] [--only run]
 
-- `run`: a whole second run after one edit of a git repository, with one result. The peer is `rsync -a` there, `ssh`, and `rsync -a`
-  back, with their defaults and without `.git`. The two alternate. `--files 20000 --megabytes 1000` is the large case.
-- `map`: tiny calls with default arguments, from creating the executor to the last result. Dask has one single-threaded worker per CPU on
-  each node, and is timed both with and without starting them. It needs the same minor version of Python here and on the nodes.
+- `run`: a whole second run after one edit of a git repository, with one result. The peer is `rsync -a` there, `ssh`,
+  and `rsync -a` back, with their defaults and without `.git`. The two alternate. `--files 20000 --megabytes 1000` is
+  the large case.
+- `map`: tiny calls with default arguments, from creating the executor to the last result. Dask has one single-threaded
+  worker per CPU on each node, and is timed both with and without starting them. It needs the same minor version of
+  Python here and on the nodes.
 """
 
 from __future__ import annotations

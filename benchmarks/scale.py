@@ -2,11 +2,12 @@
 
     python -m benchmarks.scale [--nodes 1000] [--seconds 30] [--workers N] [--ping SECONDS]
 
-Each client runs in its own process, and is measured once all nodes have answered. The simulator's CPU time is not counted.
+Each client runs in its own process, and is measured once all nodes have answered. The simulator's CPU time is not
+counted.
 
 - `streams`: asyncssh with the same logins, channels and script. Replies are counted and discarded.
-- `gridtui`: a `Fleet` with the default settings, so it also parses, evaluates, pings and records. All events are read. History buffers
-  have their full size from the start. CPU and memory include worker processes.
+- `gridtui`: a `Fleet` with the default settings, so it also parses, evaluates, pings and records. All events are read.
+  History buffers have their full size from the start. CPU and memory include worker processes.
 """
 
 from __future__ import annotations
@@ -126,9 +127,15 @@ async def run_streams(options: argparse.Namespace) -> None:
     async def login(node: Node) -> tuple[asyncssh.SSHClientConnection, asyncssh.SSHClientChannel[bytes]]:
         async with turn:
             connection = await asyncssh.connect(
-                node.address, node.port or 22, username=node.user, client_keys=[key], known_hosts=known_hosts, config=None,
-                encryption_algs=["aes128-gcm@openssh.com"], agent_path=None,
-            )  # fmt: skip
+                node.address,
+                node.port or 22,
+                username=node.user,
+                client_keys=[key],
+                known_hosts=known_hosts,
+                config=None,
+                encryption_algs=["aes128-gcm@openssh.com"],
+                agent_path=None,
+            )
             channel, _ = await connection.create_session(ReplyCounter, probes.COMMAND, encoding=None)
             channel.write(script)
             return connection, channel
@@ -168,12 +175,15 @@ async def compare(nodes: int, folder: Path) -> None:
             env = {"XDG_STATE_HOME": str(folder / "state")}
             done = await asyncio.to_thread(measure.command, sys.executable, *words, env=env, timeout=3600)
             run = ScaleResult(**json.loads(done.output))
-            costs[name], delivered = run.cpu / run.samples, 100 * run.samples * INTERVAL / nodes / run.seconds
+            costs[name] = run.cpu / run.samples
+            delivered = 100 * run.samples * INTERVAL / nodes / run.seconds
             print(
                 f"  {name}: {1e6 * costs[name]:.0f} µs per sample, {100 * run.cpu / run.seconds:.1f} % of a core"
-                f" ({100 * run.main_cpu / run.seconds:.1f} % in the main process of {run.processes}), {run.memory / 1e6:.0f} MB\n"
+                f" ({100 * run.main_cpu / run.seconds:.1f} % in the main process of {run.processes}), "
+                f"{run.memory / 1e6:.0f} MB\n"
                 f"           connected in {run.connect:.1f} s, {delivered:.1f} % of samples delivered,"
-                f" loop lag {1e3 * run.lags[len(run.lags) * 95 // 100]:.0f} ms (95th percentile), {1e3 * run.lags[-1]:.0f} ms (worst)",
+                f" loop lag {1e3 * run.lags[len(run.lags) * 95 // 100]:.0f} ms (95th percentile), "
+                f"{1e3 * run.lags[-1]:.0f} ms (worst)",
                 flush=True,
             )
     ratio = costs["gridtui"] / (costs["streams"] or math.nan)  # a short run may take less than a clock tick

@@ -1,13 +1,14 @@
 """Measure the dashboard's traffic and key latency on a slow link: 61 simulated nodes at 120x40 in true colour.
 
-    python -m benchmarks.slow_link [--rate 12000] [--round-trip 0.15] [--rounds 3] [--terminal xterm|tmux|silent] [--compress] [--no-peers]
+    python -m benchmarks.slow_link [--rate 12000] [--round-trip 0.15] [--rounds 3] [--terminal xterm|tmux|silent]
+        [--compress] [--no-peers]
 
 With *back pressure*, the pseudo-terminal is read at the link's rate. When *buffered*, as by sshd, writes never block.
-Times run from the key press to the end of a frame on an emulated terminal, and include the round trip. Frames are compared by the
-background of each line and, below the third line, by their words and the number of bars, borders and axes. Numbers, curves and text
-colours are ignored, because samples change them. *First* is the first change, *text* the last one of words or backgrounds, and *complete*
-the last one of all.
-Idle traffic is what the program writes. The peers are the same dashboard with Textual's own output, and btop showing this machine.
+Times run from the key press to the end of a frame on an emulated terminal, and include the round trip. Frames are
+compared by the background of each line and, below the third line, by their words and the number of bars, borders and
+axes. Numbers, curves and text colours are ignored, because samples change them. *First* is the first change, *text* the
+last one of words or backgrounds, and *complete* the last one of all. Idle traffic is what the program writes. The peers
+are the same dashboard with Textual's own output, and btop showing this machine.
 """
 
 from __future__ import annotations
@@ -37,7 +38,9 @@ from benchmarks.terminal import Program, Screen, python
 NODES = 61
 WIDTH = 120
 HEIGHT = 40
-WARM, IDLE, LIMIT = 6.0, 6.0, 12.0
+WARM = 6.0
+IDLE = 6.0
+LIMIT = 12.0
 """Seconds before measuring, of idle traffic, and that one key may take."""
 MODELS = {"back pressure": False, "buffered": True}
 STEPS = (

@@ -1,6 +1,7 @@
 """Debian's Slurm on lab nodes, as a peer for `benchmarks.jobs`.
 
-The munge key is part of the image, so all nodes share it. Accounting and cgroups are off because lab nodes cannot support them.
+The munge key is part of the image, so all nodes share it. Accounting and cgroups are off because lab nodes cannot
+support them.
 """
 
 from __future__ import annotations
@@ -20,12 +21,13 @@ RECIPE = replace(
     image.NODE,
     name="slurm",
     # Services start disabled, so that they do not slow down the other measurements.
-    setup=r"""
+    setup="""
 set -eu
-printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d
+printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d
 chmod 755 /usr/sbin/policy-rc.d
 apt-get -q update
-DEBIAN_FRONTEND=noninteractive apt-get -q -y --no-install-recommends install bubblewrap munge slurm-client slurmctld slurmd
+DEBIAN_FRONTEND=noninteractive apt-get -q -y --no-install-recommends install bubblewrap munge slurm-client \
+slurmctld slurmd
 systemctl disable munge.service slurmctld.service slurmd.service
 rm /usr/sbin/policy-rc.d
 """
@@ -90,7 +92,10 @@ class Slurm:
             time.sleep(0.5)
 
     def array(self, count: int) -> Cost:
-        """Time an array of `true` until the queue is empty. Polls every 0.2 s, because `sbatch --wait` polls only every few seconds."""
+        """Time an array of `true` until the queue is empty.
+
+        Polls every 0.2 s, because `sbatch --wait` polls only every few seconds.
+        """
         start = time.perf_counter()
         self._script(_ARRAY.format(count=count), timeout=1800)
         return Cost(time.perf_counter() - start, 0.0, 0)

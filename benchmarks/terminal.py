@@ -1,7 +1,7 @@
 """Run a program in a pseudo-terminal and detect when its output is visible.
 
-Emulates what the dashboard uses of xterm, with line wrapping off: cursor moves and reports, styles, erasing, inserted and deleted lines,
-and synchronised output (mode 2026).
+Emulates what the dashboard uses of xterm, with line wrapping off: cursor moves and reports, styles, erasing, inserted
+and deleted lines, and synchronised output (mode 2026).
 """
 
 from __future__ import annotations
@@ -108,7 +108,8 @@ class Screen:
 
     def _erase(self, x: int, y: int, count: int = sys.maxsize) -> None:
         for at in range(x, min(self.width, x + count)):
-            self.cells[y][at], self.pens[y][at] = " ", Rendition(background=self._pen.background)
+            self.cells[y][at] = " "
+            self.pens[y][at] = Rendition(background=self._pen.background)
 
     def _sequence(self, mark: str, numbers: str, end: str) -> None:
         values = [int(value or 0) for value in re.split("[;:]", numbers)]

@@ -1,4 +1,7 @@
-"""Compare `gridtui check` of 1,000 simulated nodes with and without the background monitor. All of them share this machine's CPUs."""
+"""Compare `gridtui check` of 1,000 simulated nodes with and without the background monitor.
+
+All of them share this machine's CPUs.
+"""
 
 from __future__ import annotations
 
