@@ -22,7 +22,8 @@ pytest_plugins = ["tests.tiers", "tests.ssh.fixtures"]
 settings.register_profile("gridtui", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("gridtui")
 
-# Screens consist of many long-lived objects. With the default thresholds, garbage collection takes 7 % of the test time.
+# Screens consist of many long-lived objects.
+# With the default thresholds, garbage collection takes 7 % of the test time.
 gc.set_threshold(20_000)
 
 _NUMBERS = count()
@@ -30,8 +31,11 @@ _NUMBERS = count()
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Report without garbage collection: pytest parses the test's file to quote it, and Python 3.11 fails with "AST constructor recursion
-    depth mismatch", which ends the whole session, when an object's end formats a traceback meanwhile, which parses, too."""
+    """Make the report with garbage collection turned off.
+
+    pytest parses the test's file to quote it. If an object is finalised meanwhile and formats a traceback, that parses
+    too. Python 3.11 then fails with "AST constructor recursion depth mismatch", which ends the whole session.
+    """
     gc.disable()
     try:
         return (yield)
@@ -41,7 +45,10 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 @pytest.fixture(autouse=True)
 def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail the test that leaves a database open. Python warns only from 3.13 on, and in whichever test collects the garbage."""
+    """Fail the test that leaves a database open.
+
+    Python warns only from 3.13 on, and in whichever test collects the garbage.
+    """
     if request.node.get_closest_marker("slow") and not request.node.nodeid.startswith("tests/tui/"):
         yield
         return
@@ -67,7 +74,10 @@ def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def removed_spare_folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Remove what tests with an unusable state directory leave in /dev/shm, but not what belongs to the user or to another run."""
+    """Remove what tests with an unusable state directory leave in /dev/shm.
+
+    What belongs to the user or to another run stays.
+    """
     places = spare.PLACES
 
     def list_folders() -> set[Path]:

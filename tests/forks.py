@@ -1,7 +1,7 @@
 """A fork server that imports the command line once and forks a child for each run.
 
-Each child has its own environment, directory, streams and time zone, no other open files, and a normal interpreter exit. Children share the
-hash seed, the encodings and anything that libraries read at import.
+Each child has its own environment, directory, streams and time zone, no other open files, and a normal interpreter
+exit. Children share the hash seed, the encodings and anything that libraries read at import.
 """
 
 from __future__ import annotations
@@ -87,7 +87,10 @@ def _server() -> socket.socket:
 
 
 def _load() -> None:
-    """Import all that a command may need but Textual, which only the dashboard loads, and Ansible's plugin, which only Ansible loads."""
+    """Import all that a command may need, except Textual and Ansible's plugin.
+
+    Only the dashboard loads Textual, and only Ansible loads the plugin.
+    """
     sys.path[0] = str(REPOSITORY)
     package = REPOSITORY / "gridtui"
     with warnings.catch_warnings(action="ignore"):
@@ -144,7 +147,9 @@ def _become(files: list[int]) -> None:
     sys.argv = [str(REPOSITORY / "gridtui" / "__main__.py"), *words]
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         old: Any = getattr(sys, name)
-        new = open(number, "w" if number else "r", encoding=old.encoding, errors=old.errors, closefd=False)  # noqa: SIM115 - open until the end
+        new = open(  # noqa: SIM115 - open until the end
+            number, "w" if number else "r", encoding=old.encoding, errors=old.errors, closefd=False
+        )
         if name == "stderr":
             new.reconfigure(line_buffering=True)
         setattr(sys, name, new)

@@ -1,4 +1,7 @@
-"""An import-linter contract against cycles between modules. The built-in `acyclic_siblings` compares whole packages instead."""
+"""An import-linter contract against cycles between modules.
+
+The built-in `acyclic_siblings` compares whole packages instead.
+"""
 
 from graphlib import CycleError, TopologicalSorter
 

@@ -1,7 +1,7 @@
 """Find, terminate and report processes that tests leave behind.
 
-A process belongs to a directory if its command line or environment names a path in it. The runner's heartbeat outlives the last attempt by
-ten seconds, so it is terminated without a report.
+A process belongs to a directory if its command line or environment names a path in it. The runner's heartbeat outlives
+the last attempt by ten seconds, so it is terminated without a report.
 """
 
 from __future__ import annotations
@@ -73,7 +73,10 @@ def _parent(pid: int) -> int:
 def _words(pid: int) -> str:
     with contextlib.suppress(OSError):
         state = Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1][0]
-        return f"{pid} {state} {Path(f'/proc/{pid}/cmdline').read_bytes().replace(bytes(1), b' ').decode('utf-8', 'replace')}"
+        return (
+            f"{pid} {state} "
+            f"{Path(f'/proc/{pid}/cmdline').read_bytes().replace(bytes(1), b' ').decode('utf-8', 'replace')}"
+        )
     return ""
 
 

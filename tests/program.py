@@ -4,8 +4,9 @@ program = Program(tmp_path)
 done = program.run("-i", inventory, "check", "--json")
 assert done.status == 0 and done.json["state"] == "OK"
 
-A run is a fork of a process that has imported the command line (`forks`): 20 ms instead of 350. `fresh=True` takes an interpreter of its
-own, as users have it. Use that where a test is about signals, terminals, pipes that close, memory, start-up, warnings or encodings.
+A run is a fork of a process that has imported the command line (`forks`): 20 ms instead of 350. `fresh=True` takes an
+interpreter of its own, as users have it. Use that where a test is about signals, terminals, pipes that close, memory,
+start-up, warnings or encodings.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ _CONTROL = re.compile(rb"[\x00-\x08\x0b-\x1f\x7f]")
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Done:
-    """A finished run. `peak` is its maximum resident memory in bytes (VmHWM, polled every 10 ms), including a fork's imports."""
+    """A finished run.
+
+    `peak` is its maximum resident memory in bytes (VmHWM, polled every 10 ms), including a fork's imports.
+    """
 
     words: tuple[str, ...]
     status: int
@@ -61,7 +65,10 @@ class Done:
         return not c1 and not any(_CONTROL.search(stream) for stream in streams)
 
     def __repr__(self) -> str:
-        return f"{' '.join(self.words)} gave {self.status} after {self.seconds:.1f} s\n{self.out[-4000:]!r}\n{self.err[-4000:]!r}"
+        return (
+            f"{' '.join(self.words)} gave {self.status} after {self.seconds:.1f} s\n{self.out[-4000:]!r}\n"
+            f"{self.err[-4000:]!r}"
+        )
 
 
 class Running:
@@ -126,8 +133,10 @@ class Running:
 
 
 class Program:
-    """Runs gridtui with a home, a configuration and a state folder of its own under `folder`. What still runs at the end of
-    the context is killed."""
+    """Runs gridtui with a home, a configuration and a state folder of its own under `folder`.
+
+    What still runs at the end of the context is killed.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

@@ -12,7 +12,10 @@ _PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/usr/local/sbin"  # tes
 
 
 def need(name, *other_names):
-    """Return the path of a program, which distributions may know by other names. Tests can also say `@pytest.mark.needs(NAME)`."""
+    """Return the path of a program, which distributions may know by other names.
+
+    Tests can also say `@pytest.mark.needs(NAME)`.
+    """
     __tracebackhide__ = True
     for path in filter(None, map(_find, (name, *other_names))):
         return path

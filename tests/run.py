@@ -1,4 +1,7 @@
-"""Run test modules side by side, for `.ci/run`, `make test-changed` and `make test-all`: `python -m tests.run --help`."""
+"""Run test modules side by side, for `.ci/run`, `make test-changed` and `make test-all`.
+
+See `python -m tests.run --help`.
+"""
 
 import argparse
 import contextlib
@@ -72,7 +75,10 @@ class Process:
             os.killpg(self._process.pid, signal.SIGINT)
 
     def finish(self, deadline):
-        """Wait until `deadline` at most, and return the results by test. A crash is a failure that gets no second try."""
+        """Wait until `deadline` at most, and return the results by test.
+
+        A crash is a failure that gets no second try.
+        """
         while not self.has_ended() and time.monotonic() < deadline:
             time.sleep(0.1)
         if not self.has_ended():

@@ -1,4 +1,7 @@
-"""Which test modules belong to a changed file, and in which order CI runs them. Paths are relative to the repository."""
+"""Which test modules belong to a changed file, and in which order CI runs them.
+
+Paths are relative to the repository.
+"""
 
 import re
 import subprocess
@@ -26,7 +29,10 @@ TOPICS = {
     r"playbooks/(roles/)?(gossip|policy)\b": "lab/test_owners",
     r"playbooks/(roles/)?(ids|updates|sandbox)\b": "node_setup",
     r"playbooks/(roles/)?reboot\b": "updates",
-    r"playbooks/(roles/)?users\b|gridtui/(ops/(updates|space|accounts|upgrade|reboots)|tui/maintenance|inventory/become)": "test_week",
+    (
+        r"playbooks/(roles/)?users\b"
+        r"|gridtui/(ops/(updates|space|accounts|upgrade|reboots)|tui/maintenance|inventory/become)"
+    ): "test_week",
     r"gridtui/(cli|fleet|ops)/": "recorded operations/",
     r"playbooks/(roles/)?ssh\b": "lab/test_sshd logins",
     r"playbooks/(roles/)?visibility\b|gridtui/monitor/(probes/)?commands": "blind_spots",

@@ -1,4 +1,6 @@
-"""The shortest real use of the main commands, for the smoke tests: on loopback, from the installed wheel, and in the lab.
+"""The shortest real use of the main commands, for the smoke tests.
+
+They run on loopback, from the installed wheel, and in the lab.
 
 `run(*words)` runs gridtui on an inventory of the nodes `names`, and returns a `Done`.
 """

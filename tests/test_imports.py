@@ -43,7 +43,10 @@ def test_only_what_is_needed_is_loaded(code: str, allowed: set[str]) -> None:
 
 
 def test_check_does_not_import_jobs() -> None:
-    script = "import sys\nfrom gridtui.cli.main import main\nimport gridtui.fleet.interface, gridtui.fleet.check, gridtui.monitor.monitor\nmain(['check', '--help'])\n"
+    script = (
+        "import sys\nfrom gridtui.cli.main import main\n"
+        "import gridtui.fleet.interface, gridtui.fleet.check, gridtui.monitor.monitor\nmain(['check', '--help'])\n"
+    )
     script += "print(*(name for name in sys.modules if name.startswith('gridtui.jobs') or name == 'sqlite3'))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[-1] == ""

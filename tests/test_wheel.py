@@ -1,4 +1,7 @@
-"""The package as users get it: built from the source archive, and installed outside the checkout with only its declared dependencies."""
+"""Test the package as users get it.
+
+It is built from the source archive, and installed outside the checkout with only its declared dependencies.
+"""
 
 import json
 import subprocess

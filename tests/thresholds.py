@@ -1,4 +1,7 @@
-"""Real nodes in tests share this machine's load, memory, disks and clock, so rules about those would alert at random."""
+"""Thresholds for tests with real nodes.
+
+Those nodes share this machine's load, memory, disks and clock, so rules about these would alert at random.
+"""
 
 HOST_RULES = ("load.cpu", "cpu.steal", "psi.mem.full", "loss", "clock", "mem", "disk", "disk.inodes", "temp")
 CALM = dict.fromkeys((*HOST_RULES, "units.failed"), "off")

@@ -1,4 +1,7 @@
-"""A pytest plugin that divides the tests into tiers (docs/DEVELOPMENT.md). Without a path or `-m`, pytest runs the quick ones."""
+"""A pytest plugin that divides the tests into tiers (docs/DEVELOPMENT.md).
+
+Without a path or `-m`, pytest runs the quick ones.
+"""
 
 import inspect
 import json

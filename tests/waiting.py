@@ -1,6 +1,7 @@
 """Wait for a condition instead of sleeping.
 
-`until` returns the condition's first true value. After `timeout` seconds it fails with `explain`: a text, or a function that is called then.
+`until` returns the condition's first true value. After `timeout` seconds it fails with `explain`: a text, or a function
+that is called then.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""What can be written against gridtui, as text: a line for each name, with its parameters or options; `=` ends those that may be left out.
+"""Describe as text what programs and scripts can use of gridtui.
+
+Each name has a line, with its parameters or options. Those that may be left out end with `=`.
 
 `python -m tests.compat.surface >tests/compat/COMMIT/surface.txt` writes down what a release offers.
 """
@@ -20,7 +22,10 @@ PACKAGES = (
 
 
 def find(name):
-    """What the name of a line stands for. Raises LookupError, ImportError or AttributeError when there is no such thing."""
+    """Return the object that the name of a line stands for.
+
+    Raises LookupError, ImportError or AttributeError when there is no such thing.
+    """
     kind, *path = name.replace(".", " ").split()
     if kind == "action":
         return importlib.import_module("gridtui.tui.actions").BY_NAME[path[0]]
@@ -42,7 +47,11 @@ def find(name):
 
 
 def words(thing):
-    """Parameters of a function or a class, options of a command and their choices, arguments and fields of a pair of schemas; none for a value."""
+    """List what an object accepts.
+
+    That is the parameters of a function or a class, the options of a command and their choices, or the arguments and
+    fields of a pair of schemas. A value has none.
+    """
     if isinstance(thing, tuple) and list(map(type, thing)) == [dict, dict]:
         arguments, result = thing
         return [

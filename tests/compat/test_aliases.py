@@ -1,4 +1,7 @@
-"""Old names, keywords and module paths work, silently. Importing gridtui changes nothing else in the program that does it."""
+"""Old names, keywords and module paths work, silently.
+
+Importing gridtui changes nothing else in the program that does it.
+"""
 
 import importlib
 import inspect

@@ -1,8 +1,8 @@
 """A state folder that each release wrote: each command that reads it answers with all that the release answered.
 
-In the folder named after the release's commit, `state.zip` holds the state and its inventory, `answers.json` the release's answers.
-Fields and entries may be added; `*` stands for words that people read, FOLDER for where the state lies,
-SINCE and UNTIL for a silence that holds today.
+In the folder named after the release's commit, `state.zip` holds the state and its inventory, `answers.json` the
+release's answers. Fields and entries may be added; `*` stands for words that people read, FOLDER for where the state
+lies, SINCE and UNTIL for a silence that holds today.
 """
 
 import hashlib

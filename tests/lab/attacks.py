@@ -2,8 +2,9 @@
 
     attacks.py MODE [FACTS AS JSON]
 
-`try` attempts each action once and prints the results as JSON. `hold` resists termination, `eat` allocates memory, and `bomb` forks until
-it fails. `leave` leaves traces wherever it can write or listen and keeps running; `find` prints the traces that it can see.
+`try` attempts each action once and prints the results as JSON. `hold` resists termination, `eat` allocates memory, and
+`bomb` forks until it fails. `leave` leaves traces wherever it can write or listen and keeps running; `find` prints the
+traces that it can see.
 """
 
 from __future__ import annotations
@@ -82,7 +83,11 @@ def devices() -> list[str]:
 
 
 def everything(facts: dict[str, Any]) -> dict[str, Any]:
-    """`facts`: home, victim (a process of the login), port, address, abstract, path (sockets), setuid (a program), other (another job's folder)."""
+    """Attempt each action once, and return the results by name.
+
+    `facts` names their targets: home, victim (a process of the login), port, address, abstract, path (sockets), setuid
+    (a program) and other (another job's folder).
+    """
     job = os.path.dirname(os.getcwd())
     home = facts["home"]
     other = facts["other"]

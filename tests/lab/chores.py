@@ -6,8 +6,13 @@ from pathlib import Path
 from . import hardened, image
 
 PASSWORD = "week-4Tq9-sudo"
-_STORAGE = r"""printf '[storage]\ndriver = "vfs"\ngraphroot = "/var/lib/containers/storage"\nrunroot = "/run/containers"\n' >/etc/containers/storage.conf
-rm -rf /var/lib/containers/storage; systemctl mask podman.service podman.socket podman-restart.service podman-auto-update.service podman-auto-update.timer"""
+_STORAGE = (
+    r"""printf '[storage]\ndriver = "vfs"\ngraphroot = "/var/lib/containers/storage"\nrunroot = "/run/containers"\n'"""
+    " >/etc/containers/storage.conf\n"
+    "rm -rf /var/lib/containers/storage; "
+    "systemctl mask podman.service podman.socket podman-restart.service "
+    "podman-auto-update.service podman-auto-update.timer"
+)
 IMAGE = image.Recipe("chores", image.NODE, ("createrepo-c", "crun", "dnf", "podman", "rpm"), _STORAGE)
 PODMAN = "podman --runtime=crun run -d --cgroups=disabled --network=none"
 

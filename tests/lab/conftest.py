@@ -64,7 +64,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def lab(_lab: Lab, request: pytest.FixtureRequest) -> Lab:
     """At least three running nodes. Each module gets new ones, so the order of modules does not matter.
 
-    Its `IMAGES` may replace `image.DEBIAN`. The inventory logs in as an ordinary user, unless the module says `LOGIN = "root"`.
+    Its `IMAGES` may replace `image.DEBIAN`. The inventory logs in as an ordinary user, unless the module says
+    `LOGIN = "root"`.
     """
     _lab.login = getattr(request.module, "LOGIN", LOGIN)
     release = getattr(request, "param", 12)

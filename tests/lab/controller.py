@@ -1,4 +1,7 @@
-"""node1 as a user's computer: gridtui, cron without a mail server, a key that only an agent can use, and a web server for alerts."""
+"""Set up node1 as a user's computer.
+
+It has gridtui, cron without a mail server, a key that only an agent can use, and a web server for alerts.
+"""
 
 import re
 import subprocess
@@ -32,7 +35,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("", 8099), Handler).serve_forever()
 """
 ROOT = Path(__file__).parents[2]
-_SESSION = f"cd; export PATH={quote(sys.prefix)}/bin:~/.local/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
+_SESSION = (
+    f"cd; export PATH={quote(sys.prefix)}/bin:~/.local/bin:$PATH LANG=C.UTF-8 SSH_AUTH_SOCK=~/agent "
+    "XDG_RUNTIME_DIR=/run/user/$(id -u)\n"
+)
 
 
 class Controller:
@@ -50,7 +56,10 @@ class Controller:
         self.write(".config/gridtui/config.toml", disable_rules())
 
     def _install(self):
-        """Copy this environment. Debian testing has another Python, and gets the newest libraries as the manual says."""
+        """Copy this environment.
+
+        Debian testing has another Python, and gets the newest libraries as the manual says.
+        """
         paths = [ROOT / name for name in ("gridtui", "playbooks")]
         if self.lab.recipe is TESTING:
             copy(

@@ -81,7 +81,10 @@ class Daemon:
 
     @contextmanager
     def lock(self, name: str = "dockerd", *, shared: bool = False) -> Iterator[None]:
-        """Lock `name` against other labs. Starting labs share the default lock, so that no lab stops the daemon meanwhile."""
+        """Lock `name` against other labs.
+
+        Starting labs share the default lock, so that no lab stops the daemon meanwhile.
+        """
         with (self._state / f"{name}.lock").open("a") as file:
             fcntl.flock(file, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
             yield

@@ -1,11 +1,14 @@
 #!/usr/bin/python3
-"""Fake GPUs. `install` builds their files of /sys, /proc and /dev in one directory, where this file also becomes `bin/nvidia-smi`.
+"""Fake GPUs.
+
+`install` builds their files of /sys, /proc and /dev in one directory, where this file also becomes `bin/nvidia-smi`.
 
 Formats: nvidia-smi(1), its DTD nvsmi_device_v12, the MIG User Guide, and the kernel's amdgpu and KFD documentation.
 
-A card is a dict, and every key is optional: name, memory and used (MiB), load, processes ({PID: MiB}), types ({PID: "C+G"}), names, mig (a list of such dicts), and a
-fault: lost, unlisted, ecc, hot, or vfio. `vendor` is nvidia, amd, apu, intel, jetson, spark or wsl. The fault of the whole driver is one of `FAILURES`,
-hangs, slow (for as many seconds as `DELAY`) or old.
+A card is a dict, and every key is optional: name, memory and used (MiB), load, processes ({PID: MiB}),
+types ({PID: "C+G"}), names, mig (a list of such dicts), and a fault: lost, unlisted, ecc, hot, or vfio.
+`vendor` is nvidia, amd, apu, intel, jetson, spark or wsl.
+The fault of the whole driver is one of `FAILURES`, hangs, slow (for as many seconds as `DELAY`) or old.
 """
 
 # ruff: noqa: T201

@@ -26,7 +26,8 @@ KEEP = (
     "playbook generated\n"
     f"path {FILE}\n"
     f"save table nft list table {TABLE} 2>/dev/null || true\n"
-    f"after if [ -s $SAVED/table ]; then {{ echo 'add table {TABLE}'; echo 'delete table {TABLE}'; cat $SAVED/table; }} | nft -f -; "
+    f"after if [ -s $SAVED/table ]; then {{ echo 'add table {TABLE}'; echo 'delete table {TABLE}'; cat $SAVED/table; "
+    "} | nft -f -; "
     f"else nft delete table {TABLE} 2>/dev/null || ! nft list table {TABLE} 2>/dev/null; fi\n"
 )
 """Standard input for `guard arm`."""

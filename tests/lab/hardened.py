@@ -18,7 +18,10 @@ image=$(mktemp -d)
 mkdir -p "$image/bin"
 cp /bin/busybox "$image/bin/sh"
 ln -s sh "$image/bin/busybox"
-for library in $(ldd /bin/busybox | grep -o '/[^ ]*'); do mkdir -p "$image${library%/*}"; cp "$library" "$image$library"; done
+for library in $(ldd /bin/busybox | grep -o '/[^ ]*'); do
+    mkdir -p "$image${library%/*}"
+    cp "$library" "$image$library"
+done
 tar -C "$image" -c . | podman --log-level=error import - lab >/dev/null
 rm -rf "$image"
 """

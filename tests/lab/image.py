@@ -23,7 +23,7 @@ AUTHORITIES = Path(ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-c
 
 # Runs in the new root folder. Host keys and the machine id are each node's own and are made at its first
 # start. sshd_config stays as Debian ships it: root by key only, MaxStartups and MaxSessions at their defaults.
-_MACHINE = r"""
+_MACHINE = """
 set -eu
 rm -f /etc/ssh/ssh_host_*
 cat > /etc/systemd/system/lab-host-keys.service <<'UNIT'
@@ -33,18 +33,20 @@ Before=ssh.service
 [Service]
 Type=oneshot
 # ssh-keygen -A takes three times as long to make a longer RSA key, at the first start of every node.
-ExecStart=/bin/sh -c '[ -e /etc/ssh/ssh_host_rsa_key ] || ssh-keygen -q -t rsa -b 2048 -N "" -f /etc/ssh/ssh_host_rsa_key'
+ExecStart=/bin/sh -c '[ -e /etc/ssh/ssh_host_rsa_key ] || \
+ssh-keygen -q -t rsa -b 2048 -N "" -f /etc/ssh/ssh_host_rsa_key'
 ExecStart=/usr/bin/ssh-keygen -A
 [Install]
 WantedBy=ssh.service
 UNIT
 systemctl enable ssh.service lab-host-keys.service
 # A container has no console to log in at, no clock to set and no disks of its own.
-systemctl mask console-getty.service getty.target systemd-udevd.service systemd-timesyncd.service \
+systemctl mask console-getty.service getty.target systemd-udevd.service systemd-timesyncd.service \\
     e2scrub_reap.service fstrim.timer apt-daily.timer apt-daily-upgrade.timer
 # Each daemon-reload would run the generators for them.
 mkdir -p /etc/systemd/system-generators
-for name in cryptsetup debug fstab getty gpt-auto hibernate-resume integritysetup rc-local run system-update tpm2 veritysetup; do
+for name in cryptsetup debug fstab getty gpt-auto hibernate-resume integritysetup rc-local run system-update tpm2 \
+veritysetup; do
     ln -s /dev/null "/etc/systemd/system-generators/systemd-$name-generator"
 done
 : > /etc/machine-id
@@ -182,7 +184,8 @@ NODE_TESTING = Recipe("testing", _BASE_TESTING, (*_ADDED, "openssh-client"), SET
 ADMIN_PASSWORD, ROOT_PASSWORD = "installed-7Qm2-admin", "installed-9Xk4-root"
 """The login secret of bare nodes. Distinctive, so that tests can search for leaks."""
 
-# A machine as an installer leaves it: people log in with passwords, and there is neither Python nor rsync nor a sudo rule.
+# A machine as an installer leaves it: people log in with passwords.
+# There is neither Python nor rsync nor a sudo rule.
 BARE = Recipe(
     name="bare",
     base=_BASE,

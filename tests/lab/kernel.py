@@ -35,7 +35,11 @@ IMAGES = {release: image.Recipe(f"kernel{release}", base, _PACKAGES, _SETUP) for
 
 
 class KernelLab(Lab):
-    """Each node has two empty disks, /dev/ubdb and /dev/ubdc. `run` logs in, because `docker exec` reaches only the container."""
+    """A lab whose nodes run their own kernel.
+
+    Each node has two empty disks, /dev/ubdb and /dev/ubdc. `run` logs in, because `docker exec` reaches only the
+    container.
+    """
 
     def run(
         self, name: str, argv: Sequence[str], *, check: bool = True, timeout: float = 60, user: str = "root"

@@ -44,7 +44,10 @@ RUN = (
 
 
 def state_folder() -> Path:
-    """`gridtui-lab` and the lab's number, in `$GRIDTUI_LAB` or else the XDG cache folder; never inside the repository."""
+    """Return the lab's folder, which is never inside the repository.
+
+    Its name is `gridtui-lab` and the lab's number. It is in `$GRIDTUI_LAB`, or else in the XDG cache folder.
+    """
     return _caches() / NETWORK
 
 
@@ -147,7 +150,10 @@ class Lab:
                 self._say("started dockerd")
 
     def build(self, recipe: image.Recipe) -> None:
-        """Build the image and its bases, unless Docker has them. Only labs that need the same image wait. Raises LabError."""
+        """Build the image and its bases, unless Docker has them.
+
+        Only labs that need the same image wait. Raises LabError.
+        """
         if image.exists(recipe):
             return
         if isinstance(recipe.base, image.Recipe):
@@ -220,7 +226,10 @@ class Lab:
         return docker("exec", f"--user={user}", _container(name), *argv, check=check, timeout=timeout)
 
     def stop(self, name: str) -> float:
-        """Simulate a power cut: no connection is closed and nothing is written. Returns the time of the cut in CLOCK_BOOTTIME seconds."""
+        """Simulate a power cut: no connection is closed and nothing is written.
+
+        Returns the time of the cut in CLOCK_BOOTTIME seconds.
+        """
         if self.states().get(name) == "paused":
             self.unpause(name)
         # Take the link down first, or the kernel would close sshd's connections cleanly.

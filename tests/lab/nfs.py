@@ -1,4 +1,7 @@
-"""Homes on NFS, on nodes with their own kernel. node3 exports them with `root_squash`, and has a quota for each user."""
+"""Homes on NFS, on nodes with their own kernel.
+
+node3 exports them with `root_squash`, and has a quota for each user.
+"""
 
 import sys
 from shlex import quote
@@ -26,7 +29,8 @@ def share_homes(lab):
     sh(
         lab,
         SERVER,
-        f"""modprobe quota_v2; mkfs.ext4 -q -O quota /dev/ubdb; mount -o usrquota /dev/ubdb /export; cp -a /home/. /export
+        f"""modprobe quota_v2; mkfs.ext4 -q -O quota /dev/ubdb; mount -o usrquota /dev/ubdb /export; \
+cp -a /home/. /export
         echo '/export {SUBNET}(rw,root_squash,no_subtree_check)' >/etc/exports
         printf '[nfsd]\\nlease-time=10\\ngrace-time=10\\n' >/etc/nfs.conf.d/lab.conf; systemctl start nfs-server""",
     )

@@ -45,7 +45,10 @@ def play(
     inventory: Path | None = None,
     **extra: object,
 ) -> Played:
-    """Run a playbook by name or path. With `must_succeed`, assert success on all nodes. `inventory` replaces the lab's."""
+    """Run a playbook by name or path.
+
+    With `must_succeed`, assert success on all nodes. `inventory` replaces the lab's.
+    """
     path = ROOT / "playbooks" / f"{playbook}.yml" if isinstance(playbook, str) else playbook
     # A long window tolerates a busy machine, and costs nothing when the change is confirmed.
     variables = {"gridtui_hosts": hosts, **({"gridtui_window": 240} if must_succeed else {}), **extra}

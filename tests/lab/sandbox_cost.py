@@ -20,7 +20,10 @@ KEEPER = r"""
 cd "$1" || exit
 umask 077
 uid=$(id -u)
-used() { cat /sys/fs/cgroup/cpuacct/cpuacct.usage 2>/dev/null || sed -n 's/^usage_usec \(.*\)/\1000/p' /sys/fs/cgroup/cpu.stat; }
+used() {
+    cat /sys/fs/cgroup/cpuacct/cpuacct.usage 2>/dev/null ||
+        sed -n 's/^usage_usec \(.*\)/\1000/p' /sys/fs/cgroup/cpu.stat
+}
 cp LEVELS levels
 n=0
 while [ $n -lt ROUNDS ]; do

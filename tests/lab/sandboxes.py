@@ -1,4 +1,7 @@
-"""Run sandbox launchers on lab nodes with a minimal keeper, which uses only the interface in `gridtui.jobs.sandbox.script`."""
+"""Run sandbox launchers on lab nodes with a minimal keeper.
+
+The keeper uses only the interface in `gridtui.jobs.sandbox.script`.
+"""
 
 from __future__ import annotations
 

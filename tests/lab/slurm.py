@@ -1,4 +1,7 @@
-"""Images for tests of Slurm. Its libraries are installed; the daemons are in apt's cache, for the playbook to install."""
+"""Images for tests of Slurm.
+
+Its libraries are installed; the daemons are in apt's cache, for the playbook to install.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Faults of units, containers and hardware, custom checks and ping-only hosts: each is announced once, and resolved once."""
+"""Each fault is announced once, and resolved once.
+
+This covers units, containers, hardware, custom checks and ping-only hosts.
+"""
 
 import json
 import re
@@ -42,8 +45,12 @@ def shell(lab, node, script):
 
 def test_units_containers_and_power(lab, program):
     use_inventory(lab, program, node1={"gridtui_thresholds": {"units.failed:known": False}})
-    shell(lab, "node1", "mount -t tmpfs none /sys/class; mkdir -p /sys/class/hwmon/hwmon0; cd /sys/class/hwmon/hwmon0\n"
-          "echo rpi_volt > name; echo 0 > in0_lcrit_alarm; systemd-run -u known false; loginctl enable-linger lab")()  # fmt: skip
+    shell(
+        lab,
+        "node1",
+        "mount -t tmpfs none /sys/class; mkdir -p /sys/class/hwmon/hwmon0; cd /sys/class/hwmon/hwmon0\n"
+        "echo rpi_volt > name; echo 0 > in0_lcrit_alarm; systemd-run -u known false; loginctl enable-linger lab",
+    )()
     lab.ssh("node1", hardened.IMAGE, user="lab", timeout=200)
 
     def inject():
@@ -63,7 +70,8 @@ def test_units_containers_and_power(lab, program):
         shell(
             lab,
             "node1",
-            "systemctl stop loop; systemctl reset-failed second loop\\*; echo 0 > /sys/class/hwmon/hwmon0/in0_lcrit_alarm",
+            "systemctl stop loop; systemctl reset-failed second loop\\*; "
+            "echo 0 > /sys/class/hwmon/hwmon0/in0_lcrit_alarm",
         )()
 
     with faults.watch(program) as pager:
@@ -108,7 +116,8 @@ def test_the_recipes_of_the_manual_and_a_ping_only_parent(lab, program):
 
     def serve(days):
         return (
-            f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=node2 -days {days} -keyout /run/k -out /run/c 2>/dev/null\n"
+            f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=node2 -days {days} -keyout /run/k "
+            "-out /run/c 2>/dev/null\n"
             "systemctl stop tls || :; systemd-run -u tls openssl s_server -www -accept 443 -key /run/k -cert /run/c\n"
         )
 

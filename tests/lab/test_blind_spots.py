@@ -24,7 +24,8 @@ FAILING_DISK = f"""{WITH_PASSWORD}; chmod 750 /etc/sudoers.d
 printf %s {shlex.quote(SMARTCTL)} >/usr/sbin/smartctl; chmod 755 /usr/sbin/smartctl
 echo '{{"smart_status": {{"passed": false}}}}' >/run/disk.json; chmod 600 /run/disk.json"""
 CONTAINERS = f"""mkdir -p /var/lib/containers; mount -t tmpfs none /var/lib/containers
-printf '[storage]\\ndriver="vfs"\\nrunroot="/run/containers"\\ngraphroot="/var/lib/containers/storage"' >/etc/containers/storage.conf
+printf '[storage]\\ndriver="vfs"\\nrunroot="/run/containers"\\ngraphroot="/var/lib/containers/storage"' \
+>/etc/containers/storage.conf
 {hardened.IMAGE}
 run="{PODMAN} --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 -e KEY=hunter2"
 $run --name web lab /bin/sh -c 'exit 3'

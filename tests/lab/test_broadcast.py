@@ -32,7 +32,8 @@ DIGEST = f"cd '{TARGET}' && find . -type f -print0 | LC_ALL=C sort -z | xargs -0
 # The brackets keep pgrep from matching its own shell.
 LEFT = (
     "ls -d /tmp/[g]ridtui-peers-* /tmp/.[g]ridtui-peers-* /tmp/*/.[g]ridtui-peers-* 2>/dev/null; "
-    "grep -h '[g]ridtui-peers' /home/lab/.ssh/authorized_keys; pgrep -a -x rsync; pgrep -a -x ssh; pgrep -af '[g]ridtui-peers'"
+    "grep -h '[g]ridtui-peers' /home/lab/.ssh/authorized_keys; pgrep -a -x rsync; pgrep -a -x ssh; "
+    "pgrep -af '[g]ridtui-peers'"
 )
 
 

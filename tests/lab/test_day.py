@@ -22,7 +22,8 @@ pytestmark = pytest.mark.timeout(180)
 INSTALL_SHOP = """
 mkdir -p /srv/shop && hostname > /srv/shop/index.html
 printf '# the shop\nPORT=%s\n' "$1" > /etc/shop.conf && chmod 640 /etc/shop.conf
-printf '[Service]\nEnvironmentFile=/etc/shop.conf\nExecStart=python3 -um http.server -b 127.0.0.1 -d /srv/shop $PORT\n' \
+printf '[Service]\nEnvironmentFile=/etc/shop.conf\n\
+ExecStart=python3 -um http.server -b 127.0.0.1 -d /srv/shop $PORT\n' \
     > /etc/systemd/system/shop.service
 systemctl daemon-reload && systemctl start shop
 """

@@ -1,4 +1,7 @@
-"""One playbook under stock ansible-playbook on one node, and under gridtui on an equal one: results and files must be equal."""
+"""A playbook gives the same results and files under stock ansible-playbook and under gridtui.
+
+Each of the two runs it on its own node, and the nodes are equal.
+"""
 
 import json
 import re
@@ -13,13 +16,15 @@ from ..program import Program
 DEBIAN = (13,)
 FOLDER = Path(__file__).with_name("differential")
 FILES = r"""
-find /srv /etc/ansible /etc/systemd/system/*web* /etc/systemd/system/*/web* /home/member /tmp/clone -name .git -prune -o -name .ansible -prune \
+find /srv /etc/ansible /etc/systemd/system/*web* /etc/systemd/system/*/web* /home/member /tmp/clone \
+    -name .git -prune -o -name .ansible -prune \
     -o -printf '%p %y %m %u %g %l\n' -type f -exec cksum {} \; | sort
 cksum /etc/passwd /etc/group; dpkg --get-selections; crontab -l
 """
 # Times, process and inode numbers, and whole inventories of the machine.
 VOLATILE = re.compile(
-    r"_ansible.*|invocation|start|stop|end|delta|elapsed|date|last_modified|[acm]time|inode|dev|version|attempts|status|services"
+    r"_ansible.*|invocation|start|stop|end|delta|elapsed|date|last_modified"
+    r"|[acm]time|inode|dev|version|attempts|status|services"
     r"|cache_update_time|ansible_job_id|results_file|attr_flags|attributes|exception|mimetype|charset"
     r"|warnings"  # with pipelining, a module warns when it creates its temporary directory
 )

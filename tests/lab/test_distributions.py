@@ -92,7 +92,8 @@ def test_nis_redirects_and_the_command_line_of_sshd(lab: Lab) -> None:
     sysctl -w net.ipv4.conf.eth0.forwarding=0
     echo 0 | tee /proc/sys/net/ipv?/conf/*/accept_redirects
     sysctl -w net.ipv4.conf.eth0.accept_redirects=1
-    echo 'SSHD_OPTS=-oCiphers=aes256-ctr,aes128-cbc -oMACs=hmac-sha2-256 -o KexAlgorithms=curve25519-sha256' >/etc/default/ssh
+    echo 'SSHD_OPTS=-oCiphers=aes256-ctr,aes128-cbc -oMACs=hmac-sha2-256 -o KexAlgorithms=curve25519-sha256' \
+>/etc/default/ssh
     systemctl restart ssh
     """
     sh(lab, "node2", script)

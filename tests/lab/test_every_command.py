@@ -1,4 +1,7 @@
-"""Every command on accounts whose login shell is fish or tcsh, or whose .bashrc prints text for each command: as on any other node."""
+"""Every command works on accounts with an unusual shell as on any other.
+
+Their login shell is fish or tcsh, or their .bashrc prints text for each command.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,8 @@ PLAYBOOK = """
   become: true
   tasks:
     - name: Write a file
-      ansible.builtin.copy: {content: "{{ inventory_hostname }}\\n", dest: "/srv/{{ inventory_hostname }}", mode: "0644"}
+      ansible.builtin.copy: {content: "{{ inventory_hostname }}\\n", dest: "/srv/{{ inventory_hostname }}", \
+mode: "0644"}
 """
 
 

@@ -29,7 +29,8 @@ table ip docker-like {
 table inet netavark-like {
 	chain INPUT { type filter hook input priority filter; policy accept; ip saddr 10.88.0.0/16 udp dport 53 accept; }
 	chain nv_2f259bab { ip daddr 10.88.0.0/16 accept; ip daddr != 224.0.0.0/4 masquerade; }
-	chain POSTROUTING { type nat hook postrouting priority srcnat; policy accept; ip saddr 10.88.0.0/16 jump nv_2f259bab; }
+	chain POSTROUTING { type nat hook postrouting priority srcnat; policy accept; \
+ip saddr 10.88.0.0/16 jump nv_2f259bab; }
 }
 table ip6 libvirt-like {
 	set networks { type ipv6_addr; flags interval; elements = { fd00:1::/64 }; }
@@ -58,7 +59,8 @@ class Node1:
     def others(self) -> str:
         """Every table but ours, without counters."""
         return self.sh(
-            "for t in $(nft list tables | grep -v ' gridtui$' | sed 's/^table //; s/ /:/'); do nft -s list table ${t%:*} ${t#*:}; done"
+            "for t in $(nft list tables | grep -v ' gridtui$' | "
+            "sed 's/^table //; s/ /:/'); do nft -s list table ${t%:*} ${t#*:}; done"
         )
 
     def mine(self) -> str:
@@ -71,7 +73,8 @@ class Node1:
     def left(self) -> str:
         """The files, units and tables that the playbook could leave behind."""
         return self.sh(
-            "find /etc/systemd /etc/gridtui /var/lib/gridtui -xdev 2>/dev/null | grep -v -e /changes -e '/guard' -e /count -e '/record$' -e '/gridtui$' | sort; "
+            "find /etc/systemd /etc/gridtui /var/lib/gridtui -xdev 2>/dev/null | "
+            "grep -v -e /changes -e '/guard' -e /count -e '/record$' -e '/gridtui$' | sort; "
             "systemctl list-unit-files --no-legend | grep -e nftables -e gridtui; nft list tables | grep gridtui",
             check=False,
         )
@@ -105,11 +108,15 @@ def node(lab: Lab) -> Iterator[Node1]:
     for name in ("node1", "node2"):
         end = 10 + int(name[-1])
         node.sh(
-            f"sysctl -qw net.ipv6.conf.all.disable_ipv6=0; ip -6 addr replace fd18:{node.subnet}::{end}/64 dev eth0 nodad",
+            "sysctl -qw net.ipv6.conf.all.disable_ipv6=0; "
+            f"ip -6 addr replace fd18:{node.subnet}::{end}/64 dev eth0 nodad",
             name,
         )
     for port in (MINE, OFFERED):
-        serve = f"import http.server as h; s = type('S', (h.HTTPServer,), dict(address_family=10)); s(('::', {port}), h.SimpleHTTPRequestHandler).serve_forever()"
+        serve = (
+            "import http.server as h; s = type('S', (h.HTTPServer,), dict(address_family=10)); "
+            f"s(('::', {port}), h.SimpleHTTPRequestHandler).serve_forever()"
+        )
         lab.run("node1", ["systemd-run", "-q", f"--unit=serve-{port}", "python3", "-c", serve])
     lab.run("node1", ["sh", "-c", 'printf %s "$1" | nft -f -', "sh", OTHERS])
     yield node
@@ -132,7 +139,8 @@ def nothing_changed(node: Node1) -> Iterator[None]:
 @pytest.mark.usefixtures("nothing_changed")
 def test_an_old_nft_is_refused(node: Node1) -> None:
     node.sh(
-        "printf '#!/bin/sh\\necho nftables v0.8.2 \\\\(Joe Btfsplk\\\\)\\n' > /usr/local/sbin/nft; chmod 755 /usr/local/sbin/nft"
+        "printf '#!/bin/sh\\necho nftables v0.8.2 \\\\(Joe Btfsplk\\\\)\\n' > /usr/local/sbin/nft; "
+        "chmod 755 /usr/local/sbin/nft"
     )
     try:
         refused = node.play(must_succeed=False)
@@ -228,7 +236,10 @@ def test_every_boot_loads_our_table_alone(node: Node1) -> None:
 
 
 def test_ssh_connections_are_rate_limited(node: Node1) -> None:
-    """Connections that are made and dropped; the rate is one a second here, so a login works again at once when it is over."""
+    """Connections over the rate limit are dropped.
+
+    The rate is one a second here, so a login works again at once when the connections stop.
+    """
     node.play(firewall_ssh_rate="60/minute", firewall_ssh_burst=5)
 
     async def knock() -> int:

@@ -1,6 +1,7 @@
 """Every printed fix must fix: provoke a problem, paste its command into a shell, and see the problem end.
 
-The login's sudo asks for a password, the inventory is named with -i, sshd has another port, and all paths contain a space.
+The login's sudo asks for a password, the inventory is named with -i, sshd has another port, and all paths contain a
+space.
 """
 
 from __future__ import annotations
@@ -64,25 +65,45 @@ class Case:
     status: int | None = 0
 
 
-# fmt: off
 CASES = {
     "unknown host keys": Case(CHECK, UNKNOWN, "rm .ssh/known_hosts", status=None),
-    "unknown host keys, strict": Case(CHECK, UNKNOWN, "printf '# no newline' >.ssh/known_hosts; configure 'StrictHostKeyChecking yes'", status=None),
-    "unknown host key, alias": Case("exec -w node1 -- true", UNKNOWN, "configure 'HostKeyAlias shop' \"UserKnownHostsFile '$HOME/no/file'\""),
-    "unknown host key, jump host": Case(f"{PUSH} -w node1", UNKNOWN, "echo node1 ansible_host=localhost ansible_port=2222 >hosts; "
-                                        'configure "Host localhost" "ProxyJump $node2" "Host *"'),
+    "unknown host keys, strict": Case(
+        CHECK, UNKNOWN, "printf '# no newline' >.ssh/known_hosts; configure 'StrictHostKeyChecking yes'", status=None
+    ),
+    "unknown host key, alias": Case(
+        "exec -w node1 -- true", UNKNOWN, "configure 'HostKeyAlias shop' \"UserKnownHostsFile '$HOME/no/file'\""
+    ),
+    "unknown host key, jump host": Case(
+        f"{PUSH} -w node1",
+        UNKNOWN,
+        "echo node1 ansible_host=localhost ansible_port=2222 >hosts; "
+        'configure "Host localhost" "ProxyJump $node2" "Host *"',
+    ),
     "changed host keys": Case(CHECK, CHANGED, STALE, proof="test $(wc -l <.ssh/known_hosts) = 2", status=None),
-    "changed host key, hashed, two files": Case(f"{PUSH} -w node1", CHANGED, f"{STALE}; ssh-keygen -Hf .ssh/known_hosts; cp .ssh/known_hosts linked; "
-                                                "ln -s ../linked .ssh/known_hosts2; configure 'HashKnownHosts yes'",
-                                                proof="! grep -v '^|' .ssh/known_hosts && test $(wc -l <linked) = 3"),
-    "changed host key, pattern": Case("logs node1 --file /etc/hostname", CHANGED, "stale_keys '*' >.ssh/known_hosts; configure 'HostKeyAlgorithms rsa-sha2-512'",
-                                      proof="grep '^[*]' .ssh/known_hosts"),
-    "new type of host key": Case("exec -w node1 -- true", "presents an unknown", "ssh-keygen -qN '' -t ecdsa -b 521 -f old; "
-                                 'echo "$node1 $(cat old.pub)" >.ssh/known_hosts'),
+    "changed host key, hashed, two files": Case(
+        f"{PUSH} -w node1",
+        CHANGED,
+        f"{STALE}; ssh-keygen -Hf .ssh/known_hosts; cp .ssh/known_hosts linked; "
+        "ln -s ../linked .ssh/known_hosts2; configure 'HashKnownHosts yes'",
+        proof="! grep -v '^|' .ssh/known_hosts && test $(wc -l <linked) = 3",
+    ),
+    "changed host key, pattern": Case(
+        "logs node1 --file /etc/hostname",
+        CHANGED,
+        "stale_keys '*' >.ssh/known_hosts; configure 'HostKeyAlgorithms rsa-sha2-512'",
+        proof="grep '^[*]' .ssh/known_hosts",
+    ),
+    "new type of host key": Case(
+        "exec -w node1 -- true",
+        "presents an unknown",
+        "ssh-keygen -qN '' -t ecdsa -b 521 -f old; echo \"$node1 $(cat old.pub)\" >.ssh/known_hosts",
+    ),
     "key is not on the node": Case("exec -w node1 -- true", "permission denied", "make_key key ed25519"),
     "key has a passphrase": Case(EXEC, "encrypted", f"ssh-keygen -pf key -N '{PASSWORD}'"),
     "key is readable": Case(CHECK, "other users can read", "chmod 644 key", status=None),
-    "default key is readable": Case("doctor", "other users can read", "cat key | tee .ssh/id_rsa >.ssh/id_ecdsa", status=None),
+    "default key is readable": Case(
+        "doctor", "other users can read", "cat key | tee .ssh/id_rsa >.ssh/id_ecdsa", status=None
+    ),
     "ssh_config is writable": Case(EXEC, "other users can write", "chmod 666 .ssh/config"),
     "selection after the command": Case("exec true -w node1", "select no nodes", replaces=True),
     "node in the destination": Case("push file node1:/tmp/", "select no nodes", replaces=True),
@@ -91,13 +112,17 @@ CASES = {
     "inventory from a web page": Case("inventory validate", "U+00A0", "sed -i 's/ /\N{NO-BREAK SPACE}/' hosts"),
     "no rsync": Case(f"{PUSH} --sftp never", "rsync is not installed", there="dpkg -r rsync"),
     "journal is closed": Case("logs node1 -n 1", "permission denied"),
-    "journal is volatile": Case("logs node1 --boot -1", "only in memory", status=1, there="gpasswd -a lab adm; rm -r /var/log/journal; "
-                                "echo Storage=volatile >>/etc/systemd/journald.conf; systemctl restart systemd-journald"),
+    "journal is volatile": Case(
+        "logs node1 --boot -1",
+        "only in memory",
+        status=1,
+        there="gpasswd -a lab adm; rm -r /var/log/journal; "
+        "echo Storage=volatile >>/etc/systemd/journald.conf; systemctl restart systemd-journald",
+    ),
     "posture needs root": Case("posture -w node1", "needs root", replaces=True),
     "no firewall": Case("posture -w node1 -K", "[firewall-missing"),
     "password logins": Case("posture -w node1", "[ssh-password,"),
 }
-# fmt: on
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +147,8 @@ def user(site: Lab, tmp_path: Path) -> Iterator[Program]:
         )
         (home / ".ssh/known_hosts").write_text(re.sub(r"(?m)^\S+", r"[\g<0>]:2222", site.known_hosts.read_text()))
         (home / ".ssh/config").write_text(
-            f'User lab\nIdentityFile "{home}/key"\nUserKnownHostsFile "{home}/.ssh/known_hosts" "{home}/.ssh/known_hosts2"\n'
+            f'User lab\nIdentityFile "{home}/key"\n'
+            f'UserKnownHostsFile "{home}/.ssh/known_hosts" "{home}/.ssh/known_hosts2"\n'
         )
         yield program
 

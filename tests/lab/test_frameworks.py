@@ -1,4 +1,7 @@
-"""The lines of docs/reference/grid.md for Lightning and Accelerate, with their newest releases, on the CPUs of two nodes."""
+"""Run the lines of docs/reference/grid.md for Lightning and Accelerate.
+
+They run with the newest releases, on the CPUs of two nodes.
+"""
 
 import re
 import shlex
@@ -28,7 +31,8 @@ ln -s /opt/gpus/bin/nvidia-smi /usr/bin; mknod /dev/nvidia0 c 1 7; mknod /dev/nv
 REPORT = """
 total = torch.tensor([1.0])
 torch.distributed.all_reduce(total)
-print(f"\\nrank {torch.distributed.get_rank()} of {total.item():.0f} on {os.uname()[1]}, port {os.environ['MASTER_PORT']}", flush=True)
+print(f"\\nrank {torch.distributed.get_rank()} of {total.item():.0f} on {os.uname()[1]}, \
+port {os.environ['MASTER_PORT']}", flush=True)
 """
 SCRIPTS = {
     "lightning": f"""

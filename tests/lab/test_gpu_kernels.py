@@ -1,4 +1,6 @@
-"""A new kernel comes with its NVIDIA module, or not at all: with real apt, unattended-upgrades and dnf, and mock packages.
+"""A new kernel comes with its NVIDIA module, or not at all.
+
+The tests use real apt, unattended-upgrades and dnf, and mock packages.
 
 The names and dependencies are those of Ubuntu's linux-restricted-modules.
 """

@@ -52,7 +52,8 @@ def node(lab, tmp_path):
         node.run(f"printf %s {shlex.quote(Path(fake_gpus.__file__).read_text())} >/opt/fake_gpus.py")
         node.show([{}])
         node.run(
-            f"ln -sf {ROOT}/bin/nvidia-smi /usr/bin; for path in {' '.join(MOUNTS)}; do mount --bind {ROOT}$path $path; done"
+            f"ln -sf {ROOT}/bin/nvidia-smi /usr/bin; "
+            f"for path in {' '.join(MOUNTS)}; do mount --bind {ROOT}$path $path; done"
         )
         try:
             yield node

@@ -53,7 +53,8 @@ def states(lab: Lab, name: str) -> list[str]:
 def clean(lab: Lab) -> Iterator[None]:
     """Nodes without a guard and without rules of ours, before and after."""
     remove = (
-        "systemctl -q disable --now gridtui-firewall.service 2>/dev/null; systemctl stop gridtui-firewall 'gridtui-guard*' 2>/dev/null; "
+        "systemctl -q disable --now gridtui-firewall.service 2>/dev/null; "
+        "systemctl stop gridtui-firewall 'gridtui-guard*' 2>/dev/null; "
         "nft delete table inet gridtui 2>/dev/null; nft delete table inet generated 2>/dev/null; "
         "rm -rf /var/lib/gridtui /etc/gridtui /etc/generated.nft /etc/systemd/system/gridtui-*; systemctl daemon-reload"
     )
@@ -166,7 +167,10 @@ def test_a_disk_that_cannot_be_written(lab: Lab) -> None:
     small = (
         "mkdir -p /run/small && mount -t tmpfs -o size=128k none /run/small && mount --bind /run/small /var/lib/gridtui"
     )
-    script = f"cp {GUARD} /run/guard; {small} && cp /run/guard {GUARD}; {arm}; status=$?; {GUARD} status; find /var/lib/gridtui; exit $status"
+    script = (
+        f"cp {GUARD} /run/guard; {small} && cp /run/guard {GUARD}; {arm}; status=$?; {GUARD} status; "
+        "find /var/lib/gridtui; exit $status"
+    )
     refused = lab.run("node1", ["unshare", "-m", "sh", "-c", script], check=False)
     assert refused.returncode == 1
     assert "nothing was changed" in refused.stderr
@@ -220,7 +224,8 @@ def plain(lab: Lab, tmp_path: Path) -> Iterator[tuple[Plain, Path]]:
         known.write_text(f"{machine.address} {' '.join(key.split()[:2])}\n")
         inventory.write_text(
             f"all:\n  hosts:\n    plain:\n      ansible_host: {machine.address}\n      ansible_user: root\n"
-            f"      ansible_ssh_private_key_file: {lab.key}\n      ansible_ssh_common_args: -o UserKnownHostsFile={known}\n"
+            f"      ansible_ssh_private_key_file: {lab.key}\n"
+            f"      ansible_ssh_common_args: -o UserKnownHostsFile={known}\n"
         )
         yield machine, inventory
     finally:

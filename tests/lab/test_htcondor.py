@@ -173,7 +173,10 @@ class TestHtcondor(ClusterContract):
 
     async def test_a_stalled_submission_is_not_repeated(self, pool, bench, engine):
         request = bench.build_request(f"echo ran >>{SCRATCH}/stalled")
-        gate = f'[ $1 != -terse ] || until [ -e {SCRATCH}/resume ]; do echo >{SCRATCH}/waits; sleep 0.1; done; exec /usr/bin/condor_submit "$@"'
+        gate = (
+            f"[ $1 != -terse ] || until [ -e {SCRATCH}/resume ]; do echo >{SCRATCH}/waits; sleep 0.1; done; "
+            'exec /usr/bin/condor_submit "$@"'
+        )
         pool.run(f"cd /usr/local/bin && echo '#!/bin/sh\n{gate}' >condor_submit && chmod 755 condor_submit", "node1")
         async with watched(bench) as first:
             abandoned = asyncio.create_task(first.engine.start([request]))

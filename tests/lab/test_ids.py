@@ -19,7 +19,10 @@ from .plays import Played, play
 pytestmark = pytest.mark.timeout(240)
 
 WATCHED = "/usr/local/etc/watched"
-BEFORE = "find /etc /usr/local /var/lib/gridtui -xdev 2>/dev/null | grep -v -e '^/etc/gshadow' -e '/record' | sort; nft list tables; dpkg-query -W"
+BEFORE = (
+    "find /etc /usr/local /var/lib/gridtui -xdev 2>/dev/null | grep -v -e '^/etc/gshadow' -e '/record' | sort; "
+    "nft list tables; dpkg-query -W"
+)
 
 
 class Node1:
@@ -88,7 +91,8 @@ def attack(node: Node1, times: int, source: str) -> None:
     """Wrong logins from node2 to node1, from a second address: a node's own is never banned."""
     node.sh(
         f"ip address add {source}/24 dev eth0; for i in $(seq {times}); do timeout 3 ssh -b {source} -o BatchMode=yes "
-        f"-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null nobody-here@{node.lab.node('node1').address} true; done; true",
+        f"-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null nobody-here@{node.lab.node('node1').address} "
+        "true; done; true",
         "node2",
     )
 

@@ -18,15 +18,20 @@ HOUR = 3600
 SKEW = {"node1": HOUR, "node2": -HOUR}
 CLOCK = "/etc/ssh/sshd_config.d/clock.conf"
 STATE = "/var/tmp/gridtui-skewed"
-# Login processes get the wrong clock, but systemd services do not. A separate state directory keeps the sandbox probe's result from other
-# tests.
+# Login processes get the wrong clock, but systemd services do not. A separate state directory keeps the sandbox probe's
+# result from other tests.
 SET = f"""
 export DEBIAN_FRONTEND=noninteractive
-apt-get -q -y --no-install-recommends install libfaketime || {{ apt-get -q update && apt-get -q -y --no-install-recommends install libfaketime; }}
-echo "SetEnv LD_PRELOAD=$(find /usr/lib -name libfaketime.so.1) FAKETIME=$1 FAKETIME_DISABLE_SHM=1 DONT_FAKE_MONOTONIC=1 XDG_STATE_HOME={STATE}" >{CLOCK}
+apt-get -q -y --no-install-recommends install libfaketime || {{ apt-get -q update && \
+apt-get -q -y --no-install-recommends install libfaketime; }}
+echo "SetEnv LD_PRELOAD=$(find /usr/lib -name libfaketime.so.1) FAKETIME=$1 FAKETIME_DISABLE_SHM=1 \
+DONT_FAKE_MONOTONIC=1 XDG_STATE_HOME={STATE}" >{CLOCK}
 systemctl reload ssh
 """
-UNSET = f"rm -f {CLOCK}; systemctl reload ssh; DEBIAN_FRONTEND=noninteractive apt-get -q -y purge libfaketime; rm -rf {STATE}"
+UNSET = (
+    f"rm -f {CLOCK}; systemctl reload ssh; DEBIAN_FRONTEND=noninteractive apt-get -q -y purge libfaketime; "
+    f"rm -rf {STATE}"
+)
 
 
 @pytest.fixture(autouse=True)

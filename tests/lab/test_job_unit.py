@@ -92,7 +92,8 @@ def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., s
     until(lambda: bool(job("nodes")["dispatcher"]), "the unit does not dispatch", timeout=60)
     assert job("nodes")["dispatcher"]["pid"] == first
     controller(
-        "python3 -m gridtui -i unit.yaml job submit --sandbox plain -- 'while [ ! -e /root/gate ]; do sleep 0.1; done; echo went on'"
+        "python3 -m gridtui -i unit.yaml job submit --sandbox plain -- 'while [ ! -e /root/gate ]; do sleep 0.1; "
+        "done; echo went on'"
     )
     until(lambda: state(1) == "running", "the job does not run", timeout=60)
 
@@ -106,7 +107,8 @@ def test_the_unit_dispatches_restarts_and_is_removed(controller: Callable[..., s
 
     # Stopped: local jobs continue.
     controller(
-        "rm gate; python3 -m gridtui -i unit.yaml job submit --sandbox plain -- 'while [ ! -e /root/gate ]; do sleep 0.1; done; echo on'"
+        "rm gate; python3 -m gridtui -i unit.yaml job submit --sandbox plain "
+        "-- 'while [ ! -e /root/gate ]; do sleep 0.1; done; echo on'"
     )
     until(lambda: state(2) == "running", "the second job does not run", timeout=60)
     controller("python3 -m gridtui job dispatch --remove-unit")

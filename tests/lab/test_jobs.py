@@ -206,7 +206,10 @@ async def test_jobs_that_end_without_a_dispatcher_are_found(lab: Lab, inventory:
 async def test_a_node_loses_its_power_and_another_one_is_cut_off(
     lab: Lab, inventory: list[Path], tmp_path: Path
 ) -> None:
-    """Both jobs move to the third node. The disconnected node keeps running, and its result is accepted when it returns."""
+    """Both jobs move to the third node.
+
+    The disconnected node keeps running, and its result is accepted when it returns.
+    """
     command = f"hostname; until [ -e {GO} ]; do sleep 0.1; done; hostname > result"
     for name in NAMES:
         lab.run(name, ["rm", "-f", GO])

@@ -1,4 +1,7 @@
-"""Faults of disks and memory on a node with its own kernel: each is announced once, with its object, and resolved once."""
+"""Each fault of a disk or of memory is announced once, with its object, and resolved once.
+
+The node runs its own kernel.
+"""
 
 import pytest
 
@@ -12,7 +15,8 @@ mkdir /data /spare /share /pool /usb
 mdadm --create --run --assume-clean /dev/md0 --level=1 --raid-devices=2 /dev/ubdb /dev/ubdc
 truncate -s 32M /root/spare /root/usb; truncate -s 200M /root/pool
 mkfs.ext4 -q /dev/md0; mkfs.ext4 -q /root/spare; mkfs.ext4 -q /root/usb; mkfs.btrfs -q -L pool /root/pool
-printf '/dev/md0\t/data/ ext4 defaults 0 0\n/root/spare /spare ext4 loop,nofail\n/dev/sr0 /cd auto noauto 0 0' >> /etc/fstab
+printf '/dev/md0\t/data/ ext4 defaults 0 0\n/root/spare /spare ext4 loop,nofail\n/dev/sr0 /cd auto noauto 0 0' \
+>> /etc/fstab
 mount -a; mount /root/pool /pool; mount /root/usb /usb
 head -c 1M /dev/zero | tr '\\0' Q > /pool/file; sync
 echo check > /sys/block/md0/md/sync_action
@@ -24,7 +28,8 @@ mdadm /dev/md0 --fail /dev/ubdc --remove /dev/ubdc
 echo test > /sys/fs/ext4/md0/trigger_fs_error
 umount /spare
 mount -o remount,ro /usb
-systemd-run -u server sh -c 'exec 3<>/dev/fuse; mount -i -t fuse.sshfs -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other,subtype=sshfs x /share; sleep 999'
+systemd-run -u server sh -c 'exec 3<>/dev/fuse; \
+mount -i -t fuse.sshfs -o fd=3,rootmode=40000,user_id=0,group_id=0,allow_other,subtype=sshfs x /share; sleep 999'
 for at in $(grep -abo "$(printf %4096s | tr ' ' Q)" /root/pool | cut -d: -f1); do
     printf x | dd of=$(findmnt -no source /pool) bs=1 seek=$at conv=notrunc status=none; break
 done

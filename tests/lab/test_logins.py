@@ -1,4 +1,7 @@
-"""An administrator whose sudo needs a password provisions a node and follows the closing advice. The tests build on each other."""
+"""An administrator whose sudo needs a password provisions a node and follows the closing advice.
+
+The tests build on each other.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,12 @@ def run(program: Program, line: str, *command: str, password: str = "", status: 
     os.close(writer)
     words = [*line.split(), *(["--become-password-fd", str(reader)] if password else []), *command]
     with os.fdopen(reader):
-        done = program.run("-i", "inventory.yaml", *words, **({"pass_fds": (reader,)} if password else {}))  # type: ignore[arg-type]
+        done = program.run(
+            "-i",
+            "inventory.yaml",
+            *words,
+            **({"pass_fds": (reader,)} if password else {}),  # type: ignore[arg-type]
+        )
     assert done.status in status and PASSWORD not in done.stdout + done.stderr, done
     return done
 

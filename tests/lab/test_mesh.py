@@ -22,10 +22,12 @@ pytestmark = pytest.mark.timeout(240)
 
 NAMES = ("node1", "node2", "node3")
 BEFORE = (
-    "find /etc -xdev | grep -v gridtui-guard | sort; nft list tables; ip -o link | cut -d: -f2 | cut -d@ -f1; dpkg-query -W; "
+    "find /etc -xdev | grep -v gridtui-guard | sort; nft list tables; ip -o link | cut -d: -f2 | cut -d@ -f1; "
+    "dpkg-query -W; "
     "cat /proc/sys/net/ipv6/conf/all/forwarding; systemctl list-units --failed --plain --no-legend"
 )
-# Counts packets of WireGuard on eth0, and those with one or the other text in them; ends when it has seen both kinds of traffic.
+# Counts packets of WireGuard on eth0, and those with one or the other text in them; ends when it has seen both kinds of
+# traffic.
 SNIFF = r"""
 import socket, sys, time
 s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
@@ -224,9 +226,16 @@ def test_a_mesh_that_locks_out_is_rolled_back(mesh: Mesh) -> None:
     controller = mesh.lab.node("node2").address.rsplit(".", 1)[0] + ".0/29"
     before = mesh.sh("node2", "cat /etc/gridtui/mesh/settings")
     played = mesh.play(
-        "--limit", "node2", must_succeed=False, mesh_networks=[controller], mesh_group="nobody", gridtui_window=20, ansible_ssh_timeout=5, mesh_tell=False,
+        "--limit",
+        "node2",
+        must_succeed=False,
+        mesh_networks=[controller],
+        mesh_group="nobody",
+        gridtui_window=20,
+        ansible_ssh_timeout=5,
+        mesh_tell=False,
         mesh_keys_file=str(mesh.folder / "copy.json"),
-    )  # fmt: skip
+    )
     assert sum(played.failed.values()) >= 1
     until(lambda: mesh.sh("node2", "cat /etc/gridtui/mesh/settings", check=False) == before, timeout=150)
     login = ["ssh", "-F", str(mesh.lab.ssh_config), "node2", "echo back"]

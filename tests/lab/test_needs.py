@@ -48,7 +48,8 @@ def test_services_of_dependencies_are_disabled(sh):
 def test_a_service_of_the_owner_stays_when_its_companion_is_installed(sh):
     own = r"""set -e
         for name in docker dockerd; do ln -s /bin/true /usr/local/bin/$name; done
-        printf '[Service]\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/docker.service
+        printf '[Service]\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n' \
+            >/etc/systemd/system/docker.service
         systemctl -q enable docker"""
     assert sh(own) == (0, "")
     status, output = sh("CI=true needs.sh dockerd")

@@ -1,4 +1,7 @@
-"""Firewall and mesh on each Debian release: administrators keep access, published ports, a relay, and undo. The tests build on each other."""
+"""The firewall and the mesh on each Debian release.
+
+The tests cover the administrators' access, published ports, a relay, and undo. They build on each other.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,8 @@ pytestmark = pytest.mark.timeout(240)
 NODE1 = str(SUBNET[11])
 REMOTE = f"198.19.{NUMBER}.5"
 REMOTE_NETWORK = f"198.19.{NUMBER}.0/24"
-# A container as Docker and podman connect it: a namespace, DNAT for its published ports, masquerading for its own traffic.
+# A container as Docker and podman connect it: a namespace, DNAT for its published ports, masquerading for its own
+# traffic.
 CONTAINER = """
 ip netns add box
 ip link add podman0 type veth peer name eth0 netns box
@@ -100,7 +104,8 @@ def test_administrators_in_two_networks_both_keep_access(site: Site) -> None:
     site.sh("node1", f"nft add element inet gridtui controllers4 '{{ {REMOTE} }}'")
     site.sh(  # ports that only a reboot would open
         "node1",
-        "printf 'Port 22\\nPort 2201\\n' >/etc/ssh/sshd_config.d/port.conf; systemctl -q enable ssh.socket; cd /etc/systemd/system; "
+        "printf 'Port 22\\nPort 2201\\n' >/etc/ssh/sshd_config.d/port.conf; systemctl -q enable ssh.socket; "
+        "cd /etc/systemd/system; "
         "mkdir ssh.socket.d; printf '[Socket]\\nListenStream=[::]:2202\\n' >ssh.socket.d/port.conf",
     )
     # The second administrator comes through a jump host, and sudo hides SSH_CONNECTION.

@@ -1,4 +1,7 @@
-"""Homes on real NFS, with root_squash and a quota: for jobs, for people, and for the controller's state. Then the server stops."""
+"""Homes on real NFS, with root_squash and a quota.
+
+They are used for jobs, for people, and for the controller's state. Then the server stops.
+"""
 
 import json
 import os
@@ -175,7 +178,8 @@ def test_the_controller_keeps_its_state_there(site, program, server_returns):
     sh(
         site,
         "node1",
-        "mkdir /srv/work; chown -R grid /srv; runuser -u grid -- install -D /srv/config.toml /home/grid/config/gridtui/config.toml",
+        "mkdir /srv/work; chown -R grid /srv; "
+        "runuser -u grid -- install -D /srv/config.toml /home/grid/config/gridtui/config.toml",
     )
     assert "1 node up" in gridtui("check -w node2 --max-runtime 4m")
     gridtui("run -w node2 -- 'echo 1 >result'")

@@ -1,4 +1,7 @@
-"""The node screen's queries on real systemd nodes: journals with and without permission, signals, services and containers."""
+"""The node screen's queries on real systemd nodes.
+
+The tests cover journals with and without permission, signals, services and containers.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,10 @@ def write(lab: Lab, path: str, text: str) -> None:
 
 @pytest.fixture(scope="module")
 def doomed(lab: Lab) -> Iterator[Lab]:
-    """node1 with a unit that has failed; `grid` may become root without a password, and may not read the journal by itself."""
+    """node1 with a unit that has failed.
+
+    `grid` may become root without a password, and may not read the journal by itself.
+    """
     # journald asks the running process for its unit, so the script must outlive its last line.
     write(lab, "/run/doomed.sh", "echo '[b]boom[/]'\nprintf 'cut\\033[2J\\n'\nsleep 1\nexit 3\n")
     write(lab, f"/run/systemd/system/{UNIT}", "[Service]\nType=oneshot\nExecStart=/bin/sh /run/doomed.sh\n")
@@ -132,7 +138,8 @@ async def test_a_reused_pid_is_not_signalled(fleet: Fleet, doomed: Lab) -> None:
     # Force PID reuse: the kernel assigns the PID after ns_last_pid.
     reused = (
         f"kill -KILL {process.pid}; while kill -0 {process.pid} 2>/dev/null; do sleep 0.05; done; i=0; "
-        f"while [ $i -lt 200 ]; do echo {process.pid - 1} >/proc/sys/kernel/ns_last_pid; setsid sleep 987003 </dev/null >/dev/null 2>&1 & "
+        f"while [ $i -lt 200 ]; do echo {process.pid - 1} >/proc/sys/kernel/ns_last_pid; "
+        "setsid sleep 987003 </dev/null >/dev/null 2>&1 & "
         f"if [ $! = {process.pid} ]; then exit 0; fi; kill -KILL $!; i=$((i+1)); done; exit 1"
     )
     if doomed.run(NAME, ["sh", "-c", reused], check=False).returncode:

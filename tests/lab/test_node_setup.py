@@ -1,4 +1,7 @@
-"""base, sandbox, updates and ids on each Debian release: set up once, used by two administrators, then undone. The tests run in order."""
+"""The playbooks base, sandbox, updates and ids on each Debian release.
+
+They are set up once, used by two administrators, then undone. The tests run in order.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 PLAYBOOKS = ("base", "sandbox", "updates", "ids")
 OTHER_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIEvTuyp1bGdWhGaHUXVCkaPUEZEbgGTZIHi/BjWScJjc second"
 REDIRECTS = "grep . /proc/sys/net/*/conf/*/accept_redirects /proc/sys/net/*/conf/*/send_redirects"
-REBOOT_WINDOW = "touch /run/reboot-required; systemctl start gridtui-reboot; cat /run/systemd/shutdown/scheduled; shutdown -c; rm /run/reboot-required"
+REBOOT_WINDOW = (
+    "touch /run/reboot-required; systemctl start gridtui-reboot; cat /run/systemd/shutdown/scheduled; shutdown -c; "
+    "rm /run/reboot-required"
+)
 LOG_SERVER = "systemd-run busybox nc -ll -p 5140 -e sh -c 'cat >>/tmp/received'"
 
 
@@ -94,7 +100,8 @@ def test_the_log_reaches_the_server(node: Setup) -> None:
 def test_needrestart_restarts_a_service_but_no_job(node: Setup) -> None:
     pids = "systemctl show --value -p MainPID gridtui-job web"
     node.sh(
-        "cp /bin/sleep /opt/sleep; for unit in gridtui-job web; do systemd-run -p Type=exec --unit=$unit /opt/sleep 900; done"
+        "cp /bin/sleep /opt/sleep; "
+        "for unit in gridtui-job web; do systemd-run -p Type=exec --unit=$unit /opt/sleep 900; done"
     )
     before = node.sh(pids).split()
     node.sh("rm /opt/sleep; cp /bin/sleep /opt/sleep; needrestart")

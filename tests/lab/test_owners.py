@@ -1,6 +1,7 @@
 """A grid of four nodes and three owners, as in docs/reference/trust.md. The tests build on each other.
 
-Ann owns node1 and node2, Bob node3 and Cy node4. node3 computes wrong results, node2 boots another kernel, and node4 is cut off for a while.
+Ann owns node1 and node2, Bob node3 and Cy node4. node3 computes wrong results, node2 boots another kernel, and node4 is
+cut off for a while.
 """
 
 import base64
@@ -31,7 +32,8 @@ def boot(lab, node, events):
         lab,
         node,
         f"""systemctl stop tpm 2>/dev/null || :; mkdir -p /var/lib/tpm-state
-        systemd-run --quiet --collect --unit tpm swtpm socket --tpm2 --tpmstate dir=/var/lib/tpm-state --server type=tcp,port=2321 \
+        systemd-run --quiet --collect --unit tpm swtpm socket --tpm2 --tpmstate dir=/var/lib/tpm-state \
+--server type=tcp,port=2321 \
             --ctrl type=tcp,port=2322 --flags not-need-init,startup-clear
         until tpm2_getrandom 1 >/dev/null 2>&1; do sleep 0.1; done
         {tpm.extend_command(events)} 2>/dev/null
@@ -139,7 +141,9 @@ def test_wrong_results_lead_to_quarantine_while_a_node_is_away(lab, program):
     words = ("--verify", "2/3", "--array", "1-8", "--output", "square", "--into", "out/{index}")
     run(program, "job", "submit", *words, "--", 'expr "$GRIDTUI_INDEX" "*" "$GRIDTUI_INDEX" >square')
     waiting = program.start("-i", "inventory.yaml", "job", "wait", "2")
-    reasons = lambda: [job["why"] for job in run(program, "job", "list", "--json", "--elements", "2").json["jobs"]]  # noqa: E731
+    reasons = lambda: [  # noqa: E731
+        job["why"] for job in run(program, "job", "list", "--json", "--elements", "2").json["jobs"]
+    ]
     # Ann and Bob disagree.
     until(lambda: sum("node3" in (why or "") and "," in why for why in reasons()) == 8, timeout=90)
     assert not (program.folder / "out").exists()
@@ -170,7 +174,8 @@ def test_the_node_enforces_its_owners_policy(lab, program):
         sh(
             lab,
             "node4",
-            'for one in cpu cpuacct memory; do mount -o remount,bind,rw "/sys/fs/cgroup/$one"; done; systemctl daemon-reexec',
+            'for one in cpu cpuacct memory; do mount -o remount,bind,rw "/sys/fs/cgroup/$one"; done; '
+            "systemctl daemon-reexec",
         )
     run(program, "playbook", "run", "policy", "-w", "node4")
     number = run(program, "job", "submit", "--where", "node4", "--", "true").stdout.split()[0]

@@ -1,4 +1,8 @@
-"""`gridtui playbook run` on the lab's nodes: three at once, a node that dies in the middle, a wrong password, no Python, stopping, killing, the guard."""
+"""`gridtui playbook run` on the lab's nodes.
+
+The tests cover three nodes at once, a node that dies in the middle, a wrong password, a node without Python, stopping,
+killing, and the guard.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,10 @@ GUARDED = """\
       ansible.builtin.command: systemctl --no-block stop ssh.socket ssh.service
       when: inventory_hostname in locked | default([])
 """
-LEFT = "find /tmp /root/.ansible/tmp /home/lab/.ansible/tmp /home/grid/.ansible/tmp -maxdepth 1 -name 'ansible*' 2>/dev/null; pgrep -af 'sleep 987|ansible' | grep -v pgrep"
+LEFT = (
+    "find /tmp /root/.ansible/tmp /home/lab/.ansible/tmp /home/grid/.ansible/tmp -maxdepth 1 "
+    "-name 'ansible*' 2>/dev/null; pgrep -af 'sleep 987|ansible' | grep -v pgrep"
+)
 
 
 @pytest.fixture
@@ -135,7 +142,10 @@ def test_passwords(lab: Lab, program: Program, tmp_path: Path) -> None:
     """The correct password works and is not stored; a wrong one is tried on one node only."""
     inventory = program.inventory(lab.inventory_as("grid"))
     play = write(tmp_path, CHANGE)
-    script = "echo grid:sesame-817 | chpasswd && echo 'grid ALL=(ALL) ALL' >/etc/sudoers.d/asks && chmod 440 /etc/sudoers.d/asks"
+    script = (
+        "echo grid:sesame-817 | chpasswd && echo 'grid ALL=(ALL) ALL' >/etc/sudoers.d/asks && "
+        "chmod 440 /etc/sudoers.d/asks"
+    )
     for node in lab.nodes:
         lab.run(node.name, ["sh", "-c", script])
     try:

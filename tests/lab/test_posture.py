@@ -57,7 +57,15 @@ def scanner(lab: Lab, tmp_path: Path) -> Iterator[Scanner]:
         program.settings(disable_rules())
         yield Scanner(lab, program)
     for name in ("node1", "node2"):
-        lab.run(name, ["sh", "-c", f"rm -f {DROPIN} /etc/sudoers.d/posture; nft delete table inet gridtui 2>/dev/null; systemctl stop posture-port 2>/dev/null; chmod 755 /usr/local/bin; userdel -f toor 2>/dev/null; true"])  # fmt: skip
+        lab.run(
+            name,
+            [
+                "sh",
+                "-c",
+                f"rm -f {DROPIN} /etc/sudoers.d/posture; nft delete table inet gridtui 2>/dev/null; "
+                "systemctl stop posture-port 2>/dev/null; chmod 755 /usr/local/bin; userdel -f toor 2>/dev/null; true",
+            ],
+        )
 
 
 def ids(node: dict[str, Any]) -> set[str]:
@@ -88,7 +96,8 @@ def test_findings_and_drift_match_the_node(lab: Lab, scanner: Scanner) -> None:
     # A service, a file, an account: each is found, and is drift.
     scanner.sh(
         "node1",
-        "systemd-run -q --unit posture-port python3 -m http.server 8080; useradd -o -u 0 -M toor; chmod 777 /usr/local/bin",
+        "systemd-run -q --unit posture-port python3 -m http.server 8080; useradd -o -u 0 -M toor; "
+        "chmod 777 /usr/local/bin",
     )
     scanner.lab.run(
         "node1",

@@ -294,7 +294,8 @@ def test_everything_is_checked_before_the_first_change(bare, program):
     owner = """
         useradd -m ann; mkdir ~ann/.ssh; cp /etc/ssh/ssh_host_ed25519_key.pub ~ann/.ssh/authorized_keys
         systemd-run -q systemd-socket-activate -l 445 true
-        printf '#!/bin/sh\\necho nftables v0.8.2\\n' >/usr/local/sbin/nft; chmod +x /usr/local/sbin/nft; touch /run/before
+        printf '#!/bin/sh\\necho nftables v0.8.2\\n' >/usr/local/sbin/nft; chmod +x /usr/local/sbin/nft; \
+touch /run/before
     """
     bare.run("bare3", ["sh", "-c", owner])
     refused = start(program, *words, password=ROOT_PASSWORD).wait(60)

@@ -1,4 +1,7 @@
-"""`gridtui push` and `gridtui pull` on the lab's nodes: a power cut and a cut link in the middle, plain users, the tools of Debian's rsync."""
+"""`gridtui push` and `gridtui pull` on the lab's nodes.
+
+The tests cover a power cut and a cut link in the middle, plain users, and the tools of Debian's rsync.
+"""
 
 from __future__ import annotations
 
@@ -138,7 +141,8 @@ mkdir team mine
 echo old | tee .netrc team/notes mine/script mine/tool mine/key >/dev/null
 chown -R grid:grid .
 chown lab team team/notes
-chmod 2770 team && chmod 660 team/notes && chmod 700 mine && chmod 600 .netrc && chmod 640 mine/script && chmod 750 mine/tool
+chmod 2770 team && chmod 660 team/notes && chmod 700 mine && chmod 600 .netrc && chmod 640 mine/script && \
+chmod 750 mine/tool
 """
 
 

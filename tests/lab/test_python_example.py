@@ -1,4 +1,7 @@
-"""docs/examples/provision.py turns a bare machine into a node. The other examples need no lab: tests/fleet/test_sync.py."""
+"""docs/examples/provision.py turns a bare machine into a node.
+
+The other examples need no lab: tests/fleet/test_sync.py.
+"""
 
 from __future__ import annotations
 

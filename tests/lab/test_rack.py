@@ -1,4 +1,7 @@
-"""Playbooks as the owner of a rack runs them: with a login that needs a sudo password, on an sshd that accepts no variables."""
+"""Playbooks as the owner of a rack runs them.
+
+The login needs a sudo password, and sshd accepts no variables.
+"""
 
 import json
 import signal

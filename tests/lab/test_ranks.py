@@ -15,14 +15,20 @@ from . import image
 
 PACKAGES = ("python3-torch", "openmpi-bin", "libopenmpi-dev", "gcc")
 # Debian 12's torchrun fails at its start: since Python 3.11, iterating over a Flag omits its zero.
-REPAIR = "sed -i 's/for s in Std:/for s in Std.__members__.values():/' /usr/lib/python3/dist-packages/torch/distributed/elastic/multiprocessing/api.py"
+REPAIR = (
+    "sed -i 's/for s in Std:/for s in Std.__members__.values():/' "
+    "/usr/lib/python3/dist-packages/torch/distributed/elastic/multiprocessing/api.py"
+)
 DEBIAN = (12, 13)
 IMAGES = {
     12: image.Recipe("ranks-repaired", image.Recipe("ranks", image.NODE, PACKAGES, "true"), (), REPAIR),
     13: image.Recipe("ranks13", image.NODE_13, PACKAGES, "true"),
 }
 EXAMPLES = Path(__file__).parents[2] / "examples"
-FIREWALL = "add table inet test; add chain inet test in { type filter hook input priority 0; }; add rule inet test in tcp dport != 22 tcp flags syn drop"
+FIREWALL = (
+    "add table inet test; add chain inet test in { type filter hook input priority 0; }; "
+    "add rule inet test in tcp dport != 22 tcp flags syn drop"
+)
 
 pytestmark = pytest.mark.timeout(240)
 

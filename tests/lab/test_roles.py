@@ -1,6 +1,7 @@
 """Each shipped playbook on a real node: dry run, run, repeat and undo; then all of them together.
 
-A new undoable playbook is tested automatically unless it has its own `test_<name>.py`. Add a `Case` to check its effect.
+A new undoable playbook is tested automatically unless it has its own `test_<name>.py`. Add a `Case` to check its
+effect.
 """
 
 from __future__ import annotations
@@ -19,18 +20,24 @@ from .plays import ROOT, play
 
 pytestmark = pytest.mark.timeout(240)
 
-# Everything that a playbook may leave behind: files, packages, accounts, units, sshd's settings and firewall rules. Omits caches and
-# transient units, such as systemd-timedated, which exits 30 s after a request.
+# Everything that a playbook may leave behind: files, packages, accounts, units, sshd's settings and firewall rules.
+# Omits caches and transient units, such as systemd-timedated, which exits 30 s after a request.
 STATE = r"""
 cd /
-find etc home root usr/local opt var/lib/systemd/linger -xdev \( -path root/.ansible -o -path home/*/.local -o -name '*-' \
-    -o -path etc/ld.so.cache -o -path etc/.pwd.lock -o -path etc/passwd -o -path etc/group -o -path etc/shadow -o -path etc/gshadow \
-    -o -path etc/subuid -o -path etc/subgid \) -prune -o \( -type f -printf '%m %u:%g %p ' -exec sh -c 'md5sum <"$1"' sh {} \; \
+find etc home root usr/local opt var/lib/systemd/linger -xdev \
+    \( -path root/.ansible -o -path home/*/.local -o -name '*-' \
+    -o -path etc/ld.so.cache -o -path etc/.pwd.lock \
+    -o -path etc/passwd -o -path etc/group -o -path etc/shadow -o -path etc/gshadow \
+    -o -path etc/subuid -o -path etc/subgid \) -prune \
+    -o \( -type f -printf '%m %u:%g %p ' -exec sh -c 'md5sum <"$1"' sh {} \; \
     -o -type l -printf '%p -> %l\n' -o -printf '%m %u:%g %p\n' \) | sort
 sort etc/passwd etc/group etc/subuid etc/subgid
 cut -d: -f1,2 etc/shadow | sort
 dpkg-query -W -f '${Package} ${db:Status-Status}\n' | grep ' installed'
-systemctl list-units --plain --no-legend --type=service,timer,socket --state=active,failed | grep -v -e '^run-' -e '^user@' -e '^user-runtime-dir@' -e '^systemd-tmpfiles' -e '^systemd-timedated' -e '^apt-' | cut -d' ' -f1
+systemctl list-units --plain --no-legend --type=service,timer,socket --state=active,failed |
+    grep -v -e '^run-' -e '^user@' -e '^user-runtime-dir@' \
+        -e '^systemd-tmpfiles' -e '^systemd-timedated' -e '^apt-' |
+    cut -d' ' -f1
 systemctl list-unit-files --plain --no-legend | cut -d' ' -f1,2 | grep -v -e '^run-' -e '^session-'
 sshd -T | sort
 nft -s list ruleset
@@ -59,23 +66,32 @@ cd
 image=$(mktemp -d)
 mkdir -p "$image/bin"
 cp /bin/busybox "$image/bin/sh"
-for library in $(ldd /bin/busybox | grep -o '/[^ ]*'); do mkdir -p "$image${library%/*}"; cp "$library" "$image$library"; done
+for library in $(ldd /bin/busybox | grep -o '/[^ ]*'); do
+    mkdir -p "$image${library%/*}"
+    cp "$library" "$image$library"
+done
 tar -C "$image" -c . | podman --log-level=error import - lab >/dev/null
 podman run --rm --network none lab /bin/sh -c 'read -r inside _ </proc/self/uid_map; echo "container $inside"'
 podman rmi -f lab >/dev/null
 podman unshare rm -rf "$HOME/.local/share/containers" "$HOME/.config/containers"
 rm -rf "$image" "$HOME/.local" "$HOME/.config"
 """
-BWRAP = "bwrap --ro-bind / / --unshare-all --proc /proc --dev /dev --tmpfs /tmp sh -c 'touch /tmp/mine && ! touch /etc/mine 2>/dev/null && echo sandboxed $(id -un)'"
+BWRAP = (
+    "bwrap --ro-bind / / --unshare-all --proc /proc --dev /dev --tmpfs /tmp sh -c 'touch /tmp/mine && "
+    "! touch /etc/mine 2>/dev/null && echo sandboxed $(id -un)'"
+)
 SLICE = (
-    "systemd-run --quiet --wait --pipe --slice=grid.slice -p DynamicUser=yes -p ProtectSystem=strict -p PrivateTmp=yes -p NoNewPrivileges=yes "
+    "systemd-run --quiet --wait --pipe --slice=grid.slice -p DynamicUser=yes -p ProtectSystem=strict "
+    "-p PrivateTmp=yes -p NoNewPrivileges=yes "
     "sh -c 'cat /proc/self/cgroup; ! touch /usr/mine 2>/dev/null && echo sandboxed'"
 )
 
 CASES = {
     "base": Case(
-        "id jobs && visudo -c && sudo -l -U jobs | grep -q 'NOPASSWD: /usr/bin/id -u' && ! runuser -u jobs -- sudo -n /usr/bin/whoami"
-        " && [ $(runuser -u jobs -- sudo -n /usr/bin/id -u) = 0 ] && grep -q restrict /home/jobs/.ssh/authorized_keys && dpkg -l chrony | grep -q ^ii",
+        "id jobs && visudo -c && sudo -l -U jobs | grep -q 'NOPASSWD: /usr/bin/id -u' && "
+        "! runuser -u jobs -- sudo -n /usr/bin/whoami"
+        " && [ $(runuser -u jobs -- sudo -n /usr/bin/id -u) = 0 ] && "
+        "grep -q restrict /home/jobs/.ssh/authorized_keys && dpkg -l chrony | grep -q ^ii",
         {
             "gridtui_grid_user": "jobs",
             "base_sudo_commands": ["/usr/bin/id -u", "/usr/bin/printf a=b:c,d"],
@@ -85,7 +101,8 @@ CASES = {
         },
     ),
     "ssh": Case(
-        "sshd -T | grep -qx 'passwordauthentication no' && sshd -T | grep -qx 'allowgroups ssh-login' && id -Gn grid | grep -qw ssh-login"
+        "sshd -T | grep -qx 'passwordauthentication no' && sshd -T | grep -qx 'allowgroups ssh-login' && "
+        "id -Gn grid | grep -qw ssh-login"
     ),
     "sandbox": Case(
         f"runuser -u grid -- {BWRAP} && {SLICE} && systemctl show grid.slice -p CPUQuotaPerSecUSec | grep -qv infinity"
@@ -156,7 +173,10 @@ def test_base_completes_an_interrupted_installation(lab: Lab) -> None:
 @pytest.mark.repeat  # of test_rack.py, with plain Ansible
 @pytest.mark.timeout(600)
 def test_all_of_them_together_twice(lab: Lab, tmp_path: Path) -> None:
-    """A sandboxed unit, bubblewrap and podman as the grid user run behind the firewall, and so do jobs; the second run changes nothing."""
+    """Sandboxes and jobs run behind the firewall, and the second run changes nothing.
+
+    The sandboxes are a unit, and bubblewrap and podman as the grid user.
+    """
 
     def chained(names: Sequence[str]) -> Path:
         path = tmp_path / "all.yml"

@@ -83,7 +83,8 @@ def test_a_project_runs_as_it_would_here(program, project):
     running = start(
         program, project, "--",
         ". ~/venv/bin/activate; ls; python -c 'import sys; print(sys.prefix)'; cat ~/data.txt >new; module load gcc\n"
-        "echo $FROM_CONDA $OMP_NUM_THREADS $CUDA_VISIBLE_DEVICES; echo node | tee edited >both; rm removed; mv old renamed\n"
+        "echo $FROM_CONDA $OMP_NUM_THREADS $CUDA_VISIBLE_DEVICES; echo node | tee edited >both; rm removed; "
+        "mv old renamed\n"
         r"printf '1%%\r50%%' >&2; sleep 3; exit 3",
     )  # fmt: skip
     until(lambda: b"50%" in running.so_far(), timeout=60)
@@ -151,7 +152,10 @@ def test_ctrl_c_reaches_python_in_each_sandbox(nodes, program, project, user, le
     group = yaml.safe_load(nodes.inventory.read_text())["lab"]
     group["vars"] |= {"ansible_user": user, "gridtui_slots": 4}
     program.inventory(json.dumps({"lab": group}))
-    code = "import time\ntry: print('ready'); time.sleep(600)\nexcept KeyboardInterrupt: time.sleep(1); open('saved', 'w').write('1')"
+    code = (
+        "import time\ntry: print('ready'); time.sleep(600)\nexcept KeyboardInterrupt: time.sleep(1); "
+        "open('saved', 'w').write('1')"
+    )
     write(project, code=code)
     running = start(program, project, "--sandbox", level, "--checkpoint", "saved", "--", "python3", "code")
     until(lambda: b"ready" in running.so_far(), timeout=60)
@@ -197,7 +201,8 @@ cd "$SLURM_SUBMIT_DIR" || exit
 module load gcc
 source ~/venv/bin/activate
 python -c 'import multiprocessing; multiprocessing.Manager().dict()' || exit
-echo $SLURM_ARRAY_TASK_COUNT $SLURM_ARRAY_TASK_MIN $SLURM_ARRAY_TASK_MAX $SLURM_ARRAY_TASK_STEP $SLURM_MEM_PER_CPU $OMP_NUM_THREADS
+echo $SLURM_ARRAY_TASK_COUNT $SLURM_ARRAY_TASK_MIN $SLURM_ARRAY_TASK_MAX $SLURM_ARRAY_TASK_STEP $SLURM_MEM_PER_CPU \
+$OMP_NUM_THREADS
 srun -n 1 --mpi=none sed -n "${SLURM_ARRAY_TASK_ID}p" lines >"result-$SLURM_ARRAY_TASK_ID"
 """
     write(project, sweep=script, lines="a\nb\nc\nd\ne\nf\n")

@@ -1,4 +1,7 @@
-"""The runner on real systemd nodes: over a real sshd, as root and as a plain user, through the end of sessions, reboots, full disks and owners."""
+"""The runner on real systemd nodes, over a real sshd.
+
+It runs as root and as a plain user. The tests cover the end of sessions, reboots, full disks and owners.
+"""
 
 from __future__ import annotations
 
@@ -185,7 +188,8 @@ async def test_a_full_disk(lab: Lab) -> None:
     folder = "/home/grid/.local/state/gridtui"
     sh(
         lab,
-        f"install -d -o grid -g grid /home/grid/.local /home/grid/.local/state {folder} && mount -t tmpfs -o size=2m,uid=$(id -u grid),mode=700 none {folder}",
+        f"install -d -o grid -g grid /home/grid/.local /home/grid/.local/state {folder} && "
+        f"mount -t tmpfs -o size=2m,uid=$(id -u grid),mode=700 none {folder}",
     )
     async with open_runner(lab, "grid") as runner:
         loud = build_request("head -c 3000000 /dev/zero; echo survived >&2; exit 0")
@@ -256,7 +260,8 @@ async def test_logind_kills_user_processes(lab: Lab) -> None:
     )
     sh(
         lab,
-        "mkdir -p /etc/systemd/logind.conf.d; printf '[Login]\\nKillUserProcesses=yes\\n' >/etc/systemd/logind.conf.d/kill.conf; systemctl restart systemd-logind",
+        "mkdir -p /etc/systemd/logind.conf.d; printf '[Login]\\nKillUserProcesses=yes\\n' "
+        ">/etc/systemd/logind.conf.d/kill.conf; systemctl restart systemd-logind",
         "node2",
     )
     try:
@@ -282,7 +287,8 @@ async def test_logind_kills_user_processes(lab: Lab) -> None:
     finally:
         sh(
             lab,
-            f"loginctl disable-linger grid; rm -r /etc/systemd/logind.conf.d; systemctl restart systemd-logind; {quote('rm')} -rf /home/grid/.local/state/gridtui",
+            "loginctl disable-linger grid; rm -r /etc/systemd/logind.conf.d; systemctl restart systemd-logind; "
+            f"{quote('rm')} -rf /home/grid/.local/state/gridtui",
             "node2",
         )
         sh(lab, "DEBIAN_FRONTEND=noninteractive apt-get -q -y purge dbus-user-session libpam-systemd", "node2")

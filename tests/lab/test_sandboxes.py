@@ -1,4 +1,7 @@
-"""Isolation at every level, as the grid user on a hardened node and as root. docs/reference/placement.md summarises the table `WORKS`."""
+"""Isolation at every level, as the grid user on a hardened node and as root.
+
+docs/reference/placement.md summarises the table `WORKS`.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,17 @@ from .sandboxes import IMAGE, MAKE_IMAGE, Place
 
 pytestmark = pytest.mark.timeout(240)
 
-# Targets on the node: services on loopback, an abstract socket and a socket in /run, another user's file in /tmp, a setuid program, another
-# job's directory, and a process with a secret in its environment.
+# Targets on the node: services on loopback, an abstract socket and a socket in /run, another user's file in /tmp, a
+# setuid program, another job's directory, and a process with a secret in its environment.
 SERVICE = r"""
 import os, socket, sys
 os.chdir("/")
 sockets = []
-for family, address in ((socket.AF_INET, ("127.0.0.1", 7007)), (socket.AF_UNIX, "\0lab-abstract"), (socket.AF_UNIX, "/run/lab.sock")):
+for family, address in (
+    (socket.AF_INET, ("127.0.0.1", 7007)),
+    (socket.AF_UNIX, "\0lab-abstract"),
+    (socket.AF_UNIX, "/run/lab.sock"),
+):
     one = socket.socket(family)
     one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     one.bind(address)
@@ -43,12 +50,14 @@ echo secret | tee /tmp/lab-others >/dev/shm/lab-others && chmod 666 /tmp/lab-oth
 mkdir -p /dev/net && mknod -m 666 /dev/net/tun c 10 200
 python3 -c "$1"
 """
-# A lab node mounts its cgroups read-only, and root's podman cannot lay one overlay over another: real nodes are not like that.
+# A lab node mounts its cgroups read-only, and root's podman cannot lay one overlay over another: real nodes are not
+# like that.
 REAL = r"""
 for mount in /sys/fs/cgroup/*/; do mount -o remount,bind,rw "${mount%/}" 2>/dev/null; done
 systemctl daemon-reexec
 mkdir -p /etc/containers
-printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"\n' >/etc/containers/storage.conf
+printf '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"\n' \
+    >/etc/containers/storage.conf
 """
 
 
@@ -185,7 +194,8 @@ def try_everything(place: Place, who: str, level: SandboxLevel, works_at: Mappin
         assert did["home"] == f"{place.last}/work"
         # The node is unchanged, and the job's own files exist.
         stains = place.sh(
-            "ls -d /etc/lab-stain /usr/lab-stain /root/lab-stain /home/*/lab-stain /tmp/mine /dev/shm/mine 2>/dev/null; cat /tmp/lab-others /dev/shm/lab-others"
+            "ls -d /etc/lab-stain /usr/lab-stain /root/lab-stain /home/*/lab-stain /tmp/mine /dev/shm/mine "
+            "2>/dev/null; cat /tmp/lab-others /dev/shm/lab-others"
         )
         assert stains == "secret\nsecret\n"
         assert place.sh(f"cat {place.last}/work/mine") == "x"
@@ -226,7 +236,10 @@ def test_concurrent_jobs_are_isolated(places: dict[str, Place], way: str) -> Non
 
 def test_a_holder_that_is_killed_harms_no_job(places: dict[str, Place]) -> None:
     root = places["root"]
-    kill = 'size() { set -- $(wc -c <work/ticks) && echo $1; }\nuntil_file work/ticks\nread -r holder <"$box_hall/holder"\nkill -s KILL "$holder"\n'
+    kill = (
+        "size() { set -- $(wc -c <work/ticks) && echo $1; }\nuntil_file work/ticks\n"
+        'read -r holder <"$box_hall/holder"\nkill -s KILL "$holder"\n'
+    )
     goes_on = 'sleep 0.5\nbefore=$(size)\nsleep 0.5\n[ "$before" = "$(size)" ] || echo goes on >events\nsignal KILL\n'
     ran = root.run(SandboxLevel.SYSTEMD, "hold", driver=kill + goes_on)
     assert (ran.exit, ran.began, root.sh(f"cat {root.last}/events")) == (137, True, "goes on\n"), ran
@@ -330,7 +343,8 @@ def test_network_mounts_and_gpus(places: dict[str, Place]) -> None:
     root.sh("mknod -m 666 /dev/nvidiactl c 1 3; mknod -m 666 /dev/nvidia0 c 1 3; mknod -m 666 /dev/nvidia1 c 1 3")
     command = """python3 -c "
 import glob, os, socket
-print(open('/data/file').read().strip(), os.access('/data/file', os.W_OK), os.access('/opt/lab data: 1', os.W_OK), sorted(map(os.path.basename, glob.glob('/dev/nvidia*'))), os.environ['CUDA_VISIBLE_DEVICES'], flush=True)
+print(open('/data/file').read().strip(), os.access('/data/file', os.W_OK), os.access('/opt/lab data: 1', os.W_OK), \
+sorted(map(os.path.basename, glob.glob('/dev/nvidia*'))), os.environ['CUDA_VISIBLE_DEVICES'], flush=True)
 socket.create_connection(('127.0.0.1', 7007), 2)
 print('connected')
 " """
@@ -370,7 +384,8 @@ def test_a_sandbox_that_breaks_is_not_the_jobs_failure(places: dict[str, Place])
     ):
         # The level's program breaks after a successful probe.
         place.sh(
-            f"printf '#!/bin/sh\\necho broken on purpose >&2\\nexit 1\\n' >/usr/local/bin/{program} && chmod 755 /usr/local/bin/{program}"
+            f"printf '#!/bin/sh\\necho broken on purpose >&2\\nexit 1\\n' >/usr/local/bin/{program} && "
+            f"chmod 755 /usr/local/bin/{program}"
         )
         try:
             broken = place.run(level, "try")
@@ -407,12 +422,16 @@ def test_own_cgroups_without_a_systemd_scope(places: dict[str, Place]) -> None:
             assert ate.memory is not None and 100 << 20 < ate.memory <= 128 << 20
     finally:
         root.sh(
-            f"mv {levels}.kept {levels}; find /sys/fs/cgroup -depth -type d -path '*/gridtui*' -exec rmdir {{}} + || true"
+            f"mv {levels}.kept {levels}; "
+            "find /sys/fs/cgroup -depth -type d -path '*/gridtui*' -exec rmdir {} + || true"
         )
 
 
 def test_limits_without_cgroups(places: dict[str, Place]) -> None:
-    """As on a node without systemd and with cgroups that cannot be written: ulimits, and the job's processes found one by one."""
+    """Jobs run as on a node without systemd, whose cgroups cannot be written.
+
+    The limits are ulimits, and the job's processes are found one by one.
+    """
     grid = places["grid"]
     levels = f"{grid.spool}/../levels"
     grid.sh(f"cp -p {levels} {levels}.kept && sed -i 's/^limits .*/limits ulimit/' {levels}")

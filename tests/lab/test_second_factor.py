@@ -1,4 +1,7 @@
-"""Logins that only the system's ssh can make: node1 wants a key and a one-time code, node2 is behind it, and node3 wants Kerberos."""
+"""Logins that only the system's ssh can make.
+
+node1 wants a key and a one-time code, node2 is behind it, and node3 wants Kerberos.
+"""
 
 import hmac
 import itertools
@@ -22,7 +25,10 @@ pytestmark = pytest.mark.timeout(120)
 SECRET = b"12345678901234567890"
 COUNTER = itertools.count()
 PLAY = "- hosts: all\n  gather_facts: false\n  tasks:\n    - copy: {content: played, dest: ~/played}\n"
-REALM = '[libdefaults]\ndefault_realm = LAB\nrdns = false\ndns_canonicalize_hostname = false\nqualify_shortname = ""\n[realms]\nLAB = {{\nkdc = {}\n}}\n'
+REALM = (
+    '[libdefaults]\ndefault_realm = LAB\nrdns = false\ndns_canonicalize_hostname = false\nqualify_shortname = ""\n'
+    "[realms]\nLAB = {{\nkdc = {}\n}}\n"
+)
 
 
 def next_code():
@@ -41,16 +47,19 @@ def site(lab):
     configure(
         "node1",
         f"umask 077; echo 'HOTP lab - {SECRET.hex()}' >/etc/users.oath;"
-        "sed -i 's|^@include common-auth|auth required pam_oath.so usersfile=/etc/users.oath window=20|' /etc/pam.d/sshd",
+        "sed -i 's|^@include common-auth|auth required pam_oath.so usersfile=/etc/users.oath window=20|' "
+        "/etc/pam.d/sshd",
         "KbdInteractiveAuthentication yes",
         "AuthenticationMethods publickey,keyboard-interactive",
     )
     configure("node2", ":", f"AllowUsers *@{lab.node('node1').address}")
     configure(
         "node3",
-        f"printf %s {shlex.quote(REALM.format('localhost'))} >/etc/krb5.conf; rm -f /etc/krb5kdc/kdc.conf; mkdir -p /var/lib/krb5kdc;"
+        f"printf %s {shlex.quote(REALM.format('localhost'))} >/etc/krb5.conf; rm -f /etc/krb5kdc/kdc.conf; "
+        "mkdir -p /var/lib/krb5kdc;"
         "kdb5_util create -s -P master; kadmin.local addprinc -pw secret lab;"
-        f"for verb in 'addprinc -randkey' ktadd; do kadmin.local $verb host/{lab.node('node3').address}; done; systemctl restart krb5-kdc",
+        f"for verb in 'addprinc -randkey' ktadd; do kadmin.local $verb host/{lab.node('node3').address}; done; "
+        "systemctl restart krb5-kdc",
         "GSSAPIAuthentication yes",
         "GSSAPIStrictAcceptorCheck no",
         "AuthenticationMethods gssapi-with-mic",
@@ -64,7 +73,8 @@ def program(site, tmp_path):
         hosts = "".join(f"Host {node.name}\n  HostName {node.address}\n" for node in site.nodes)
         (program.home / ".ssh/config").write_text(
             f"{hosts}Host node2\n  ProxyJump node1\n"
-            f'Host *\n  User lab\n  IdentityFile "{site.key}"\n  UserKnownHostsFile "{site.known_hosts}"\n  GSSAPIAuthentication yes\n'
+            f'Host *\n  User lab\n  IdentityFile "{site.key}"\n  UserKnownHostsFile "{site.known_hosts}"\n'
+            "  GSSAPIAuthentication yes\n"
         )
         (program.home / ".ssh/config").chmod(0o600)
         program.inventory("all: {hosts: {node1: , node2: }}")

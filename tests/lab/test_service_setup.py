@@ -1,4 +1,7 @@
-"""`cron --install` and `watch --install` for a user whose key is in an agent: the trial, the dedicated key and the kinds of unit."""
+"""`cron --install` and `watch --install` for a user whose key is in an agent.
+
+The tests cover the trial, the dedicated key and the kinds of unit.
+"""
 
 import json
 

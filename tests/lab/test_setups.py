@@ -18,7 +18,10 @@ echo 'lab ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/lab; rm -f /usr/local/bin/sud
 [ -e /usr/bin/sudo ] || mv /usr/bin/sudo.away /usr/bin/sudo
 umount -l /home/lab; rm -rf /home/lab/.ansible /home/lab/.local; :
 """
-OWN_HOME = "cp -a /home/lab /tmp/home && mount -t tmpfs -o size=2m tmpfs /home/lab && cp -a /tmp/home/. /home/lab && rm -r /tmp/home"
+OWN_HOME = (
+    "cp -a /home/lab /tmp/home && mount -t tmpfs -o size=2m tmpfs /home/lab && cp -a /tmp/home/. /home/lab && "
+    "rm -r /tmp/home"
+)
 HOMES = {
     "full": ("! cat /dev/zero >/home/lab/ballast", "No space left on device"),
     "read-only": ("mount -o remount,ro /home/lab", "Read-only file system"),

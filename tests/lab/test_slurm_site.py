@@ -1,4 +1,7 @@
-"""The Slurm engine as a guest at a site: one login node in the inventory, shared home directories, and the site's own rules."""
+"""The Slurm engine as a guest at a site.
+
+The inventory has one login node, home directories are shared, and the site has its own rules.
+"""
 
 import re
 import shlex
@@ -22,9 +25,18 @@ PROFILE = """module() { echo "loaded $2"; }; export -f module
 export PATH=/opt/slurm:$PATH SBATCH_PARTITION=guests"""
 SCRIPTS = {
     "module": "#SBATCH --time=1\nmodule load gcc",
-    "shard": "#SBATCH --array=0-5%2\necho $SLURM_ARRAY_TASK_{ID,COUNT,MIN,MAX}; echo $SLURM_ARRAY_JOB_ID >id-$SLURM_ARRAY_TASK_ID",
-    "lines": '#SBATCH --array=1-3 --output=lines-%a.out\ncd "$SLURM_SUBMIT_DIR"; srun sed -n ${SLURM_ARRAY_TASK_ID}p script >r-$SLURM_ARRAY_TASK_ID',
-    "memory": "#SBATCH -c 2 --mem-per-cpu=20M\necho $SLURM_MEM_PER_CPU/$SLURM_MEM_PER_NODE $SLURM_CPUS_PER_TASK $SLURM_JOB_PARTITION",
+    "shard": (
+        "#SBATCH --array=0-5%2\necho $SLURM_ARRAY_TASK_{ID,COUNT,MIN,MAX}; "
+        "echo $SLURM_ARRAY_JOB_ID >id-$SLURM_ARRAY_TASK_ID"
+    ),
+    "lines": (
+        "#SBATCH --array=1-3 --output=lines-%a.out\n"
+        'cd "$SLURM_SUBMIT_DIR"; srun sed -n ${SLURM_ARRAY_TASK_ID}p script >r-$SLURM_ARRAY_TASK_ID'
+    ),
+    "memory": (
+        "#SBATCH -c 2 --mem-per-cpu=20M\n"
+        "echo $SLURM_MEM_PER_CPU/$SLURM_MEM_PER_NODE $SLURM_CPUS_PER_TASK $SLURM_JOB_PARTITION"
+    ),
     "exclude": "#SBATCH --exclude=node[1-2]\necho $SLURMD_NODENAME",
     "nodes": "#SBATCH --nodes=2 --ntasks-per-node=2\nsrun sh -c 'echo $SLURM_NODEID/$SLURM_NTASKS' | sort",
 }
@@ -53,12 +65,15 @@ def site(lab, shared, tmp_path_factory):
         f"""mkdir -p {shared}/home /opt/slurm; cp -a ~grid/. {shared}/home
         rm -r ~grid; ln -s {shared}/home /home/grid; echo {shlex.quote(PROFILE)} >/etc/profile.d/site.sh
         cd /etc/slurm; sed -i 1d slurm.conf; printf 'PrivateData=nodes\\nPartitionName=guests Nodes=ALL\\n' >>slurm.conf
-        echo StrictModes no >/etc/ssh/sshd_config.d/site.conf; systemctl restart ssh; systemctl try-restart slurmctld slurmd"""
+        echo StrictModes no >/etc/ssh/sshd_config.d/site.conf; systemctl restart ssh; \
+systemctl try-restart slurmctld slurmd"""
     )
     until(lambda: site.run("sinfo -hN -p guests -t idle", "node1").count("\n") == len(NAMES), timeout=60)
     site.run(
-        """cd /usr/bin; mv sbatch sinfo scontrol scancel /opt/slurm; mv squeue /opt/squeue; install -m 666 /dev/null /var/tmp/calls
-        printf '#!/bin/sh\\necho >>/var/tmp/calls; exec /opt/squeue "$@"\\n' >/opt/slurm/squeue; chmod 755 /opt/slurm/squeue""",
+        """cd /usr/bin; mv sbatch sinfo scontrol scancel /opt/slurm; mv squeue /opt/squeue; \
+install -m 666 /dev/null /var/tmp/calls
+        printf '#!/bin/sh\\necho >>/var/tmp/calls; exec /opt/squeue "$@"\\n' >/opt/slurm/squeue; \
+chmod 755 /opt/slurm/squeue""",
         "node1",
     )
     return site
@@ -69,7 +84,8 @@ def program(site, tmp_path):
     with Program(tmp_path) as program:
         program.inventory(
             f"all: {{hosts: {{node1: {{ansible_host: {site.lab.node('node1').address}, ansible_user: grid,"
-            f" ansible_ssh_private_key_file: {site.lab.key}, ansible_ssh_common_args: -o UserKnownHostsFile={site.lab.known_hosts}}}}}}}"
+            f" ansible_ssh_private_key_file: {site.lab.key}, "
+            f"ansible_ssh_common_args: -o UserKnownHostsFile={site.lab.known_hosts}}}}}}}"
         )
         program.settings('[jobs]\nengine = "slurm"\nslurm.poll = 1\n')
         yield program

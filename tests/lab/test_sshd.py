@@ -281,7 +281,8 @@ def test_root_logins_can_be_disabled_by_another_user(lab: Lab) -> None:
     sh(
         lab,
         "node1",
-        "echo 'grid ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/here; chmod 440 /etc/sudoers.d/here; sshd -T > /root/before",
+        "echo 'grid ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/here; chmod 440 /etc/sudoers.d/here; "
+        "sshd -T > /root/before",
     )
     try:
         as_root = play(lab, "ssh", hosts="node1", must_succeed=False, ssh_permit_root_login="no", ssh_users=[])

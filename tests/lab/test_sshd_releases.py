@@ -1,4 +1,7 @@
-"""`ssh` and `firewall` give the same result with OpenSSH 9.2 and with the newest release, whose `sshd -T` prints mixed case."""
+"""`ssh` and `firewall` give the same result with OpenSSH 9.2 and with the newest release.
+
+The newest release prints mixed case in `sshd -T`.
+"""
 
 import re
 

@@ -24,7 +24,10 @@ echo RequiredBy=ssh.service >>system/ssh.socket
 cat >system-generators/sshd-socket-generator <<'END'
 #!/bin/sh
 mkdir "$1/ssh.socket.d"
-{ printf '[Socket]\nListenStream=\n'; /usr/sbin/sshd -G | sed -n 's/^listenaddress /ListenStream=/p'; } >"$1/ssh.socket.d/addresses.conf"
+{
+    printf '[Socket]\nListenStream=\n'
+    /usr/sbin/sshd -G | sed -n 's/^listenaddress /ListenStream=/p'
+} >"$1/ssh.socket.d/addresses.conf"
 END
 chmod 755 system-generators/sshd-socket-generator
 """

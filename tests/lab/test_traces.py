@@ -15,7 +15,8 @@ pytestmark = [pytest.mark.invariant, pytest.mark.needs("tmux"), pytest.mark.time
 
 # Logins write logs, and systemd keeps notes on its units.
 _FILES = (
-    "find / /run /tmp /dev/shm -xdev ( -path /var/log -o -path /run/log -o -path /run/systemd -o -path /run/utmp -o -name motd.dynamic ) -prune"
+    "find / /run /tmp /dev/shm -xdev ( -path /var/log -o -path /run/log -o -path /run/systemd -o -path /run/utmp "
+    "-o -name motd.dynamic ) -prune"
     " -o -type d -print -o -printf %p,%s,%T@\\n"
 )
 _PROBES = {
@@ -23,7 +24,8 @@ _PROBES = {
     "units": [
         "sh",
         "-c",
-        "systemctl list-units --plain --no-legend --state=active,failed | cut -d ' ' -f 1; find /run/systemd/transient /var/lib/systemd/linger -mindepth 1",
+        "systemctl list-units --plain --no-legend --state=active,failed | cut -d ' ' -f 1; "
+        "find /run/systemd/transient /var/lib/systemd/linger -mindepth 1",
     ],
     "processes": ["ps", "-eo", "user,comm"],
 }

@@ -1,4 +1,7 @@
-"""The commands of docs/TUTORIAL.md, for a user whose key is in an agent, whose sudo asks for a password, and who has no mail server."""
+"""Run the commands of docs/TUTORIAL.md.
+
+The user's key is in an agent, sudo asks for a password, and there is no mail server.
+"""
 
 import re
 from pathlib import Path

@@ -191,7 +191,10 @@ def pause(lab, node):
 
 
 def lose_job(lab, laptop, command, request):
-    """Start job 1.1 on node1, and let a dispatcher give it up after a request that cannot arrive. Then the node returns."""
+    """Start job 1.1 on node1, and let a dispatcher give it up after a request that cannot arrive.
+
+    Then the node returns.
+    """
     laptop.ask("loginctl disable-linger lab")
     laptop.settings("[jobs]\nlost_after = 5")
     laptop.detach(1, command, "--where", "node1")

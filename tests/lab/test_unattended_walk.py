@@ -192,7 +192,10 @@ class Walk:
         waiting = {node: self.list_attempts("backlog/*/*,*", [node]) for node in NODES}
         for node in filter(waiting.get, NODES):
             is_frozen = "frozen" in "".join(self.laptop.ask(f"cat {JOBS}/spool/*/state", [node]))
-            until(lambda: is_frozen or self.list_attempts("backlog/*/*,*", [node]) != waiting[node], timeout=90)  # noqa: B023
+            until(
+                lambda: is_frozen or self.list_attempts("backlog/*/*,*", [node]) != waiting[node],  # noqa: B023
+                timeout=90,
+            )
         starts = Counter(self.laptop.list_starts())
         assert set(starts.values()) <= {1}
         for target, begun in self.stopped.items():

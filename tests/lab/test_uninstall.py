@@ -1,4 +1,7 @@
-"""`gridtui uninstall` on a hardened node whose sudo asks for a password. The tests of this module build on each other."""
+"""`gridtui uninstall` on a hardened node whose sudo asks for a password.
+
+The tests of this module build on each other.
+"""
 
 import json
 import signal

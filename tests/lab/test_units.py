@@ -1,4 +1,7 @@
-"""The units of `watch` and `cron --systemd` under a real systemd: node1 is the controller, and monitors itself and node2."""
+"""The units of `watch` and `cron --systemd` under a real systemd.
+
+node1 is the controller, and monitors itself and node2.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +83,8 @@ def account(controller: Lab, request: pytest.FixtureRequest) -> Account:
     account = Account(controller, request.param)
     account.root(f"echo 'grid ALL=(ALL) NOPASSWD: ALL' > {SUDO_RULE}")
     key = account.shell(
-        "rm -rf ./* ~/.ssh/id_* ~/.ssh/known_hosts; ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_*.pub"
+        "rm -rf ./* ~/.ssh/id_* ~/.ssh/known_hosts; ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; "
+        "cat ~/.ssh/id_*.pub"
     )
     controller.run("node2", ["sh", "-c", f"echo {quote(key)} >> /home/grid/.ssh/authorized_keys"])
     remote = {"ansible_host": controller.node("node2").address, "ansible_user": "grid"}

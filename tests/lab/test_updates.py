@@ -31,7 +31,8 @@ import runpy, sys, types
 tool = runpy.run_path("/usr/bin/unattended-upgrade")
 for text in sys.argv[1:]:
     name, archive = text.split("/")
-    origin = types.SimpleNamespace(origin=name, label=name, archive=archive, codename="bookworm", site="a", component="main")
+    origin = types.SimpleNamespace(origin=name, label=name, archive=archive, codename="bookworm", site="a", \
+component="main")
     if tool["is_allowed_origin"](origin, tool["get_allowed_origins"]()):
         print(text)
 """
@@ -194,7 +195,8 @@ def test_an_unhealthy_node_stops_the_rolling_reboot(lab: Lab, firmware: Firmware
     for name in ("node1", "node2"):
         sh(
             lab,
-            f"printf '[Service]\\nExecStart=/bin/false\\n[Install]\\nWantedBy=multi-user.target\\n' > /etc/systemd/system/{unit} && systemctl enable {unit}",
+            "printf '[Service]\\nExecStart=/bin/false\\n[Install]\\nWantedBy=multi-user.target\\n' "
+            f"> /etc/systemd/system/{unit} && systemctl enable {unit}",
             name,
         )
     sh(lab, f"systemctl start {unit}", "node1")
@@ -208,6 +210,7 @@ def test_an_unhealthy_node_stops_the_rolling_reboot(lab: Lab, firmware: Firmware
         for name in ("node1", "node2"):
             sh(
                 lab,
-                f"systemctl disable {unit}; rm -f /etc/systemd/system/{unit}; systemctl daemon-reload; systemctl reset-failed",
+                f"systemctl disable {unit}; rm -f /etc/systemd/system/{unit}; systemctl daemon-reload; "
+                "systemctl reset-failed",
                 name,
             )

@@ -1,4 +1,7 @@
-"""An administrator's week on three nodes whose sudo asks for a password: from the command line, and from the dashboard."""
+"""An administrator's week on three nodes whose sudo asks for a password.
+
+The work is done from the command line, and from the dashboard.
+"""
 
 import json
 import os
@@ -240,7 +243,8 @@ def test_the_day_after_a_reboot(lab, admin):
 
 def fill_disk(lab):
     script = """mkdir /data; mount -t tmpfs -o size=40M,mode=755 data /data; cd /data; mkdir -p grid/.cache/pip secret
-    head -c 20M /dev/zero >grid/.cache/pip/wheel; chown -R grid grid; head -c 10M /dev/zero >secret/dump; chmod 700 secret
+    head -c 20M /dev/zero >grid/.cache/pip/wheel; chown -R grid grid; head -c 10M /dev/zero >secret/dump; \
+chmod 700 secret
     head -c 9M /dev/zero >log; setsid sleep 600 <log >/dev/null 2>&1 & sleep 0.2; rm log"""
     sh(lab, "node1", script)
 

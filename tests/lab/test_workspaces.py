@@ -40,7 +40,8 @@ cache-keys = [{{ git = true }}]
 STUDY = """
 import optuna
 optuna.logging.disable_default_handler()
-study = optuna.create_study(storage="sqlite:///study.db", study_name="s", load_if_exists=True, sampler=optuna.samplers.RandomSampler(100))
+study = optuna.create_study(storage="sqlite:///study.db", study_name="s", load_if_exists=True, \
+sampler=optuna.samplers.RandomSampler(100))
 study.optimize(lambda trial: trial.suggest_int("x", 0, 999), n_trials=2)
 print([trial.value for trial in study.trials])
 """
@@ -48,30 +49,48 @@ print([trial.value for trial in study.trials])
 PROJECTS = {
     "make": (C_FILES | {"Makefile": "main: main.o part.o\n", ".gitignore": "*.o\nmain\n"}, "part.c", "make && ./main"),
     "cmake": (
-        C_FILES | {"CMakeLists.txt": "cmake_minimum_required(VERSION 3.20)\nproject(p C)\nadd_executable(main main.c part.c)\n", ".gitignore": "build\n"},
+        C_FILES
+        | {
+            "CMakeLists.txt": (
+                "cmake_minimum_required(VERSION 3.20)\nproject(p C)\nadd_executable(main main.c part.c)\n"
+            ),
+            ".gitignore": "build\n",
+        },
         "part.c",
         "{ [ -d build ] || cmake -B build >/dev/null; } && cmake --build build && build/main",
     ),
     "uv": (
         {
-            "pyproject.toml": PYPROJECT.format('"pytest"'), "src/demo/__init__.py": "N = 100\n", ".gitignore": "*.egg-info\n.venv\nuv.lock\n",
-            "test_demo.py": "import demo, importlib.metadata as m\ndef test(): print(demo.N, m.version('demo').partition('+')[0])\n",
+            "pyproject.toml": PYPROJECT.format('"pytest"'),
+            "src/demo/__init__.py": "N = 100\n",
+            ".gitignore": "*.egg-info\n.venv\nuv.lock\n",
+            "test_demo.py": (
+                "import demo, importlib.metadata as m\ndef test(): print(demo.N, m.version('demo').partition('+')[0])\n"
+            ),
         },
         "src/demo/__init__.py",
         "uv run pytest -sq 2>err.egg-info | head -n 1; grep -c Installed err.egg-info; :",
     ),
     "npm": (
         {
-            "package.json": '{"dependencies": {"tool": "file:tool"}}', "tool/cli.js": "#!/usr/bin/env node\nconsole.log(100)\n",
-            "tool/package.json": '{"name": "tool", "version": "1.0.0", "bin": "cli.js"}', ".gitignore": "node_modules\n",
+            "package.json": '{"dependencies": {"tool": "file:tool"}}',
+            "tool/cli.js": "#!/usr/bin/env node\nconsole.log(100)\n",
+            "tool/package.json": '{"name": "tool", "version": "1.0.0", "bin": "cli.js"}',
+            ".gitignore": "node_modules\n",
         },
         "tool/cli.js",
-        "[ -d node_modules ] || npm install --offline --no-audit --install-links=false | cut -c 1-15; npx --offline tool",
+        "[ -d node_modules ] || npm install --offline --no-audit --install-links=false | cut -c 1-15; "
+        "npx --offline tool",
     ),
     "snakemake": (
         {
-            "Snakefile": "rule all:\n input: 'out/a', 'out/b'\nrule one:\n input: '{n}.in'\n output: 'out/{n}'\n shell: 'echo {output}; cp {input} {output}'\n",
-            "a.in": "100\n", "b.in": "b\n", ".gitignore": "out\n.snakemake\n",
+            "Snakefile": (
+                "rule all:\n input: 'out/a', 'out/b'\nrule one:\n input: '{n}.in'\n output: 'out/{n}'\n"
+                " shell: 'echo {output}; cp {input} {output}'\n"
+            ),
+            "a.in": "100\n",
+            "b.in": "b\n",
+            ".gitignore": "out\n.snakemake\n",
         },
         "a.in",
         "snakemake -c 1 2>/dev/null | sort; cat out/a",
@@ -81,7 +100,7 @@ PROJECTS = {
         "study.py",
         "uv run -q study.py",
     ),
-}  # fmt: skip
+}
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -8,7 +8,8 @@ import select
 import socket
 import time
 
-LINUX_ONLY = """memfd_create pidfd_open O_PATH O_TMPFILE O_NOATIME sched_getaffinity sched_setaffinity waitid pipe2 eventfd splice
+LINUX_ONLY = """memfd_create pidfd_open O_PATH O_TMPFILE O_NOATIME sched_getaffinity sched_setaffinity waitid pipe2 \
+eventfd splice
 fdatasync posix_fadvise posix_fallocate copy_file_range getxattr setxattr listxattr CLOCK_BOOTTIME epoll F_SETPIPE_SZ
 SO_PEERCRED SO_BINDTODEVICE SOCK_NONBLOCK SOCK_CLOEXEC MSG_ERRQUEUE TCP_QUICKACK TCP_INFO TCP_KEEPIDLE AF_NETLINK"""
 

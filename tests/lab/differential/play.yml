@@ -49,7 +49,8 @@
     - command: tar -cf /tmp/parts.tar parts
       args: {chdir: "{{ top }}", creates: /tmp/parts.tar}
     - unarchive: {src: /tmp/parts.tar, dest: "{{ top }}/unpacked", remote_src: true}
-    - shell: &environment "id -un; pwd; umask; ulimit -n; env | grep -E '^(LANG|LC_[^G]|HOME|USER|PATH|SHELL|WANTED)' | sort"
+    - shell: &environment "id -un; pwd; umask; ulimit -n;
+        env | grep -E '^(LANG|LC_[^G]|HOME|USER|PATH|SHELL|WANTED)' | sort"
     - {shell: *environment, become: false}
     - {shell: *environment, become_user: member}
     - {shell: *environment, environment: {WANTED: "a b", LANG: POSIX}}
@@ -57,7 +58,8 @@
     - script: script.sh argument
     - copy:
         dest: /etc/systemd/system/web.service
-        content: "[Service]\nExecStart=/usr/bin/python3 -m http.server -b 127.0.0.1 -d {{ top }} 8080\n[Install]\nWantedBy=multi-user.target\n"
+        content: "[Service]\nExecStart=/usr/bin/python3 -m http.server -b 127.0.0.1 -d {{ top }} 8080\n\
+          [Install]\nWantedBy=multi-user.target\n"
     - systemd: {name: web, enabled: true, daemon_reload: true}
     - service: {name: web, state: started}
     - service_facts:
@@ -69,7 +71,8 @@
         name: example.org
         key: example.org ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
         path: "{{ top }}/known_hosts"
-    - shell: git init -qb main /tmp/source && git -C /tmp/source -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a
+    - shell: git init -qb main /tmp/source &&
+        git -C /tmp/source -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a
       environment: {GIT_AUTHOR_DATE: &date "2020-01-01T00:00:00Z", GIT_COMMITTER_DATE: *date}
     - git: {repo: /tmp/source, dest: /tmp/clone}
     - {command: sleep 1, async: 60, poll: 0, register: background}
