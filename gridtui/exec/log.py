@@ -39,7 +39,7 @@ class LoggedRun:
     """Whether the run had standard input."""
     outcomes: tuple[ExecResult, ...]
     """In node order, without output."""
-    _sources: tuple[str, ...] = ()
+    inventory_sources: tuple[str, ...] = ()
     """The absolute paths of the inventory's files."""
 
     @property
@@ -130,7 +130,7 @@ def _parse_run(path: Path, document: Any) -> LoggedRun:
         timeout=None if timeout is None else float(timeout),
         stdin=bool(document["stdin"]),
         outcomes=tuple(map(_parse_result, document["results"])),
-        _sources=tuple(map(str, document.get("inventory", ()))),
+        inventory_sources=tuple(map(str, document.get("inventory", ()))),
     )
 
 

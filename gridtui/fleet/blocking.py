@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Self
 
 from .grid import AsyncGrid, AsyncNodeGroup, Nodes, PathLike, open_fleet
-from .job import AsyncJob
+from .job import AsyncJob, summarise_job
 from .loop import LoopThread, Proxy, blocking, blocking_iterator, open_in_thread, plain
 
 
@@ -47,7 +47,7 @@ class Job(Proxy):
         text = self._describe() if self._thread.can_wait else self.id
         return f"<Job {text}>"
 
-    _describe = plain(AsyncJob._describe)
+    _describe = plain(summarise_job)
     wait = blocking(AsyncJob.wait)
     output = blocking(AsyncJob.output)
     cancel = blocking(AsyncJob.cancel)

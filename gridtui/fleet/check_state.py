@@ -175,7 +175,7 @@ class CheckState:
         endings = {}
         for key in ended_keys:
             announcement = before[key]
-            if rules and rules._is_off(key):  # its rule was switched off, so it was not repaired
+            if rules and rules.is_off(key):  # its rule was switched off, so it was not repaired
                 announcement = announcement._replace(is_unmeasured=True)
             endings[key] = announcement.describe_end()
         return has_news, endings

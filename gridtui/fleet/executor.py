@@ -178,10 +178,6 @@ class Executor(concurrent.futures.Executor):
         """
         return partial(call_initialised, self._initializer, function) if self._initializer else function
 
-    def _count_slots(self) -> int:
-        """Return how many jobs with this executor's options the nodes can run at once."""
-        return self._thread.run(lambda: self._fleet.calls.count_slots(self._options))
-
     def _create_futures(self, count: int) -> list[GridFuture[Any]]:
         """Create futures, and count them as pending. The caller holds the lock."""
         if self._closed:
@@ -281,3 +277,8 @@ def _iter_results(futures: deque[GridFuture[T]], deadline: float | None) -> Iter
     finally:
         for future in futures:
             future.cancel()
+
+
+def count_slots(executor: Executor) -> int:
+    """Return how many jobs with an executor's options the nodes can run at once."""
+    return executor._thread.run(lambda: executor._fleet.calls.count_slots(executor._options))

@@ -72,13 +72,7 @@ class AsyncJob:
     __iter__ = None  # Python would count from 0, but an array can have any indices
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._describe()}>"
-
-    def _describe(self) -> str:
-        counts = self._count_states()
-        is_array = sum(counts.values()) > 1
-        state = format_counts(counts) if is_array else self.state
-        return f"{self.id}: {state}"
+        return f"<{type(self).__name__} {summarise_job(self)}>"
 
     async def wait(self, timeout: float | str | None = None, *, on_event: OnEvent | None = None) -> Results:
         """Wait for the end, and return the results by job id.
@@ -88,7 +82,7 @@ class AsyncJob:
 
         def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
             if on_event:
-                on_event(Progress("", "step", f"job {self._describe()}", submissions[0]))
+                on_event(Progress("", "step", f"job {summarise_job(self)}", submissions[0]))
 
         stop = Stop()
         timer = None
@@ -102,7 +96,7 @@ class AsyncJob:
                 timer.cancel()
 
         if any(job.state not in ENDED for job in jobs):
-            raise TimeoutError(f"job {self._describe()}")
+            raise TimeoutError(f"job {summarise_job(self)}")
         repeats = self._fleet.job_system.waiter.describe_repeats(jobs)
         if repeats:
             logging.getLogger("gridtui").warning("%s", repeats)
@@ -154,6 +148,14 @@ class AsyncJob:
         abandoned = {key.id for key in queue.handovers.list_abandoned([number]) if str(key.id) in results}
         if abandoned:
             warn("%s", describe_unconfirmed_cancel(format_ids(abandoned, 200)))
+
+
+def summarise_job(job: AsyncJob) -> str:
+    """Return a job's id and its state. For an array, return how many of its jobs are in each state."""
+    counts = job._count_states()
+    is_array = sum(counts.values()) > 1
+    state = format_counts(counts) if is_array else job.state
+    return f"{job.id}: {state}"
 
 
 def _describe_job(job: Job, cause: Cause | None) -> Result:

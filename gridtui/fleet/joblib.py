@@ -18,7 +18,7 @@ from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, register_par
 
 from ..jobs.functions.on_node import call_all
 from ..jobs.functions.options import resolve_paths
-from .executor import Executor
+from .executor import Executor, count_slots
 
 
 class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -47,7 +47,7 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             return n_jobs
         if not self._slots:
             with Executor(**self._options) as executor:
-                self._slots = executor._count_slots()
+                self._slots = count_slots(executor)
         unused_slots = 0 if n_jobs is None else -n_jobs - 1
         return max(2, self._slots - unused_slots)  # with 1, joblib would run everything on this machine
 

@@ -61,10 +61,10 @@ def find_origin(inventory: Inventory, on_error: Callable[[GridtuiError], None] |
     Do not resolve them: they may have become links. Only the first call for a loaded inventory reads files.
     `on_error` is called if the list of places exists and is unusable.
     """
-    if inventory.sources and not inventory._origin:
+    if inventory.sources and not inventory.cached_origin:
         origin = _look_up_origin(inventory, on_error)
-        inventory._origin[:] = [Path(path) for path in origin]
-    return tuple(inventory._origin)
+        inventory.cached_origin[:] = [Path(path) for path in origin]
+    return tuple(inventory.cached_origin)
 
 
 def _look_up_origin(inventory: Inventory, on_error: Callable[[GridtuiError], None] | None) -> list[str]:

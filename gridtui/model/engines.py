@@ -1,8 +1,8 @@
 """What each job engine can do, by its name.
 
-An *engine* starts and supervises jobs. The engine `ssh` is gridtui's own. The others hand jobs to a *scheduler*, such as
-Slurm, which chooses the nodes itself. Most callers have only an engine's name, from the queue or the settings. They ask
-here, because loading an engine is slow, and may fail.
+An *engine* starts and supervises jobs. The engine `ssh` is gridtui's own. The others hand jobs to a *scheduler*, such
+as Slurm, which chooses the nodes itself. Most callers have only an engine's name, from the queue or the settings. They
+ask here, because loading an engine is slow, and may fail.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ def features_of(engine: str) -> EngineFeatures:
 
 
 def may_use_runner(engine: str) -> bool:
-    """Whether the engine uses the runner, or is not known: early releases stored no engine, and a job need name none."""
+    """Whether the engine uses the runner, or is not known.
+
+    The name is empty for an attempt of an early release, and for a job that has not asked for an engine.
+    """
     return not engine or features_of(engine).uses_runner
 
 

@@ -15,11 +15,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from itertools import chain
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .._base import store
-from .._base.scripts import read_stripped_script
 from ..errors import LockedError, StateError
 from ..model import Facts, Node
 from ..settings import state_folder
@@ -34,7 +32,6 @@ FIREWALL_HINT = "allow all ports between the nodes: remove firewall_grid_ports, 
 BLOCKED_FOR = 600.0
 """Seconds for which a failed connection test counts."""
 _NAME = "machines"
-_PREPARATION = Path(__file__).with_name("network.sh")
 
 
 class Interface(NamedTuple):
@@ -72,7 +69,7 @@ async def read_listing(connection: Connection) -> bytes:
     """Return a node's description of its network interfaces: the output of `INTERFACES`. Raises SshError."""
     from ..ssh import portable  # only needed when there is a connection
 
-    script = read_stripped_script(_PREPARATION) + INTERFACES
+    script = f"PATH=$PATH:/usr/sbin:/sbin\n{INTERFACES}"  # an ordinary login may not find `ip`
     result = await connection.run(portable(script), timeout=20)
     return result.stdout
 

@@ -28,9 +28,7 @@ from ..ssh import quote
 from . import undo_preview, uses
 from .catalogue import shipped
 from .losses_firewall import check_firewall, tolerates_other_firewall
-from .losses_ssh import NO_SHELLS as NO_SHELLS
 from .losses_ssh import check_ssh
-from .losses_ssh import explain_denial as explain_denial
 from .losses_users import check_users_undo
 from .model import Playbook, PlaybookLoss
 

@@ -146,7 +146,7 @@ def _terminate_all() -> None:
     signalled: set[int] = set()
     while _reap():
         is_late = time.monotonic() > deadline
-        for pid in _list_descendants(os.getpid()):
+        for pid in list_descendants(os.getpid()):
             if pid in signalled and not is_late:
                 continue
             signalled.add(pid)
@@ -192,7 +192,7 @@ def _list_parents() -> list[tuple[int, int]]:
     return processes
 
 
-def _list_descendants(root: int) -> list[int]:
+def list_descendants(root: int) -> list[int]:
     """List the ids of a process's children, of their children, and so on."""
     children_by_parent: dict[int, list[int]] = {}
     for pid, parent in _list_parents():

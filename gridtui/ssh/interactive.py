@@ -418,7 +418,7 @@ async def _can_use_kerberos(route: Route, denial: KeysInsufficient) -> bool:
     is_offered = _KERBEROS in denial.methods
     if not is_offered and "publickey" in denial.methods:
         return False
-    if await _has_ticket():
+    if await has_ticket():
         return True
 
     if is_offered:
@@ -466,7 +466,7 @@ def _open_pipe(path: Path, stack: contextlib.ExitStack) -> int:
     return handle
 
 
-async def _has_ticket() -> bool:
+async def has_ticket() -> bool:
     """Whether the user has a valid Kerberos ticket."""
     try:
         process = await children.start(["klist", "-s"], output=asyncio.subprocess.DEVNULL)

@@ -218,7 +218,7 @@ def test_stopping_leaves_nothing(lab: Lab, program: Program, tmp_path: Path, tim
 def test_a_killed_controller_leaves_no_process(lab: Lab, program: Program, tmp_path: Path) -> None:
     running = program.start("-i", lab.inventory, "playbook", "run", write(tmp_path, SLOW))
     begun(lab, running, "node1")
-    children = supervisor._list_descendants(running.process.pid)
+    children = supervisor.list_descendants(running.process.pid)
     assert len(children) > 3
     running.process.kill()
     running.process.wait()

@@ -57,10 +57,10 @@ def play(tmp_path: Path) -> Play:
 @pytest.fixture
 def clean(tmp_path: Path) -> Clean:
     """Return a check that the run left no scratch directory or process."""
-    before = set(supervisor._list_descendants(os.getpid()))
+    before = set(supervisor.list_descendants(os.getpid()))
 
     def made() -> bool:
-        left = set(supervisor._list_descendants(os.getpid())) - before
+        left = set(supervisor.list_descendants(os.getpid())) - before
         return not left and not list((tmp_path / "state" / "gridtui").glob("play-gridtui-*"))
 
     return made

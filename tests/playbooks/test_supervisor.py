@@ -54,15 +54,15 @@ def running(place: Path, script: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def below(pid: int) -> list[int]:
-    return supervisor._list_descendants(pid)
+    return supervisor.list_descendants(pid)
 
 
 BLIND = """
 import sys
 from gridtui.playbooks import supervisor
 
-see, missed = supervisor._list_descendants, [True]
-supervisor._list_descendants = lambda root: [] if missed and missed.pop() else see(root)
+see, missed = supervisor.list_descendants, [True]
+supervisor.list_descendants = lambda root: [] if missed and missed.pop() else see(root)
 sys.exit(supervisor.main(sys.argv[1:]))
 """
 

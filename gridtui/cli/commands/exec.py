@@ -180,7 +180,7 @@ def _compare_inventories(last_run: LoggedRun, inventory: Inventory, settings: Ss
     from ...inventory.host_list import find_host_list
 
     subject = f"the last run, `{clean(last_run.command, 60)}`,"
-    old_sources = last_run._sources
+    old_sources = last_run.inventory_sources
     old_hosts = find_host_list(old_sources)  # as given with `-i web1,web2,`
     if old_hosts != find_host_list(inventory.sources):
         hint = f"add -i {old_hosts}" if old_hosts else "leave out -i"
@@ -204,7 +204,7 @@ def _has_same_logins(last_run: LoggedRun, inventory: Inventory, settings: SshSet
     from ...inventory import identity, load
     from ...jobs.queue.inventories import identify_node
 
-    old_sources = [Path(source) for source in last_run._sources]
+    old_sources = [Path(source) for source in last_run.inventory_sources]
     try:
         moved_sources = list(identity.find_move(old_sources))
         old_nodes = load(moved_sources or old_sources).nodes

@@ -219,12 +219,12 @@ def _classify_error(error: SshError) -> TrialLogin:
 async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str, TrialLogin]:
     """Try all logins at once, and return how each went. A login for which we have no key is not attempted."""
     from ...ssh import Pool
-    from ...ssh.interactive import _has_ticket
+    from ...ssh.interactive import has_ticket
     from ...ssh.route import RouteCache
 
     routes = RouteCache(fleet.settings.ssh)
     methods_without_key = {"pkcs11"}  # a smart card
-    if await _has_ticket():  # of Kerberos
+    if await has_ticket():  # of Kerberos
         methods_without_key.add("gssapi-with-mic")
 
     async def has_credentials(node: Node) -> bool:

@@ -57,7 +57,7 @@ def _is_unconfirmed(level: RuleState) -> bool:
 def _is_tracked(key: str, rules: Rules) -> bool:
     """Whether short failures of this problem should raise an alert."""
     metric, name = split_key(key)
-    if not rules.flapping or metric not in FAULT_RULES or rules._is_off(key):
+    if not rules.flapping or metric not in FAULT_RULES or rules.is_off(key):
         return False
     rule = rules.find(metric, name)
     return rule is not None and rule.raise_after <= LIVE_COUNT  # a longer count says that short failures are expected

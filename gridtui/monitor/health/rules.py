@@ -220,7 +220,7 @@ class Rules:
             return rule
         return None
 
-    def _is_off(self, key: str) -> bool:
+    def is_off(self, key: str) -> bool:
         """Whether no rule or custom check looks for the problem `key`. If such a problem ends, it was not repaired."""
         metric, name = split_key(key)
         if metric in ("", REACH, PROBE, FLAPPING):

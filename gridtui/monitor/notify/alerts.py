@@ -263,7 +263,7 @@ def _resolve_missing(known: dict[Key, Problem], findings: Findings, now: float) 
             problem.resolved = now
             subject, reason_key = key
             rules = findings.rules.get(subject)
-            if rules and rules._is_off(reason_key):
+            if rules and rules.is_off(reason_key):
                 problem.closed = "no longer measured"
         elif problem.subject in findings.explained and not problem.announced:
             del known[key]
