@@ -28,7 +28,7 @@ def main() -> None:
         library_warnings.hide()
         from .cli.main import main as run
     except KeyboardInterrupt:  # Ctrl-C during startup must not print a traceback
-        sys.exit(130)
+        sys.exit(130)  # 128 + SIGINT, as a shell reports it
     sys.exit(run(sys.argv[1:]))
 
 

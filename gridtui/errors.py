@@ -4,6 +4,8 @@ An error is one line (problem, location, fix) plus evidence that `-v` shows. Err
 Fleet operations report a failing node in their result instead of raising.
 Errors and results have a `Cause` for programs. Their messages are for people, and no decision reads them.
 
+The "controller" is the machine on which gridtui runs. A "layer" is one step on the way to a shell on a node.
+
     GridtuiError
     ├── UsageError               invalid option, unknown command, nothing selected
     │   ├── SpecError            invalid job specification: file, line, column
@@ -118,6 +120,12 @@ class GridtuiError(Exception):
         return f"{self.message}; {self.hint}" if self.hint else self.message
 
 
+def _prefix_location(message: str, file: str, line: int | None, column: int | None) -> str:
+    """Return `FILE:LINE:COLUMN: message`, without the parts of the location that are unknown."""
+    location = ":".join(str(part) for part in (file, line, column) if part)
+    return f"{location}: {message}" if location else message
+
+
 class UsageError(GridtuiError):
     """An option, argument or request is invalid."""
 
@@ -142,8 +150,7 @@ class SpecError(UsageError):
         self.others = tuple(others)
 
     def __str__(self) -> str:
-        where = ":".join(str(part) for part in (self.file, self.line, self.column) if part)
-        return f"{where}: {super().__str__()}" if where else super().__str__()
+        return _prefix_location(super().__str__(), self.file, self.line, self.column)
 
 
 class SettingsError(GridtuiError):
@@ -169,8 +176,7 @@ class InventoryError(GridtuiError):
         self.column = column
 
     def __str__(self) -> str:
-        where = ":".join(str(part) for part in (self.file, self.line, self.column) if part)
-        return f"{where}: {super().__str__()}" if where else super().__str__()
+        return _prefix_location(super().__str__(), self.file, self.line, self.column)
 
 
 class UnknownNodeError(UsageError, KeyError):
@@ -249,6 +255,8 @@ class SshError(GridtuiError):
 
 
 class ResolveError(SshError):
+    """The node's name has no address."""
+
     layer = "icmp"
 
 
@@ -257,10 +265,14 @@ class NameServerError(ResolveError):
 
 
 class ConnectError(SshError):
+    """The TCP connection was refused, found no route, or timed out."""
+
     layer = "tcp"
 
 
 class BannerError(SshError):
+    """Something accepted the connection, but did not answer as an SSH server."""
+
     layer = "banner"
 
 
@@ -303,10 +315,14 @@ class HostKeyChanged(HostKeyError):
 
 
 class ShellError(SshError):
+    """The login succeeded, but the node gave no shell or channel."""
+
     layer = "shell"
 
 
 class ConnectionLost(SshError):
+    """An open connection ended."""
+
     layer = "tcp"
 
 

@@ -1,6 +1,7 @@
 """The immutable events of a running fleet.
 
-`Fleet.events()` yields them in order. Each reader's queue holds the latest `StatusUpdated` per node and 1,000 other events.
+`Fleet.events()` yields them in order. Each reader's queue holds the latest `StatusUpdated` per node and 1,000 other
+events. A "verdict" is the judgement of a node's health: its state, such as WARNING, and the reasons for it.
 """
 
 from __future__ import annotations

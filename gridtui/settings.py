@@ -1,7 +1,8 @@
 """User settings and XDG directories. The field docstrings are published in docs/REFERENCE.md.
 
-The optional TOML file is the first of `-c`, `$GRIDTUI_CONFIG` and `config.toml` in the configuration directory. Every float is a duration
-in seconds and may also be written as text (`"1h30m"`).
+The optional TOML file is the first of `-c`, `$GRIDTUI_CONFIG` and `config.toml` in the configuration directory. Each
+dataclass below is one table of that file. Every float is a duration in seconds and may also be written as text
+(`"1h30m"`). A "job engine" is what runs jobs, such as plain SSH or Slurm.
 """
 
 from __future__ import annotations
@@ -23,8 +24,10 @@ from .model import amounts
 if TYPE_CHECKING:
     from .model import Node
 
-MIN_INTERVAL, MAX_INTERVAL = 0.05, 7 * 86400.0
-"""Bounds of every interval, in seconds. Shorter intervals would saturate the controller."""
+MIN_INTERVAL = 0.05
+"""The shortest interval, in seconds. Shorter intervals would saturate the controller."""
+MAX_INTERVAL = 7 * 86400.0
+"""The longest interval, in seconds: a week."""
 MAX_FILE_BYTES = 4 << 20
 _SWITCH_ON = ("1", "true", "t", "yes", "y", "on")
 _SWITCH_OFF = ("0", "false", "f", "no", "n", "off", "")
@@ -81,7 +84,8 @@ class SshSettings:
     login_timeout: float = 15.0
     """Timeout for the whole login."""
     keepalive: float = 5.0
-    """Idle time before a keepalive; three unanswered ones close the connection. Above 1,000 nodes, at least 5 ms per node."""
+    """Idle time before a keepalive; three unanswered ones close the connection.
+    Above 1,000 nodes, at least 5 ms per node."""
     backoff: float = 1.0
     """First reconnect delay; doubles each time, with jitter."""
     backoff_max: float = 60.0
@@ -129,7 +133,8 @@ class DashboardSettings:
     keys: dict[str, str] = field(default_factory=dict)
     """Keys by action name, e.g. `quit = "ctrl+q"`."""
     views: dict[str, Any] = field(default_factory=dict)
-    """Named fleet views, each a table of `filter`, `sort`, `descending`, `group`, `folded`, `columns`, `look`, `metric`."""
+    """Named fleet views, each a table of
+    `filter`, `sort`, `descending`, `group`, `folded`, `columns`, `look`, `metric`."""
     dispatch: bool = True
     """Dispatch jobs if no other dispatcher is running."""
     bell: bool = False
@@ -137,9 +142,11 @@ class DashboardSettings:
     title: bool = True
     """Show the alert count in the terminal title, if the terminal can restore it."""
     shell: str = "auto"
-    """Where node shells open: `tmux` (new window), `suspend` (in place of the dashboard) or `auto` (tmux if available)."""
+    """Where node shells open:
+    `tmux` (new window), `suspend` (in place of the dashboard) or `auto` (tmux if available)."""
     commands: dict[str, Any] = field(default_factory=dict)
-    """Custom commands, each a table of `command`, `description`, `key`, `parameters`, `sudo`, `confirm`, `timeout`, `local`, `terminal`, `pause`."""
+    """Custom commands, each a table of
+    `command`, `description`, `key`, `parameters`, `sudo`, `confirm`, `timeout`, `local`, `terminal`, `pause`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +178,8 @@ class SlurmSettings:
     options: EngineOptions = field(default_factory=dict)
     """Default `--engine-option` values."""
     poll: float = 0.0
-    """Time between calls of `squeue`. Unset: one minute, or 1 to 30 s on a cluster that gridtui's playbook has set up."""
+    """Time between calls of `squeue`.
+    Unset: one minute, or 1 to 30 s on a cluster that gridtui's playbook has set up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,6 +312,7 @@ class NotifySettings:
 
     @property
     def path(self) -> Path:
+        """The file with the notification URLs."""
         return Path(self.file).expanduser() if self.file else config_folder() / "notify.conf"
 
 
@@ -334,14 +343,14 @@ WarningCallback = Callable[[str], None]
 
 def scale_intervals(settings: Settings, nodes: int) -> Settings:
     """Lengthen ping and keepalive intervals so that one process can handle this many nodes."""
-    factor = nodes / LARGE_FLEET
-    if factor <= 1:
+    thousands = nodes / LARGE_FLEET
+    if thousands <= 1:
         return settings
-    return replace(
-        settings,
-        intervals=replace(settings.intervals, ping=max(settings.intervals.ping, factor)),
-        ssh=replace(settings.ssh, keepalive=max(settings.ssh.keepalive, 5 * factor)),
-    )
+
+    # For each thousand nodes, pings need at least 1 s, and keepalives 5 s.
+    intervals = replace(settings.intervals, ping=max(settings.intervals.ping, thousands))
+    ssh = replace(settings.ssh, keepalive=max(settings.ssh.keepalive, 5 * thousands))
+    return replace(settings, intervals=intervals, ssh=ssh)
 
 
 def apply_read_only_variable(settings: Settings) -> Settings:
@@ -366,8 +375,11 @@ def load(path: Path | None = None, on_warning: WarningCallback = lambda text: No
 
     Unknown names, which may come from a newer release, are ignored and reported to `on_warning`.
     """
-    named = path or (Path(env) if (env := os.environ.get("GRIDTUI_CONFIG")) else None)
+    named = path
+    if not named and os.environ.get("GRIDTUI_CONFIG"):
+        named = Path(os.environ["GRIDTUI_CONFIG"])
     source = named or config_folder() / "config.toml"
+
     try:
         with source.open("rb") as stream:
             data = stream.read(MAX_FILE_BYTES + 1)
@@ -379,13 +391,30 @@ def load(path: Path | None = None, on_warning: WarningCallback = lambda text: No
         raise SettingsError(f"cannot read {source}: {error.strerror}") from None
     if len(data) > MAX_FILE_BYTES:
         raise SettingsError(f"{source}: larger than {MAX_FILE_BYTES >> 20} MB", hint="name a settings file in TOML")
-    settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", on_warning)
-    if settings.thresholds:
-        from .model.metrics import CHECK, METRICS
 
-        known = {*METRICS, CHECK, "reach", "flapping"}
-        known |= {name for name in settings.thresholds if name in METRICS or name.partition(":")[0] in known}
-        _drop_unknown(settings.thresholds, known, f"{source}: thresholds.", "metric", on_warning)
+    document = _parse_toml(data, str(source))
+    settings: Settings = _build(Settings, document, str(source), "", on_warning)
+    if settings.thresholds:
+        _drop_unknown_metrics(settings.thresholds, source, on_warning)
+    _validate(settings, source)
+    return settings
+
+
+def _drop_unknown_metrics(thresholds: dict[str, Any], source: Path, on_warning: WarningCallback) -> None:
+    """Remove the thresholds whose name is no metric or rule, with a warning for each."""
+    from .model.metrics import CHECK, METRICS
+
+    rules = {*METRICS, CHECK, "reach", "flapping"}
+    known = set(rules)
+    for name in thresholds:
+        rule, _, _ = name.partition(":")  # a name may be limited to one object, as in `disk:/var`
+        if name in METRICS or rule in rules:
+            known.add(name)
+    _drop_unknown(thresholds, known, f"{source}: thresholds.", "metric", on_warning)
+
+
+def _validate(settings: Settings, source: Path) -> None:
+    """Raise SettingsError for a value that has the right type, but is not allowed."""
     if settings.ssh.host_keys not in ("strict", "accept-new"):
         raise SettingsError(
             f"{source}: ssh.host_keys is {settings.ssh.host_keys!r}; it must be `strict` or `accept-new`"
@@ -400,27 +429,35 @@ def load(path: Path | None = None, on_warning: WarningCallback = lambda text: No
         seconds = getattr(settings.intervals, item.name)
         if not MIN_INTERVAL <= seconds <= MAX_INTERVAL:
             raise SettingsError(
-                f"{source}: intervals.{item.name} is {seconds:g}; it must be from {MIN_INTERVAL:g} s to a week ({MAX_INTERVAL:g})"
+                f"{source}: intervals.{item.name} is {seconds:g}; "
+                f"it must be from {MIN_INTERVAL:g} s to a week ({MAX_INTERVAL:g})"
             )
-    return settings
 
 
 def decode_text(data: bytes, source: str) -> str:
     """Decode UTF-8 or, for Windows editors, text with a byte-order mark or in UTF-16. Raises SettingsError."""
-    encoding = "utf-8-sig"
-    if data[:2] in (b"\xff\xfe", b"\xfe\xff"):
-        encoding = "utf-16"
-    elif b"\0" in data[:2]:  # UTF-16 without a mark: one of the first two bytes of ASCII text is zero
-        encoding = "utf-16-be" if data[:1] == b"\0" else "utf-16-le"
+    encoding = _detect_encoding(data)
     try:
         text = data.decode(encoding)
-        return text if "\n" in text else text.replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
+        encoding_name = encoding.removesuffix("-sig").upper()
         raise SettingsError(
-            f"{source}: line {line} is not valid {encoding.removesuffix('-sig').upper()}",
+            f"{source}: line {line} is not valid {encoding_name}",
             hint="fix: save the file as UTF-8, in the editor or by `iconv -f WINDOWS-1252 -t UTF-8`",
         ) from None
+    if "\n" in text:
+        return text
+    return text.replace("\r", "\n")  # the lines may end with a carriage return alone
+
+
+def _detect_encoding(data: bytes) -> str:
+    """Return the name of the codec that fits the first two bytes of a text."""
+    if data[:2] in (b"\xff\xfe", b"\xfe\xff"):  # the byte-order marks
+        return "utf-16"
+    if b"\0" in data[:2]:  # UTF-16 without a mark: one of the first two bytes of ASCII text is zero
+        return "utf-16-be" if data[:1] == b"\0" else "utf-16-le"
+    return "utf-8-sig"
 
 
 def _parse_toml(data: bytes, source: str) -> dict[str, Any]:
@@ -431,22 +468,38 @@ def _parse_toml(data: bytes, source: str) -> dict[str, Any]:
         raise SettingsError(f"{source}: not valid TOML: {error}", hint=_quoting_hint(text, str(error))) from None
 
 
+_UNQUOTED_SETTING = re.compile(r"\s*(?P<key>[\w.-]+\s*=)\s*(?P<value>[\w.%:~@/-][\w .%:~@/-]*?)\s*(#.*)?")
+"""Matches a line such as `fast = 5s  # a comment`. The group `key` includes the equals sign."""
+
+
 def _quoting_hint(text: str, problem: str) -> str:
-    """Suggest a fix if the invalid line only lacks quotes."""
-    where = re.search(r"at line (\d+)", problem)
-    line = text.split("\n")[int(where[1]) - 1] if where else ""
-    match = re.fullmatch(r"\s*([\w.-]+\s*=)\s*([\w.%:~@/-][\w .%:~@/-]*?)\s*(#.*)?", line)
-    return f'fix: {match[1]} "{match[2]}"' if match else ""
+    """Suggest a fix if the invalid line only lacks quotes; else return "". `problem` is the TOML parser's message."""
+    location = re.search(r"at line (\d+)", problem)
+    if not location:
+        return ""
+    line = text.split("\n")[int(location[1]) - 1]
+    match = _UNQUOTED_SETTING.fullmatch(line)
+    if not match:
+        return ""
+    return f'fix: {match["key"]} "{match["value"]}"'
 
 
 def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, on_warning: WarningCallback) -> Any:
-    hints = get_type_hints(kind, include_extras=True)
-    plugins = _take_plugin_tables(data, hints) if kind is JobSettings else {}
-    _drop_unknown(data, set(hints), f"{source}: {prefix}", "setting", on_warning)
-    built = kind(
-        **{name: _convert(hints[name], value, source, f"{prefix}{name}", on_warning) for name, value in data.items()}
-    )
-    return replace(built, engines=built.engines | plugins) if plugins else built
+    """Create the settings dataclass `kind` from a TOML table. Raises SettingsError.
+
+    `source` is the file and `prefix` the table's name, such as `jobs.slurm.`. Both are only for messages.
+    """
+    field_types = get_type_hints(kind, include_extras=True)
+    plugins = _take_plugin_tables(data, field_types) if kind is JobSettings else {}
+    _drop_unknown(data, set(field_types), f"{source}: {prefix}", "setting", on_warning)
+
+    values = {}
+    for name, value in data.items():
+        values[name] = _convert(field_types[name], value, source, f"{prefix}{name}", on_warning)
+    section = kind(**values)
+    if plugins:
+        return replace(section, engines=section.engines | plugins)
+    return section
 
 
 def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
@@ -462,66 +515,102 @@ def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> di
 
 def _drop_unknown(data: dict[str, Any], known: set[str], where: str, noun: str, on_warning: WarningCallback) -> None:
     """Remove unknown names from `data`, with a warning for each."""
-    for name in [name for name in data if name not in known]:
+    unknown = [name for name in data if name not in known]
+    for name in unknown:
         del data[name]
-        near = difflib.get_close_matches(name, known, 1)
-        on_warning(f"{where}{name}: unknown {noun}, ignored" + (f"; did you mean {near[0]}?" if near else ""))
+        warning = f"{where}{name}: unknown {noun}, ignored"
+        similar = difflib.get_close_matches(name, known, 1)
+        if similar:
+            warning += f"; did you mean {similar[0]}?"
+        on_warning(warning)
 
 
 def _convert(kind: Any, value: Any, source: str, name: str, on_warning: WarningCallback) -> Any:
+    """Convert the TOML value of the setting `name` to `kind`, the type of its field. Raises SettingsError."""
     if is_dataclass(kind) and isinstance(value, dict):
-        return _build(kind if isinstance(kind, type) else type(kind), value, source, f"{name}.", on_warning)
+        section_class = kind if isinstance(kind, type) else type(kind)
+        return _build(section_class, value, source, f"{name}.", on_warning)
     if isinstance(value, str) and kind in _PARSERS:
         try:
             return _PARSERS[kind](value)
         except UsageError as error:
             raise SettingsError(f"{source}: {name}: {error.message}", hint=error.hint) from None
-    if kind is float and isinstance(value, int | float) and not isinstance(value, bool) and value > 0:
-        return float(value)
-    if kind in (int, Days, Megabytes) and isinstance(value, int) and not isinstance(value, bool) and value > 0:
-        return value
-    if kind is bool and isinstance(value, bool):
-        return value
-    if kind is str and isinstance(value, str):
-        return value
-    if kind == tuple[str, ...] and isinstance(value, list) and all(isinstance(item, str) for item in value):
-        return tuple(value)
-    if kind == dict[str, str] and isinstance(value, dict) and all(isinstance(item, str) for item in value.values()):
-        return value
-    if (
-        kind == dict[str, int]
-        and isinstance(value, dict)
-        and all(type(item) is int and item >= 0 for item in value.values())
-    ):
-        return value
     if kind == EngineOptions and isinstance(value, dict):
-        for key, item in value.items():
-            if type(item) not in (str, int, float):
-                raise SettingsError(
-                    f"{source}: {name}.{key} is {item!r}; it must be text or a number", hint='write "" for a flag'
-                )
-        return {key: str(item) for key, item in value.items()}
-    if kind == dict[str, Any] and isinstance(value, dict):
-        return value
-    texts = {
-        float: "a number above 0",
-        int: "a whole number above 0",
-        Days: "a whole number of days above 0",
-        Megabytes: "a whole number of megabytes above 0",
-        bool: "true or false",
-        str: "text",
-        tuple[str, ...]: "a list of text",
-    }
-    tables = {dict[str, str]: "a table of text", dict[str, int]: "a table of whole numbers"}
-    expected = texts.get(kind) or tables.get(kind, "a table")
-    raise SettingsError(f"{source}: {name} is {value!r}; it must be {expected}")
+        return _convert_engine_options(value, source, name)
+
+    if not _fits_type(kind, value):
+        expected = _TYPE_DESCRIPTIONS.get(kind, "a table")
+        raise SettingsError(f"{source}: {name} is {value!r}; it must be {expected}")
+    if kind is float:
+        return float(value)
+    if kind == tuple[str, ...]:
+        return tuple(value)
+    return value
+
+
+def _convert_engine_options(options: dict[str, Any], source: str, name: str) -> dict[str, str]:
+    """Return the options with their numbers written as text. Raises SettingsError for values of other types."""
+    for key, value in options.items():
+        if type(value) not in (str, int, float):
+            raise SettingsError(
+                f"{source}: {name}.{key} is {value!r}; it must be text or a number", hint='write "" for a flag'
+            )
+    return {key: str(value) for key, value in options.items()}
+
+
+def _fits_type(kind: Any, value: Any) -> bool:
+    """Whether a TOML value is valid for a field of the type `kind`."""
+    # Numbers are tested with `type`, because `isinstance` takes True for an int.
+    if kind is float:
+        return type(value) in (int, float) and value > 0
+    if kind in (int, Days, Megabytes):
+        return type(value) is int and value > 0
+    if kind in (bool, str):
+        return isinstance(value, kind)
+    if kind == tuple[str, ...]:
+        return isinstance(value, list) and all(isinstance(item, str) for item in value)
+
+    if not isinstance(value, dict):
+        return False
+    if kind == dict[str, str]:
+        return all(isinstance(item, str) for item in value.values())
+    if kind == dict[str, int]:
+        return all(type(item) is int and item >= 0 for item in value.values())
+    return bool(kind == dict[str, Any])
+
+
+_TYPE_DESCRIPTIONS: dict[Any, str] = {
+    float: "a number above 0",
+    int: "a whole number above 0",
+    Days: "a whole number of days above 0",
+    Megabytes: "a whole number of megabytes above 0",
+    bool: "true or false",
+    str: "text",
+    tuple[str, ...]: "a list of text",
+    dict[str, str]: "a table of text",
+    dict[str, int]: "a table of whole numbers",
+}
+
+
+def _parse_days(text: str) -> int:
+    """Parse a duration such as `2w`, and round it up to whole days. A number without a unit means days."""
+    seconds_per_day = 86400
+    seconds = amounts.parse_positive_duration(text, bare=seconds_per_day)
+    return math.ceil(seconds / seconds_per_day)
+
+
+def _parse_megabytes(text: str) -> int:
+    """Parse a size such as `2G` into whole megabytes, at least 1. A number without a unit means megabytes."""
+    megabyte = 10**6
+    size = amounts.parse_size(text, bare=megabyte)
+    return max(1, size // megabyte)
 
 
 _PARSERS: dict[Any, Callable[[str], Any]] = {
     float: amounts.parse_positive_duration,
     bool: amounts.parse_bool,
-    Days: lambda text: math.ceil(amounts.parse_positive_duration(text, bare=86400) / 86400),
-    Megabytes: lambda text: max(1, amounts.parse_size(text, bare=10**6) // 10**6),
+    Days: _parse_days,
+    Megabytes: _parse_megabytes,
 }
 """Parsers for values written as strings."""
 
@@ -537,30 +626,41 @@ def state_folder() -> Path:
 
 
 SERVICE_VARIABLE = "GRIDTUI_SERVICE"
-"""Set in what `cron --install` and `watch --install` write, to the kind of service."""
+"""The variable that holds the kind of service, in the services that `cron --install` and `watch --install` write."""
 
 
 def get_service_key() -> Path:
-    """Return the path of the services' dedicated SSH key. Not in the configuration directory, which people publish."""
+    """Return the path of the SSH key that only the services use.
+
+    It is not in the configuration directory, because people publish that directory.
+    """
     return state_folder() / "service-key"
 
 
 def _xdg(variable: str, fallback: str) -> Path:
-    # The XDG base directory specification requires ignoring relative paths.
+    """Return gridtui's directory below the one in `variable`, or else below `fallback` in the home directory."""
     base = os.environ.get(variable, "")
-    return (Path(base) if base.startswith("/") else Path.home() / fallback) / "gridtui"
+    if base.startswith("/"):  # the XDG base directory specification requires ignoring relative paths
+        return Path(base) / "gridtui"
+    return Path.home() / fallback / "gridtui"
 
 
 def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list[str]:
-    """Return the default engine, then those of the inventory, of `$GRIDTUI_ENGINE`, and those that have settings."""
-    default = JobSettings()
-    engines = {
-        *(str(node.vars.get("gridtui_engine") or "") for node in nodes.values()),
-        os.environ.get("GRIDTUI_ENGINE", "").strip(),
-        *(name for name in ("slurm", "htcondor", "kubernetes") if getattr(settings, name) != getattr(default, name)),
-        *settings.engines,
-    }
-    return [settings.engine, *sorted(engines - {"", settings.engine})]
+    """Return the names of the job engines in use: first the default engine, then the others in sorted order.
+
+    The others are those that the inventory or `$GRIDTUI_ENGINE` names, and those that have settings.
+    """
+    engines = {str(node.vars.get("gridtui_engine") or "") for node in nodes.values()}
+    engines.add(os.environ.get("GRIDTUI_ENGINE", "").strip())
+
+    defaults = JobSettings()
+    for name in ("slurm", "htcondor", "kubernetes"):
+        if getattr(settings, name) != getattr(defaults, name):
+            engines.add(name)
+    engines.update(settings.engines)
+
+    others = engines - {"", settings.engine}
+    return [settings.engine, *sorted(others)]
 
 
 install_aliases(__name__)
