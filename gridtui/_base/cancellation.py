@@ -12,21 +12,30 @@ R = TypeVar("R")
 
 @asynccontextmanager
 async def time_limit(seconds: float | None) -> AsyncIterator[asyncio.Timeout]:
-    """Like `asyncio.timeout`, which before Python 3.11.3 (Debian 12) expires with CancelledError if the task was cancelled earlier."""
-    task, scope = asyncio.current_task(), asyncio.timeout(seconds)  # noqa: TID251
+    """Raise TimeoutError if the block takes longer than `seconds`, like `asyncio.timeout`.
+
+    Before Python 3.11.3 (Debian 12), `asyncio.timeout` raises CancelledError instead, if the task was cancelled
+    earlier. This function corrects that.
+    """
+    task = asyncio.current_task()
+    scope = asyncio.timeout(seconds)  # noqa: TID251
     assert task
-    earlier = task.cancelling()
+    earlier_cancellations = task.cancelling()
     try:
         async with scope:
             yield scope
     except asyncio.CancelledError as error:
-        if scope.expired() and task.cancelling() <= earlier:
+        was_cancelled_again = task.cancelling() > earlier_cancellations
+        if scope.expired() and not was_cancelled_again:
             raise TimeoutError from error
         raise
 
 
 class ShieldedSteps:
-    """Runs steps one at a time and in order. A step finishes even if its caller is cancelled, so nothing stays half open."""
+    """Runs coroutines ("steps") one at a time and in order.
+
+    A step finishes even if its caller is cancelled, so nothing stays half open.
+    """
 
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[Any]] = []
@@ -39,7 +48,8 @@ class ShieldedSteps:
                 await asyncio.wait(earlier)
             return await step
 
-        task = asyncio.create_task(run_after(self._tasks[-1:]))
+        previous = self._tasks[-1:]  # the last step, if there is one; it waits for those before it
+        task = asyncio.create_task(run_after(previous))
         self._tasks.append(task)
         task.add_done_callback(self._tasks.remove)
         task.add_done_callback(lambda _: step.close())  # it never began if the event loop ended first

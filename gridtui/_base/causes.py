@@ -54,7 +54,10 @@ def find_cause(error: Exception) -> Cause:
 
 
 def parse_cause(output: str) -> Cause | None:
-    """Return the cause that another program's English error names, or None. Not for gridtui's own messages."""
+    """Return the cause that another program's English error names, or None.
+
+    Do not use this for gridtui's own messages.
+    """
     for cause, pattern in _BY_OUTPUT.items():
         if re.search(pattern, output):
             return cause

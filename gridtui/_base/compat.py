@@ -1,7 +1,8 @@
-"""Keep what a release offered under another name working, without warnings, because cron would mail them.
+"""Keep the old names of earlier releases working. There are no warnings, because cron would mail them.
 
-A moved module is listed in `MOVED`, and a renamed name of a module in `RENAMED`. Renamed members and keywords have a decorator at their
-definition. The old names exist only at run time, so editors do not offer them and type checks reject them in our own code.
+A moved module is listed in `MOVED`, and a renamed name of a module in `RENAMED`. Renamed members and keywords have a
+decorator at their definition. The old names exist only at run time, so editors do not offer them and type checks reject
+them in our own code.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ MOVED = {
     "jobs.survey": "jobs.dispatch.survey", "jobs.validation": "jobs.dispatch.validation",
     "jobs.verifier": "jobs.dispatch.verify", "jobs.waiter": "jobs.queue.waiting",
 }  # fmt: skip
-"""Old and new module paths below `gridtui`. A package takes its modules along."""
+"""Old and new module paths below `gridtui`. The entry of a package also covers the modules in it."""
 
 RENAMED = {
     "_base.store": {"folder": "ensure_state_dir"},
@@ -161,35 +162,49 @@ RENAMED = {
 """For each module, its old names and the new ones, which are relative to it."""
 
 _ENGINE_MEMBERS = {"ground": "capabilities", "end": "terminate", "forget": "remove", "trouble": "last_error"}
-"""Also `places`, which is the opposite of `self_placing`."""
+"""Old and new names of a job engine's members. The old `places` is not here: it is the opposite of `self_placing`."""
 
 
 class MovedModuleFinder:
-    """Imports a moved module under its old path. This is a finder and loader for `sys.meta_path`, as in the documentation of importlib.
+    """Imports a moved module under its old path.
 
-    It must come before Python's own finders, which would load the modules of a moved package a second time.
+    This is a finder and loader for `sys.meta_path`, as in the documentation of importlib. It must come before Python's
+    own finders, which would load the modules of a moved package a second time.
     """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith("gridtui.") or not (new := _find_new_path(name.removeprefix("gridtui."))):
+        """Return how to load the old path of a moved module. For other names, None lets the next finder try."""
+        if not name.startswith("gridtui."):
+            return None
+        new_path = _find_new_path(name.removeprefix("gridtui."))
+        if not new_path:
             return None
         from importlib.util import find_spec
 
-        spec = find_spec(f"gridtui.{new}")
-        return spec and ModuleSpec(name, self, origin=spec.origin, loader_state=spec.name)  # type: ignore[arg-type]
+        new_spec = find_spec(f"gridtui.{new_path}")
+        if new_spec is None:
+            return None
+        # `loader_state` passes the new name to `exec_module`.
+        return ModuleSpec(name, self, origin=new_spec.origin, loader_state=new_spec.name)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        return None
+        """Let Python create an empty module, which `exec_module` then replaces."""
 
     def exec_module(self, module: Any) -> None:
-        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
+        """Import the module under its new name, and register it under the old name too."""
+        new_name = module.__spec__.loader_state
+        sys.modules[module.__name__] = import_module(new_name)
 
 
 def _find_new_path(old: str) -> str:
+    """Return the present path of a module below `gridtui`, or "" if neither it nor its package has moved."""
     if old in MOVED:
         return MOVED[old]
     package, _, module = old.rpartition(".")
-    return f"{new}.{module}" if package and (new := _find_new_path(package)) else ""
+    if not package:
+        return ""
+    new_package = _find_new_path(package)
+    return f"{new_package}.{module}" if new_package else ""
 
 
 def install_aliases(module: str) -> None:
@@ -199,6 +214,8 @@ def install_aliases(module: str) -> None:
     if "__all__" not in namespace:
         namespace.update({old: namespace[new] for old, new in renamed.items()})
         return
+
+    # A module with `__all__` may load its names lazily, so its old names are looked up only when they are used.
     load_export = namespace.get("__getattr__")
 
     def resolve(name: str) -> Any:
@@ -224,15 +241,20 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
             return function
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            old = {new: keywords.pop(name) for name, new in renamed.items() if name in keywords}
-            if function.__name__ == "__init__":  # `dataclasses.replace` adds the new name with the former value
-                return function(*arguments, **keywords | old)
-            return function(*arguments, **keywords, **old)
+            translated = {}
+            for old, new in renamed.items():
+                if old in keywords:
+                    translated[new] = keywords.pop(old)
+            if function.__name__ == "__init__":
+                # `dataclasses.replace` also passes the new name, with the former value. The caller's value must win.
+                return function(*arguments, **(keywords | translated))
+            return function(*arguments, **keywords, **translated)
 
         async def await_call(*arguments: Any, **keywords: Any) -> Any:
             return await call(*arguments, **keywords)
 
-        wrapper: Any = functools.wraps(function)(await_call if inspect.iscoroutinefunction(function) else call)
+        caller = await_call if inspect.iscoroutinefunction(function) else call
+        wrapper: Any = functools.wraps(function)(caller)
         wrapper.renamed_keywords = renamed  # the signature shows only the new ones
         return wrapper
 
@@ -244,24 +266,31 @@ def renamed_members(**renamed: str) -> Callable[[_Class], _Class]:
 
     def decorate(cls: _Class) -> _Class:
         for old, new in renamed.items():
-            setattr(cls, old, method if callable(method := getattr(cls, new, None)) else _build_property(new))
+            member = getattr(cls, new, None)
+            if callable(member):
+                setattr(cls, old, member)
+            else:
+                setattr(cls, old, _build_property(new))
         return cls
 
     return decorate
 
 
 def _build_property(name: str) -> property:
+    """Return a property that reads and writes the attribute `name`."""
     return property(lambda self: getattr(self, name), lambda self, value: setattr(self, name, value))
 
 
 def renamed_engine_members(cls: _Class) -> _Class:
     """Give a job engine the old names of the members that it has."""
     cls.places = property(lambda self: not self.self_placing)  # type: ignore[attr-defined]
-    return renamed_members(**{old: new for old, new in _ENGINE_MEMBERS.items() if hasattr(cls, new)})(cls)
+    renamed = {old: new for old, new in _ENGINE_MEMBERS.items() if hasattr(cls, new)}
+    add_old_names = renamed_members(**renamed)
+    return add_old_names(cls)
 
 
 class EngineAdapter:
-    """An engine, or its source of nodes, under today's names, whichever names its own class defines."""
+    """Gives a plug-in's job engine, or its source of nodes, the present names even if it defines the old ones."""
 
     _OLD_NAMES = {new: old for old, new in _ENGINE_MEMBERS.items()} | {
         "self_placing": "places",
@@ -276,11 +305,20 @@ class EngineAdapter:
         old = self._OLD_NAMES.get(name)
         if old is None or not self._overrides(old, name):
             return getattr(plugin, name)
-        return not getattr(plugin, old) if old == "places" else getattr(plugin, old)
+        if old == "places":  # it meant the opposite of `self_placing`
+            return not getattr(plugin, old)
+        return getattr(plugin, old)
 
     def _overrides(self, old: str, new: str) -> bool:
-        """A subclass of one of our engines has both names. The one that is defined nearer to the instance counts."""
-        for members in (getattr(self._plugin, "__dict__", {}), *map(vars, type(self._plugin).__mro__)):
-            if old in members or new in members:
-                return new not in members
+        """Whether the plug-in's member with the old name must be used instead of the one with the new name.
+
+        A subclass of one of our engines has both names. The one that is defined nearer to the instance counts.
+        """
+        instance_members = getattr(self._plugin, "__dict__", {})
+        class_members = [vars(cls) for cls in type(self._plugin).__mro__]
+        for members in (instance_members, *class_members):
+            if new in members:
+                return False
+            if old in members:
+                return True
         return False

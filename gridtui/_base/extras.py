@@ -1,4 +1,4 @@
-"""One message for a missing extra, with the command that adds it to this installation."""
+"""The message for a missing extra (an optional dependency), with the command that adds it to this installation."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import shlex
 import sys
 from importlib import metadata, util
 from pathlib import Path
+from typing import Any
 
 _MODULES = {
     "export": "prometheus_client",
@@ -14,6 +15,7 @@ _MODULES = {
     "mcp": "mcp",
     "serve": "textual_serve",
 }
+"""For each extra, a module that exists if the extra is installed."""
 
 
 def describe_missing(extra: str) -> str:
@@ -21,29 +23,46 @@ def describe_missing(extra: str) -> str:
 
 
 def _build_command(extra: str) -> str:
-    """Reinstalling a tool drops the extras that the command does not name."""
+    """Return the shell command that installs gridtui again, from the same source, with this extra added."""
+    # Name the installed extras too: reinstalling a tool drops those that the command does not name.
     extras = ",".join(name for name, module in _MODULES.items() if name == extra or util.find_spec(module))
-    requirement = f"gridtui[{extras}]"
-    prefix = Path(sys.prefix)
-    try:
-        own = metadata.distribution("gridtui")
-        # The format is that of PEP 610.
-        source, installer = json.loads(own.read_text("direct_url.json") or "{}"), own.read_text("INSTALLER") or ""
-    except (metadata.PackageNotFoundError, ValueError):
-        source = {}
-        installer = ""
+    source, installer = _read_origin()
+    install = _choose_install_command(installer)
+
     url = source.get("url", "")
     vcs = source.get("vcs_info")
     if vcs:
-        url = f"{vcs['vcs']}+{url}@{vcs.get('requested_revision', vcs['commit_id'])}"
+        revision = vcs.get("requested_revision", vcs["commit_id"])
+        url = f"{vcs['vcs']}+{url}@{revision}"
+
+    is_editable = source.get("dir_info", {}).get("editable")
+    if is_editable:
+        directory = url.removeprefix("file://")
+        return shlex.join([*install, "-e", f"{directory}[{extras}]"])
+    requirement = f"gridtui[{extras}]"
+    if url:
+        requirement += f" @ {url}"
+    return shlex.join([*install, requirement])
+
+
+def _read_origin() -> tuple[dict[str, Any], str]:
+    """Return where gridtui was installed from (PEP 610), and by which program. Both are empty if unknown."""
+    try:
+        distribution = metadata.distribution("gridtui")
+        source = json.loads(distribution.read_text("direct_url.json") or "{}")
+        installer = distribution.read_text("INSTALLER") or ""
+    except (metadata.PackageNotFoundError, ValueError):
+        return {}, ""
+    return source, installer.strip()
+
+
+def _choose_install_command(installer: str) -> list[str]:
+    """Return the first words of the command that installs a package into this environment."""
+    prefix = Path(sys.prefix)
     if (prefix / "pipx_metadata.json").exists():
-        words = ["pipx", "install", "--force"]
-    elif (prefix / "uv-receipt.toml").exists():
-        words = ["uv", "tool", "install", "--force"]
-    elif installer.strip() == "uv":
-        words = ["uv", "pip", "install", "--python", sys.executable]
-    else:
-        words = [sys.executable, "-m", "pip", "install"]
-    if source.get("dir_info", {}).get("editable"):
-        return shlex.join([*words, "-e", f"{url.removeprefix('file://')}[{extras}]"])
-    return shlex.join([*words, f"{requirement} @ {url}" if url else requirement])
+        return ["pipx", "install", "--force"]
+    if (prefix / "uv-receipt.toml").exists():
+        return ["uv", "tool", "install", "--force"]
+    if installer == "uv":
+        return ["uv", "pip", "install", "--python", sys.executable]
+    return [sys.executable, "-m", "pip", "install"]

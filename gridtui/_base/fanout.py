@@ -1,6 +1,7 @@
 """Run something on many nodes, stop it, and summarise the results.
 
-A failing node is a value in the result and does not end the other nodes.
+A failing node is a value in the result and does not end the other nodes. A "run" is one operation on all of its nodes.
+A "halt" is its early end: by a stop request, by its deadline, or after too many failures.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Stop:
 
 
 async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
-    """Return the result, or None after a stop request."""
+    """Await `work` and return its result. If a stop is requested first, cancel the work and return None."""
     task = asyncio.ensure_future(work)
     stop.listen(task.cancel)
     try:
@@ -100,7 +101,8 @@ class HaltedError(Exception):
 
     def __init__(self, halt: Halt) -> None:
         super().__init__(halt.reason)
-        self.status, self.reason = halt
+        self.status = halt.status
+        self.reason = halt.reason
         self.cause = halt.cause
 
 
@@ -117,10 +119,11 @@ class Interruptible(Protocol):
 class FanOut(Generic[R]):
     """Runs work on nodes and collects one result for each.
 
-    No node starts after a stop request, the deadline, or more than `max_failures` failures. The first two also interrupt running nodes.
-    `skipped(name, reason, cause)` builds the result of a node that has none.
+    No node starts after a stop request, the deadline, or more than `max_failures` failures. The first two also
+    interrupt running nodes. `skipped(name, reason, cause)` builds the result of a node that has none.
 
-    The work takes its own concurrency slot after logging in, so that unreachable nodes never hold one.
+    This class does not limit concurrency. The work must wait for its own turn after logging in, so that unreachable
+    nodes never keep others waiting.
     """
 
     def __init__(
@@ -142,6 +145,7 @@ class FanOut(Generic[R]):
         self._max_failures = max_failures
         self._running: set[Interruptible] = set()
         self._waiting: set[asyncio.Timeout] = set()
+        """The time limits of the current `interruptible` blocks. A halt makes them expire."""
         self.stop.listen(self._on_stop)
         if self.stop.count:
             self._on_stop()
@@ -177,10 +181,12 @@ class FanOut(Generic[R]):
     def record(self, result: R) -> None:
         """Store and report a node's result, and halt if too many nodes have failed."""
         self.results[result.node] = result
-        self._failures += result.status in _FAILURES
-        if self._max_failures is not None and self._failures > self._max_failures and not self.halted:
-            failures = f"{self._failures} failure{'' if self._failures == 1 else 's'}"
-            self.halted = Halt("skipped", f"stopped: {failures}, {self._max_failures} allowed")
+        if result.status in _FAILURES:
+            self._failures += 1
+        has_too_many_failures = self._max_failures is not None and self._failures > self._max_failures
+        if has_too_many_failures and not self.halted:
+            noun = "failure" if self._failures == 1 else "failures"
+            self.halted = Halt("skipped", f"stopped: {self._failures} {noun}, {self._max_failures} allowed")
         if self._on_result:
             self._on_result(result)
 
@@ -199,18 +205,22 @@ class FanOut(Generic[R]):
     @contextlib.contextmanager
     def deadline(self, seconds: float | None) -> Iterator[None]:
         """Halt the run if the block takes longer than `seconds`."""
-        with contextlib.ExitStack() as stack:
-            if seconds is not None:
-                halt = Halt("timeout", f"the run timed out after {seconds:g} s")
-                stack.callback(asyncio.get_running_loop().call_later(seconds, self._halt, halt).cancel)
+        if seconds is None:
             yield
+            return
+        halt = Halt("timeout", f"the run timed out after {seconds:g} s")
+        timer = asyncio.get_running_loop().call_later(seconds, self._halt, halt)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
     @contextlib.asynccontextmanager
     async def interruptible(self) -> AsyncIterator[None]:
         """Cancel the block on a stop request or at the deadline, and raise HaltedError."""
         self.raise_if_halted()
         try:
-            async with time_limit(None) as scope:
+            async with time_limit(None) as scope:  # no limit, until `_halt` makes it expire
                 self._waiting.add(scope)
                 try:
                     yield
@@ -223,7 +233,10 @@ class FanOut(Generic[R]):
 
     @contextlib.contextmanager
     def running(self, operation: Interruptible) -> Iterator[None]:
-        """Forward stop requests and the deadline to `operation` during the block. Raises HaltedError if it may not start."""
+        """Forward stop requests and the deadline to `operation` during the block.
+
+        Raises HaltedError if the operation may not start.
+        """
         self.raise_if_halted()
         self._running.add(operation)
         try:
@@ -232,22 +245,26 @@ class FanOut(Generic[R]):
             self._running.discard(operation)
 
     def _skip(self, node: Node) -> None:
+        """Record the result of a node that did not run because of a halt."""
         halt = self.halted or _CANCELLED
         reason = STOPPED if halt.cause is Cause.STOPPED else halt.reason
         self.record(self._skipped(node.name, reason, halt.cause))
 
     def _on_stop(self) -> None:
+        """Halt the run. From the second request on, also stop waiting for the running operations."""
         self._halt(_CANCELLED)
         if self.stop.count > 1:
             for operation in tuple(self._running):
                 operation.abandon()
 
     def _halt(self, halt: Halt) -> None:
+        """Let no more nodes start, and interrupt those that wait or run. The first halt remains the run's reason."""
         self.halted = self.halted or halt
         while self._waiting:
-            self._waiting.pop().reschedule(0)
+            scope = self._waiting.pop()
+            scope.reschedule(0)  # a time in the past, so it expires at once
         for operation in tuple(self._running):
-            operation.interrupt(*halt)
+            operation.interrupt(halt.status, halt.reason)
 
 
 def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[int]:
@@ -256,11 +273,16 @@ def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[
     A share is a number, and whether that is a percentage of all nodes. The last one repeats.
     Without shares, there is one batch.
     """
-    wanted = [total * number // 100 if is_percent else number for number, is_percent in shares] or [total]
+    wanted = []
+    for number, is_percent in shares:
+        wanted.append(total * number // 100 if is_percent else number)
+    if not wanted:
+        wanted.append(total)
+
     sizes: list[int] = []
     left = total
     while left:
-        size = wanted[min(len(sizes), len(wanted) - 1)]
+        size = wanted[len(sizes)] if len(sizes) < len(wanted) else wanted[-1]
         size = min(left, max(1, size))
         sizes.append(size)
         left -= size
@@ -270,9 +292,11 @@ def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[
 def format_headline(
     results: Iterable[NodeResult[S_co]], seconds: float, labels: Mapping[S_co, str] | None = None
 ) -> str:
-    """Return `50 nodes in 1.2 s: 47 ok, 2 failed, 1 unreachable`, in the order of the status enum. `labels` replace status values."""
-    statuses = _sort_statuses(results)
-    return _format_counts(Counter((labels or {}).get(status, status) for status in statuses), seconds)
+    """Return a summary such as `50 nodes in 1.2 s: 47 ok, 2 failed, 1 unreachable`.
+
+    The counts have the order of the status enum. `labels` gives other words for some statuses.
+    """
+    return _format_counts(_count_statuses(results, labels), seconds)
 
 
 def format_dry_run_headline(
@@ -283,32 +307,51 @@ def format_dry_run_headline(
 ) -> str:
     """Return `3 nodes in 1.2 s: 2 would change, 1 ok`. `changing` are the names of the nodes that would change."""
     counts = Counter(WOULD_CHANGE for _ in changing)
-    statuses = _sort_statuses(result for result in results if result.node not in changing)
-    counts.update((labels or {}).get(status, status) for status in statuses)
+    others = [result for result in results if result.node not in changing]
+    counts.update(_count_statuses(others, labels))
     return _format_counts(counts, seconds)
 
 
-def _sort_statuses(results: Iterable[NodeResult[S_co]]) -> list[S_co]:
-    statuses = (result.status for result in results)
-    return sorted(statuses, key=lambda status: list(type(status).__members__).index(status.name))
+def _count_statuses(results: Iterable[NodeResult[S_co]], labels: Mapping[S_co, str] | None) -> Counter[str]:
+    """Count the results by their status, or by its label if it has one, in the order of the status enum."""
+    labels = labels or {}
+    statuses = sorted((result.status for result in results), key=_get_position_in_enum)
+    return Counter(labels.get(status, status) for status in statuses)
+
+
+def _get_position_in_enum(status: StrEnum) -> int:
+    names = list(type(status).__members__)
+    return names.index(status.name)
 
 
 def _format_counts(counts: Counter[str], seconds: float) -> str:
-    parts = ", ".join(f"{count} {label}" for label, count in counts.items())
+    """Return a line such as `3 nodes in 1.2 s: 2 ok, 1 failed`."""
+    total = counts.total()
+    noun = "node" if total == 1 else "nodes"
     elapsed = f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
-    return f"{counts.total()} node{'' if counts.total() == 1 else 's'} in {elapsed}: {parts or 'nothing to do'}"
+    details = ", ".join(f"{count} {label}" for label, count in counts.items()) or "nothing to do"
+    return f"{total} {noun} in {elapsed}: {details}"
 
 
 def format_failures(
     results: Iterable[NodeResult[S_co]], fold: Fold, ok: Sequence[str] = ("ok",)
 ) -> list[tuple[S_co, str]]:
-    """Return one line for each distinct status and error, `failed: web[01-02]: exit 1`, except for the statuses in `ok`.
+    """Return a status and a line, such as `failed: web[01-02]: exit 1`, for each distinct status and error.
 
-    The worst comes last, where it stays visible on a terminal.
+    The statuses in `ok` are left out. The worst comes last, where it stays visible on a terminal.
     """
     groups: dict[tuple[S_co, str], list[str]] = {}
     for result in results:
         if result.status not in ok:
             groups.setdefault((result.status, result.error), []).append(result.node)
-    keys = sorted(groups, key=lambda key: _SEVERITY.index(key[0]) if key[0] in _SEVERITY else -1)
-    return [(status, ": ".join(filter(None, (status, fold(groups[status, error]), error)))) for status, error in keys]
+
+    def rank_group(key: tuple[S_co, str]) -> int:
+        status, _ = key
+        return _SEVERITY.index(status) if status in _SEVERITY else -1
+
+    lines = []
+    for status, error in sorted(groups, key=rank_group):
+        parts = (status, fold(groups[status, error]), error)
+        line = ": ".join(part for part in parts if part)
+        lines.append((status, line))
+    return lines

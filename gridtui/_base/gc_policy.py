@@ -7,6 +7,10 @@ import gc
 
 
 def apply() -> None:
-    """Collect rarely. Most objects live until the exit, and by default scanning them takes 5 % of a check and stalls large fleets."""
+    """Make the garbage collector run rarely.
+
+    Most objects live until the exit. With Python's defaults, scanning them takes 5 % of a check and stalls large
+    fleets.
+    """
     gc.set_threshold(50_000)
     atexit.register(gc.freeze)  # otherwise the exit scans and frees them all

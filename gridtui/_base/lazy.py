@@ -7,18 +7,30 @@ from importlib import import_module
 
 
 def export_lazily(package: str, **modules: str) -> None:
-    """Let a package import the names of each of its `modules` on first use. A module's own name stands for the module."""
+    """Let a package import the names of its modules on first use.
+
+    Each keyword is a module, and its value lists the names, as in `server="Simulation serve"`. If a module's own name
+    is in its list, that name stands for the module itself.
+    """
     namespace = vars(sys.modules[package])
-    homes = {name: module for module, names in modules.items() for name in names.split()}
+    module_by_name = {}
+    for module_name, names in modules.items():
+        for name in names.split():
+            module_by_name[name] = module_name
 
     def load(name: str) -> object:
-        if name not in homes:
+        if name not in module_by_name:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        module = import_module(f".{homes[name]}", package)
-        namespace[name] = module if name == homes[name] else getattr(module, name)
-        return namespace[name]
+        module_name = module_by_name[name]
+        module = import_module(f".{module_name}", package)
+        value = module if name == module_name else getattr(module, name)
+        namespace[name] = value  # so that Python does not call `load` for it again
+        return value
 
-    namespace.update(__getattr__=load, __dir__=lambda: [*{*namespace, *homes}])
+    def list_names() -> list[str]:
+        return list({*namespace, *module_by_name})
+
+    namespace.update(__getattr__=load, __dir__=list_names)
 
 
 async def import_in_steps(*names: str) -> None:

@@ -1,4 +1,7 @@
-"""The versions of libraries on which gridtui's use of their private parts was tested. Other versions get a slower, public way."""
+"""The versions of libraries on which gridtui's use of their private parts was tested.
+
+With other versions, gridtui takes a slower way that uses only their public API.
+"""
 
 from __future__ import annotations
 
@@ -9,5 +12,7 @@ TESTED = {"asyncssh": ("2.25",), "textual": ("8.2",)}
 
 
 def is_tested(library: str) -> bool:
+    """Whether the installed release of the library is in `TESTED`."""
     version: str = import_module(library).__version__
-    return ".".join(version.split(".")[:2]) in TESTED[library]
+    minor_release = ".".join(version.split(".")[:2])
+    return minor_release in TESTED[library]

@@ -1,7 +1,7 @@
 """Hide warnings from libraries unless `-v` is given: users cannot act on them.
 
-A program that imports gridtui keeps its own filters; only warnings attributed to these libraries are hidden. The command line hides all
-warnings, including those of Python child processes.
+A program that imports gridtui keeps its own filters; only warnings attributed to these libraries are hidden. The
+command line hides all warnings, including those of Python child processes.
 """
 
 from __future__ import annotations
@@ -32,5 +32,8 @@ def show() -> None:
 
 
 def python_options() -> list[str]:
-    """Return interpreter options for a child process. PYTHONWARNINGS has no effect on scripts that use `python -E`."""
+    """Return the interpreter options that hide the warnings of a child process, unless warnings are shown.
+
+    PYTHONWARNINGS would not do: it has no effect on scripts that use `python -E`.
+    """
     return [] if _shown else ["-W", "ignore"]

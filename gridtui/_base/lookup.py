@@ -1,7 +1,7 @@
 """Resolve host names concurrently, without caching, and choose among their addresses.
 
-A dead name server blocks a thread for up to 30 s. asyncio's executor has few threads and waits for them at exit, so this module uses its
-own daemon threads.
+A dead name server blocks a thread for up to 30 s. asyncio's executor has few threads and waits for them at exit, so
+this module uses its own daemon threads.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class TcpError(ConnectError):
 
 
 def classify_errno(number: int | None, port: int | None) -> TcpFailure | None:
-    """Return what an error of connect(2) says about the host."""
+    """Return what an error number of connect(2) says about the host: it refused, or did not reply. Otherwise None."""
     if number == errno.ECONNREFUSED:
         return TcpFailure(is_refused=True, port=port)
     if number in (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.EHOSTDOWN):
@@ -57,6 +57,8 @@ class ResolvedAddress(NamedTuple):
 
 
 class _LookupRequest(NamedTuple):
+    """A name for a thread to resolve, and the future that gets the result."""
+
     host: str
     port: int
     family: int
@@ -65,19 +67,29 @@ class _LookupRequest(NamedTuple):
 
 
 _requests: SimpleQueue[_LookupRequest] = SimpleQueue()
-_threads = _unfinished = 0
+_threads = 0
+"""How many threads have been started. They never end."""
+_unfinished = 0
+"""How many requests are waiting or being resolved."""
 _counting = threading.Lock()
+"""Protects the two counts."""
 
 
 async def resolve_host(host: str, port: int, family: int = 0) -> list[ResolvedAddress]:
-    """Return the TCP addresses of a name or IP address, preferred first. Raises OSError (socket.gaierror), UnicodeError."""
-    with contextlib.suppress(socket.gaierror):
-        return _getaddrinfo(host, port, family, socket.AI_NUMERICHOST)
+    """Return the TCP addresses of a name or IP address, preferred first.
+
+    Raises OSError (socket.gaierror) or UnicodeError.
+    """
     global _threads, _unfinished
+
+    with contextlib.suppress(socket.gaierror):  # an IP address needs no name server, and so no thread
+        return _getaddrinfo(host, port, family, socket.AI_NUMERICHOST)
+
     loop = asyncio.get_running_loop()
     future: asyncio.Future[list[ResolvedAddress]] = loop.create_future()
     with _counting:
-        if _threads <= _unfinished and _threads < THREADS:
+        are_all_threads_busy = _threads <= _unfinished
+        if are_all_threads_busy and _threads < THREADS:
             threading.Thread(target=_serve_requests, name="names", daemon=True).start()
             _threads += 1
         _unfinished += 1
@@ -88,7 +100,11 @@ async def resolve_host(host: str, port: int, family: int = 0) -> list[ResolvedAd
 async def connect_first(
     addresses: Sequence[ResolvedAddress], prepare: Callable[[socket.socket], None]
 ) -> tuple[socket.socket, ResolvedAddress]:
-    """Race the addresses as in RFC 8305, and return the first that accepts. Raises OSError, preferably a refusal."""
+    """Connect to the first address that accepts, and return the socket and that address.
+
+    As in RFC 8305, the attempts start one after another and then run in parallel. `prepare` gets each socket before it
+    connects. If all attempts fail, this raises the OSError of a refusal, or else the last one.
+    """
     loop = asyncio.get_running_loop()
 
     async def connect(target: ResolvedAddress) -> tuple[socket.socket, ResolvedAddress]:
@@ -103,9 +119,8 @@ async def connect_first(
 
     if len(addresses) == 1:
         return await connect(addresses[0])
-    preferred = [target for target in addresses if target.family == addresses[0].family]
-    others = [target for target in addresses if target not in preferred]
-    waiting = [target for pair in zip_longest(preferred, others) for target in pair if target]
+
+    waiting = _alternate_families(addresses)
     running: set[asyncio.Task[tuple[socket.socket, ResolvedAddress]]] = set()
     failure = OSError("the name has no address")
     try:
@@ -113,17 +128,31 @@ async def connect_first(
             if waiting:
                 running.add(asyncio.create_task(connect(waiting.pop(0))))
             delay = ATTEMPT_DELAY if waiting else None
-            for task in (await asyncio.wait(running, timeout=delay, return_when=asyncio.FIRST_COMPLETED))[0]:
+            finished, _ = await asyncio.wait(running, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+            for task in finished:
                 running.remove(task)
                 try:
                     return task.result()
                 except OSError as error:
-                    failure = failure if isinstance(failure, ConnectionRefusedError) else error
+                    if not isinstance(failure, ConnectionRefusedError):
+                        failure = error
         raise failure
     finally:
         for task in running:
-            if not task.cancel() and not task.exception():
-                task.result()[0].close()
+            had_finished = not task.cancel()
+            if had_finished and not task.exception():
+                unused_socket, _ = task.result()
+                unused_socket.close()
+
+
+def _alternate_families(addresses: Sequence[ResolvedAddress]) -> list[ResolvedAddress]:
+    """Order the addresses so that IPv6 and IPv4 take turns, beginning with the family of the first address."""
+    preferred = [target for target in addresses if target.family == addresses[0].family]
+    others = [target for target in addresses if target not in preferred]
+    ordered: list[ResolvedAddress] = []
+    for pair in zip_longest(preferred, others):
+        ordered += [target for target in pair if target]
+    return ordered
 
 
 def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[ResolvedAddress]:
@@ -132,6 +161,7 @@ def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[Reso
 
 
 def _serve_requests() -> None:
+    """Resolve queued names for ever, in a thread, and hand each result to the event loop that asked for it."""
     global _unfinished
     while True:
         host, port, family, loop, future = _requests.get()
@@ -150,6 +180,7 @@ def _serve_requests() -> None:
 def _set_result(
     future: asyncio.Future[list[ResolvedAddress]], addresses: list[ResolvedAddress], error: Exception | None
 ) -> None:
+    """Complete the future of a request, unless it was cancelled in the meantime."""
     if future.done():
         return
     if error:

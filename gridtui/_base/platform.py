@@ -1,6 +1,7 @@
-"""What differs between Linux and macOS as the controller. The portable ways also work on Linux, where the tests force them.
+"""What differs between Linux and macOS as the controller (the machine on which gridtui runs).
 
-`check` loads this module first, so it imports almost nothing.
+The portable ways also work on Linux, where the tests force them. `check` loads this module first, so it imports almost
+nothing.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ MAX_CONTROL_PATH = MAX_SOCKET_PATH - 17
 """ssh first binds a master's socket to a name that is 17 characters longer."""
 
 _PR_SET_PDEATHSIG = 1
+_STARTTIME_FIELD = 19
+"""The position of `starttime` among the fields of /proc/PID/stat that follow the command's name (proc(5))."""
 
 
 def has_aes() -> bool:
@@ -37,12 +40,19 @@ def has_aes() -> bool:
 
 
 def get_short_temporary_directory() -> str | None:
-    """The `dir` for a temporary directory with sockets. TMPDIR has about 50 characters on macOS."""
-    return None if len(os.fsencode(os.environ.get("TMPDIR", ""))) <= 16 else "/tmp"  # noqa: S108
+    """Return where to create a temporary directory for sockets, whose paths must be short.
+
+    None means that the default, TMPDIR, is short enough. On macOS, it has about 50 characters.
+    """
+    default = os.fsencode(os.environ.get("TMPDIR", ""))
+    return None if len(default) <= 16 else "/tmp"  # noqa: S108
 
 
 def call_with_socket_path(directory: str, name: str, call: Callable[[str], object]) -> None:
-    """Pass a name for a socket in `directory` to `bind`, `connect` or `sendto`, however long the real one is. Raises OSError."""
+    """Call `bind`, `connect` or `sendto` with a path to the socket `name` in `directory`. Raises OSError.
+
+    If the real path is too long for a socket, `call` gets a shorter one that leads to the same file.
+    """
     path = os.path.join(directory, name)
     if len(os.fsencode(path)) <= MAX_SOCKET_PATH:
         call(path)
@@ -61,22 +71,34 @@ def call_with_socket_path(directory: str, name: str, call: Callable[[str], objec
 
 
 def get_peer_user(end: _socket.socket, path: str) -> int:
-    """The user id of the process that listens at `path`. Elsewhere than on Linux, that of the socket, which it created."""
-    if LINUX:
-        return int.from_bytes(end.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)[4:8], sys.byteorder)
-    return os.lstat(path).st_uid
+    """Return the user id of the process that listens at `path`, to which `end` is connected.
+
+    Only Linux tells it directly. Elsewhere, this is the owner of the socket file, which that process created.
+    """
+    if not LINUX:
+        return os.lstat(path).st_uid
+    # struct ucred has a pid, a uid and a gid, of 4 bytes each.
+    credentials = end.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)
+    return int.from_bytes(credentials[4:8], sys.byteorder)
 
 
 def read_boot_clock() -> float:
-    """Seconds on a clock that also runs during a suspend. On macOS, CLOCK_MONOTONIC does, and `time.monotonic` does not."""
+    """Return the seconds on a clock that nobody can set, and that also runs during a suspend.
+
+    On macOS, CLOCK_MONOTONIC is such a clock, although `time.monotonic` is not.
+    """
     return time.clock_gettime(time.CLOCK_BOOTTIME if LINUX else time.CLOCK_MONOTONIC)
 
 
 def count_cores() -> int:
-    return len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1
+    """Return how many CPUs this process may use."""
+    if LINUX:
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
 
 
 def is_running(pid: int) -> bool:
+    """Whether a process with this id exists, whoever owns it."""
     try:
         os.kill(pid, 0)
     except (ProcessLookupError, OverflowError):
@@ -91,20 +113,25 @@ def read_start_time(pid: int) -> int:
     try:
         if LINUX:
             with open(f"/proc/{pid}/stat", "rb") as file:
-                return int(file.read().rpartition(b")")[2].split()[19])  # ticks after boot
+                _, _, fields = file.read().rpartition(b")")  # the command's name, in parentheses, may contain spaces
+            return int(fields.split()[_STARTTIME_FIELD])  # ticks after boot
         import subprocess
         import zlib
 
         argv = ["/bin/ps", "-o", "lstart=", "-p", str(pid)]
         env = {"TZ": "UTC0"}
-        text = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout.strip()
+        ps = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     except (OSError, IndexError, ValueError):
         return -1
-    return zlib.crc32(text) if text else -1
+    started = ps.stdout.strip()
+    return zlib.crc32(started) if started else -1
 
 
 def prepare_parent_signal(number: int) -> Callable[[], object] | None:
-    """Return a function that makes its process get a signal when the parent dies, even by SIGKILL. Only Linux can."""
+    """Return a function for a child process to call, so that it gets the signal `number` when its parent dies.
+
+    This works even if the parent dies by SIGKILL. Only Linux can do it; elsewhere the result is None.
+    """
     if not LINUX:
         return None
     import ctypes
@@ -114,7 +141,10 @@ def prepare_parent_signal(number: int) -> Callable[[], object] | None:
 
 
 def open_unnamed_file() -> IO[bytes]:
-    """Prefer memory, which works with a full disk. Pythons that are built for old systems, such as conda's, lack the call for it."""
+    """Open a temporary file without a name. It is in memory if possible, which works with a full disk.
+
+    Pythons that are built for old systems, such as conda's, lack `memfd_create`.
+    """
     if hasattr(os, "memfd_create"):
         return open(os.memfd_create("gridtui"), "w+b")
     import tempfile

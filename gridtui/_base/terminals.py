@@ -20,9 +20,11 @@ def require_terminal() -> None:
     """
     if in_browser():
         return
-    keys, screen = sys.__stdin__, sys.__stderr__  # Textual reads and draws there
-    if not (keys and keys.isatty() and screen and screen.isatty()):
+    # Textual reads keys from standard input, and draws on standard error.
+    has_keyboard = sys.__stdin__ and sys.__stdin__.isatty()
+    if not (has_keyboard and sys.__stderr__ and sys.__stderr__.isatty()):
         raise UsageError("the dashboard needs a terminal", hint="`gridtui check` works without one")
+
     name = os.environ.get("TERM", "")
     # The terminfo(5) names of line-only terminals. Rich assumes 80×25 for them, regardless of their size.
     if name.lower() not in ("dumb", "unknown"):
@@ -41,4 +43,5 @@ def is_like_xterm() -> bool:
     """Whether TERM names a terminal with xterm's extensions, such as erasing with the current background."""
     kind = os.environ.get("TERM", "")
     known = ("xterm", "tmux", "alacritty", "foot", "wezterm", "rxvt", "ghostty", "konsole", "vte", "contour")
-    return kind.startswith(known) or (kind.startswith("screen") and "TMUX" in os.environ)
+    is_tmux = kind.startswith("screen") and "TMUX" in os.environ  # tmux may call itself `screen`
+    return kind.startswith(known) or is_tmux

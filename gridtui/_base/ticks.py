@@ -1,4 +1,7 @@
-"""Let periodic work share the wake-ups of the event loop. After a pause the CPU's caches are cold, so waking costs more than most polls."""
+"""Let periodic work share the wake-ups of the event loop.
+
+After a pause the CPU's caches are cold, so waking up costs more than most polls do.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,14 @@ _EARLY = 0.001
 
 
 async def wait_for_tick(interval: float, delay: float = 0.0) -> None:
-    """Sleep until the loop's clock is next `delay` after a multiple of `interval` seconds."""
+    """Sleep until the next "tick": the moment when the loop's clock is a multiple of `interval`, plus `delay`.
+
+    Both are in seconds. With an interval of 0, this only lets other tasks run.
+    """
+    if not interval:
+        await asyncio.sleep(0)
+        return
     now = asyncio.get_running_loop().time() - delay
-    await asyncio.sleep(interval and interval - (now + _EARLY) % interval + _EARLY)
+    # A caller that woke up slightly before its tick must wait for the next one, and not for the same one again.
+    since_tick = (now + _EARLY) % interval
+    await asyncio.sleep(interval - since_tick + _EARLY)

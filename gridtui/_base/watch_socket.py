@@ -1,7 +1,10 @@
-"""The socket of the background monitor, and the short path on which `gridtui check` asks it.
+"""The socket of the background monitor (`gridtui watch`), and the short path on which `gridtui check` asks it.
 
-Importing click alone takes longer than the monitor's answer, so this module imports almost nothing, and the monitor parses the arguments.
-It declines whatever it cannot answer exactly as a direct check would; errors are therefore always reported by the usual path.
+Importing click alone takes longer than the monitor's answer, so this module imports almost nothing, and the monitor
+parses the arguments. The monitor declines whatever it cannot answer exactly as a direct check would; errors are
+therefore always reported by the usual path.
+
+Each message is a "frame": a length of 4 bytes, and then one value in the format of `marshal`.
 """
 
 from __future__ import annotations
@@ -19,23 +22,34 @@ if TYPE_CHECKING:
     from typing import Any
 
 TIMEOUT = 3.0
-"""Seconds of silence after which the monitor counts as hung. While it works, it sends empty frames."""
+"""Seconds of silence after which the monitor counts as hung. While it works, it sends frames with None."""
+_LENGTH_BYTES = 4
+_MAX_CHUNK = 1 << 20
+_EXIT_UNKNOWN = 3
+"""The exit status of a check whose result is unknown."""
 
 
 def identify(origin: Iterable[str | os.PathLike[str]]) -> str:
     """Return a short name for an inventory, from the result of `find_origin`."""
     import hashlib
 
-    return hashlib.sha256(os.fsencode("\0".join(map(str, origin)))).hexdigest()[:16]
+    text = "\0".join(map(str, origin))
+    return hashlib.sha256(os.fsencode(text)).hexdigest()[:16]
 
 
 def get_directory() -> str:
-    base = os.environ.get("XDG_STATE_HOME", "")  # as `settings.state_folder`
-    return os.path.join(base if base.startswith("/") else os.path.expanduser("~/.local/state"), "gridtui", "watch")
+    """Return the directory with the sockets of this user's monitors, one for each inventory."""
+    base = os.environ.get("XDG_STATE_HOME", "")  # as in `settings.state_folder`, which is too slow to import
+    if not base.startswith("/"):
+        base = os.path.expanduser("~/.local/state")
+    return os.path.join(base, "gridtui", "watch")
 
 
 _FORMAT = 1
-"""Raise it when a class that the monitor sends gets other fields. Updating a checkout may leave this file as it is."""
+"""The version of the messages. Increase it when a class that the monitor sends gets other fields.
+
+The time of this file is not enough for `get_build`, because updating a checkout may leave this file as it is.
+"""
 
 
 def get_build() -> tuple[str, int, int, int]:
@@ -49,9 +63,12 @@ def open_socket(name: str, listen: bool = False) -> _socket.socket:
     end = _socket.socket(_socket.AF_UNIX)
     try:
         end.settimeout(TIMEOUT)
-        platform.call_with_socket_path(directory, name, end.bind if listen else end.connect)
-        if not listen and platform.get_peer_user(end, os.path.join(directory, name)) != os.geteuid():
-            raise PermissionError("the monitor belongs to another user")
+        if listen:
+            platform.call_with_socket_path(directory, name, end.bind)
+        else:
+            platform.call_with_socket_path(directory, name, end.connect)
+            if platform.get_peer_user(end, os.path.join(directory, name)) != os.geteuid():
+                raise PermissionError("the monitor belongs to another user")
     except OSError:
         end.close()
         raise
@@ -59,56 +76,72 @@ def open_socket(name: str, listen: bool = False) -> _socket.socket:
 
 
 def encode(value: Any) -> bytes:
+    """Return the frame for a value."""
     data = marshal.dumps(value)
-    return len(data).to_bytes(4) + data
+    return len(data).to_bytes(_LENGTH_BYTES) + data
 
 
 def receive(end: _socket.socket) -> Any:
     """Return the monitor's reply: a tuple, or the reason why it declines. Raises OSError."""
+    while True:
+        length = int.from_bytes(_read_exactly(end, _LENGTH_BYTES))
+        value = marshal.loads(_read_exactly(end, length))  # noqa: S302  # from this user's own process
+        if value is not None:  # None only shows that the monitor is still working
+            return value
 
-    def read(size: int) -> bytearray:
-        data = bytearray()
-        while len(data) < size:
-            part = end.recv(min(size - len(data), 1 << 20))
-            if not part:
-                raise ConnectionResetError
-            data += part
-        return data
 
-    while (value := marshal.loads(read(int.from_bytes(read(4))))) is None:  # noqa: S302  # from this user's own process
-        pass
-    return value
+def _read_exactly(end: _socket.socket, size: int) -> bytearray:
+    """Read `size` bytes. Raises OSError, also if the connection ends before that."""
+    data = bytearray()
+    while len(data) < size:
+        part = end.recv(min(size - len(data), _MAX_CHUNK))
+        if not part:
+            raise ConnectionResetError
+        data += part
+    return data
 
 
 def ask_check(args: list[str]) -> int | None:
-    """Let a monitor answer this command line, print its report and return the exit status. None if no monitor answers."""
+    """Let a monitor answer this command line, print its report and return the exit status.
+
+    The result is None if no monitor answers.
+    """
     try:
         names = os.listdir(get_directory())
-        terminal = sys.stdout.isatty()
-        request = encode(("check", get_build(), (args, os.getcwd(), dict(os.environ), terminal)))
-    except (OSError, AttributeError):
+        is_terminal = sys.stdout.isatty()
+        invocation = (args, os.getcwd(), dict(os.environ), is_terminal)
+        request = encode(("check", get_build(), invocation))
+    except (OSError, AttributeError):  # AttributeError: there is no standard output
         return None
+
+    is_verbose = "-v" in args or "-vv" in args or "--verbose" in args
     for name in names:
         try:
-            end = open_socket(name)
-            try:
-                end.sendall(request)
-                reply = receive(end)
-            finally:
-                end.close()
+            reply = _ask_monitor(name, request)
         except (OSError, ValueError, EOFError):
             continue
         if isinstance(reply, tuple):
             return _print_reply(*reply)
-        if reply and not {"-v", "-vv", "--verbose"}.isdisjoint(args):
+        if reply and is_verbose:
             sys.stderr.write(f"not using a background monitor: {reply}\n")
     return None
 
 
+def _ask_monitor(name: str, request: bytes) -> Any:
+    """Send a frame to the monitor with this socket name, and return its reply."""
+    end = open_socket(name)
+    try:
+        end.sendall(request)
+        return receive(end)
+    finally:
+        end.close()
+
+
 def _print_reply(status: int, text: str, warnings: list[str], file: str) -> int:
-    unknown = 3
+    """Print the warnings and the report `text`, or write the report to `file` if given. Return the exit status."""
     for warning in warnings:
         _warn(f"{warning}\n")
+
     if file:
         from pathlib import Path
 
@@ -119,20 +152,23 @@ def _print_reply(status: int, text: str, warnings: list[str], file: str) -> int:
             store.write(Path(file), text.encode(), mode=0o644)
             return status
         except errors.StateError as error:
-            status, text = unknown, f"UNKNOWN: {error}\n"
-    data = memoryview(text.encode(sys.stdout.encoding, "backslashreplace"))
+            status = _EXIT_UNKNOWN
+            text = f"UNKNOWN: {error}\n"
+
+    unwritten = memoryview(text.encode(sys.stdout.encoding, "backslashreplace"))
     try:
-        while data:
-            data = data[os.write(1, data) :]
+        while unwritten:
+            count = os.write(1, unwritten)  # standard output, without a buffer
+            unwritten = unwritten[count:]
     except BrokenPipeError:
-        return unknown
+        return _EXIT_UNKNOWN
     except OSError as error:
         _warn(f"cannot write to standard output: {error.strerror}; using standard error\n{text}")
     return status
 
 
 def _warn(text: str) -> None:
-    """Write without a buffer, so that a full disk does not change the exit status."""
+    """Write a warning to standard error, without a buffer, so that a full disk does not change the exit status."""
     try:
         os.write(2, f"warning: {text}".encode(errors="backslashreplace"))
     except OSError:

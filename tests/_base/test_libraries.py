@@ -1,6 +1,7 @@
-"""Every private name of another library that gridtui uses, with the reason. Drop one when the library offers a public way.
+"""Every private name of another library that gridtui uses, with the reason.
 
-asyncssh and Textual get a fallback on versions that are not in `libraries.TESTED`. paramiko and lightkube are bounded in pyproject.toml.
+Drop one when the library offers a public way. asyncssh and Textual get a fallback on versions that are not in
+`libraries.TESTED`. paramiko and lightkube are bounded in pyproject.toml.
 """
 
 import ast
@@ -44,7 +45,9 @@ TEXTUAL = {
     "_handle_exception": "as _closing",
     "_layout_updates": "a panel that grows twice in a moment has the height of the second time",
     "_register_child": "as _screen_resized",
-    "_screen_resized": "a screen that receives two sizes at once is laid out for the newest, not for both in turn without end",
+    "_screen_resized": (
+        "a screen that receives two sizes at once is laid out for the newest, not for both in turn without end"
+    ),
     "_suggestion": "the completion shown behind the cursor",
     "_remove_worker": "close the coroutine (_work) of a worker that never started",
     "_workers": "as _remove_worker",

@@ -17,7 +17,8 @@ WARNING = "import warnings; warnings.warn('DSA is deprecated')"
         f"#!{sys.executable}\n",
         f"#!{sys.executable} -E\n",  # pipx
         "#!/usr/bin/env python3\n",
-        f"""#!/bin/sh\n'''exec' "{sys.executable}" -E "$0" "$@"\n' '''\n""",  # where the path of Python is long or has a space
+        # Where the path of Python is long or has a space.
+        f"""#!/bin/sh\n'''exec' "{sys.executable}" -E "$0" "$@"\n' '''\n""",
     ],
 )
 @pytest.mark.parametrize("shown", [False, True])

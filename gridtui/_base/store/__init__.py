@@ -1,7 +1,7 @@
 """Persistent state: the state directory, atomic files, locks and SQLite databases.
 
-Failures raise StateError, or LockedError for a held lock, with a one-line message and a hint. `spare` has files and locks that
-keep working when the directory fails.
+Failures raise StateError, or LockedError for a held lock, with a one-line message and a hint. `spare` has files and
+locks that keep working when the directory fails.
 """
 
 from __future__ import annotations

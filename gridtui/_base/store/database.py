@@ -1,8 +1,9 @@
 """SQLite databases in the state directory, with migrations and readable errors.
 
-WAL mode with synchronous=FULL makes commits survive a power failure and lets readers run during writes. File systems without shared memory
-use a rollback journal instead, where readers and writers block each other. Calls are synchronous: a read takes about 5 µs, a commit one
-fsync(2). sqlite3 is imported lazily because `check` does not need it.
+WAL mode (a write-ahead log) with synchronous=FULL makes commits survive a power failure and lets readers run during
+writes. File systems without shared memory use a rollback journal instead, where readers and writers block each other.
+Calls are synchronous: a read takes about 5 µs, a commit one fsync(2). sqlite3 is imported lazily because `check` does
+not need it.
 """
 
 from __future__ import annotations
@@ -27,24 +28,42 @@ BUSY_TIMEOUT = 10.0
 _WAL_LIMIT = 8 << 20
 """Bytes that the write-ahead log may occupy after a checkpoint."""
 
-_LOCKED = (5, 6, 15)
-# Primary result code (sqlite.org/rescode.html) -> message and hint.
+# Primary result codes (sqlite.org/rescode.html).
+_SQLITE_PERM = 3
+_SQLITE_BUSY = 5
+_SQLITE_LOCKED = 6
+_SQLITE_NOMEM = 7
+_SQLITE_READONLY = 8
+_SQLITE_IOERR = 10
+_SQLITE_CORRUPT = 11
+_SQLITE_FULL = 13
+_SQLITE_CANTOPEN = 14
+_SQLITE_PROTOCOL = 15
+_SQLITE_TOOBIG = 18
+_SQLITE_NOLFS = 22
+_SQLITE_NOTADB = 26
+
+_LOCKED = (_SQLITE_BUSY, _SQLITE_LOCKED, _SQLITE_PROTOCOL)
+_DAMAGED = (_SQLITE_CORRUPT, _SQLITE_NOTADB)
 _MESSAGES = {
-    3: ("cannot be used: permission denied", "check its owner (ls -l)"),
+    _SQLITE_PERM: ("cannot be used: permission denied", "check its owner (ls -l)"),
     **dict.fromkeys(_LOCKED, ("is locked by another process", "wait for it to end; `fuser` shows the process")),
-    7: ("cannot be used: out of memory", ""),
-    8: ("cannot be written: it is read-only", "check the owner of the file and its directory (ls -ld)"),
-    10: ("cannot be read or written", "the disk reports errors, or is full"),
-    13: ("cannot be written: the disk is full", "free some space there"),
-    14: ("cannot be opened", "check the owner of the file and its directory (ls -ld)"),
-    18: ("cannot be written: value too large", ""),
-    22: ("cannot be written: too large for this file system", ""),
+    _SQLITE_NOMEM: ("cannot be used: out of memory", ""),
+    _SQLITE_READONLY: ("cannot be written: it is read-only", "check the owner of the file and its directory (ls -ld)"),
+    _SQLITE_IOERR: ("cannot be read or written", "the disk reports errors, or is full"),
+    _SQLITE_FULL: ("cannot be written: the disk is full", "free some space there"),
+    _SQLITE_CANTOPEN: ("cannot be opened", "check the owner of the file and its directory (ls -ld)"),
+    _SQLITE_TOOBIG: ("cannot be written: value too large", ""),
+    _SQLITE_NOLFS: ("cannot be written: too large for this file system", ""),
 }
-_DAMAGED = (11, 26)
+"""The message and the hint for each result code."""
 
 
 class Database:
-    """An open database. Not thread-safe."""
+    """An open database. Not thread-safe.
+
+    A `foreign` database is an untrusted file that `view` has opened. Its tables may have any columns.
+    """
 
     def __init__(self, path: Path, connection: sqlite3.Connection, foreign: bool = False) -> None:
         self.path = path
@@ -65,8 +84,9 @@ class Database:
     ) -> Database:
         """Open and migrate `name`.db in the state directory or `folder`, with mode 0600. Raises StateError.
 
-        `migrations` are SQL scripts, applied once and in order; never change a released one. For expendable data, `replace_damaged` moves a
-        damaged file to `name`.db.damaged and starts a new one. `timeout` is the seconds to wait for another writer.
+        `migrations` are SQL scripts, applied once and in order; never change a released one. For expendable data,
+        `replace_damaged` moves a damaged file to `name`.db.damaged and starts a new one. `timeout` is the seconds to
+        wait for another writer.
         """
         path = (folder or files.ensure_state_dir()) / f"{name}.db"
         try:
@@ -79,7 +99,10 @@ class Database:
 
     @classmethod
     def view(cls, path: Path, migrations: Sequence[str]) -> Database:
-        """Open an untrusted file read-only, without running any SQL that it contains. Its cells may have any type. Raises StateError."""
+        """Open an untrusted file read-only, without running any SQL that it contains. Raises StateError.
+
+        Its cells may have any type.
+        """
         import sqlite3
 
         if not path.is_file():
@@ -97,13 +120,7 @@ class Database:
             with _translate_errors(path):
                 for pragma in ("trusted_schema = OFF", "query_only = ON", "cell_size_check = ON"):
                     connection.execute(f"PRAGMA {pragma}")
-            schema = database.rows("SELECT type, name, sql FROM sqlite_master")
-            # Views and triggers would run untrusted SQL.
-            if any(
-                kind not in ("table", "index") or str(sql).upper().startswith("CREATE VIRTUAL")
-                for kind, _, sql in schema
-            ):
-                raise StateError(f"cannot read {path}: views, triggers and virtual tables are not allowed")
+            database._require_plain_tables()
             if database.value("PRAGMA user_version") > len(migrations):
                 raise StateError(f"{path} was written by a newer gridtui", hint="upgrade gridtui")
         except BaseException:
@@ -122,6 +139,7 @@ class Database:
 
     @classmethod
     def _open(cls, path: Path, migrations: Sequence[str], timeout: float) -> Database:
+        """Create the file if it is missing, then connect to it, configure it and migrate it."""
         import sqlite3
 
         _create_file(path)
@@ -137,7 +155,15 @@ class Database:
             raise
         return database
 
+    def _require_plain_tables(self) -> None:
+        """Raise StateError if the file has views, triggers or virtual tables, which would run untrusted SQL."""
+        for kind, _, sql in self.rows("SELECT type, name, sql FROM sqlite_master"):
+            is_virtual = str(sql).upper().startswith("CREATE VIRTUAL")
+            if kind not in ("table", "index") or is_virtual:
+                raise StateError(f"cannot read {self.path}: views, triggers and virtual tables are not allowed")
+
     def _configure(self) -> None:
+        """Choose the kind of journal that the file system supports, and make commits durable."""
         wal = supports_wal(self.path.parent)
         self._set_journal(wal)
         # A rollback journal commits by being deleted, and only EXTRA waits for that.
@@ -146,25 +172,31 @@ class Database:
             self._connection.execute(f"PRAGMA {pragma}")
 
     def _set_journal(self, wal: bool) -> None:
-        import sqlite3
-
+        """Switch to a write-ahead log or to a rollback journal, and retry while another process uses the file."""
         # Changing the mode needs exclusive access and ignores the busy timeout.
-        until = time.monotonic() + BUSY_TIMEOUT
+        deadline = time.monotonic() + BUSY_TIMEOUT
         while True:
             try:
                 if wal:
                     self._connection.execute("PRAGMA journal_mode = WAL")
                 else:
-                    # Only an exclusive connection can read an existing log without shared memory (sqlite.org/wal.html, 8).
-                    with contextlib.closing(sqlite3.connect(self.path, timeout=0)) as exclusive:
-                        exclusive.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = DELETE")
+                    self._use_rollback_journal()
                 return
             except _sqlite_error() as error:
-                if _get_code(error) not in (5, 6) or time.monotonic() > until:
+                is_in_use = _get_code(error) in (_SQLITE_BUSY, _SQLITE_LOCKED)
+                if not is_in_use or time.monotonic() > deadline:
                     raise
                 time.sleep(0.01)
 
+    def _use_rollback_journal(self) -> None:
+        import sqlite3
+
+        # Only an exclusive connection can read an existing log without shared memory (sqlite.org/wal.html, 8).
+        with contextlib.closing(sqlite3.connect(self.path, timeout=0)) as exclusive:
+            exclusive.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = DELETE")
+
     def _migrate(self, migrations: Sequence[str]) -> None:
+        """Apply the migrations that the file lacks. Its `user_version` counts those that it has."""
         if self.value("PRAGMA user_version") == len(migrations):
             return
         with self.write() as cursor:
@@ -180,13 +212,16 @@ class Database:
             cursor.execute(f"PRAGMA user_version = {len(migrations)}")
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the connection. Calling this again does nothing."""
         with contextlib.suppress(_sqlite_error()):
             self._connection.close()
 
     @contextlib.contextmanager
     def write(self) -> Iterator[sqlite3.Cursor]:
-        """Run a write transaction that holds the write lock from the start. Cannot be nested. Raises StateError after a rollback."""
+        """Run a write transaction that holds the write lock from the start.
+
+        Transactions cannot be nested. A failure of SQLite rolls the transaction back and raises StateError.
+        """
         with self._transaction("BEGIN IMMEDIATE") as cursor:
             yield cursor
 
@@ -198,6 +233,7 @@ class Database:
 
     @contextlib.contextmanager
     def _transaction(self, begin: str) -> Iterator[sqlite3.Cursor]:
+        """Start a transaction with the statement `begin`. Commit it after the block, or roll it back on an error."""
         if self._inside:
             raise RuntimeError("cannot nest transactions")
         with _translate_errors(self.path):
@@ -243,7 +279,10 @@ class Database:
         return row[0] if row else None
 
     def copy_to(self, path: Path) -> None:
-        """Replace the content of another database, which may be open, in one transaction (sqlite.org/backup.html). Raises StateError."""
+        """Replace the content of the database at `path` with this one's. Raises StateError.
+
+        The other database may be open. This takes one transaction (sqlite.org/backup.html).
+        """
         import sqlite3
 
         _create_file(path)
@@ -256,7 +295,10 @@ class Database:
 
 
 def set_aside(path: Path) -> Path:
-    """Rename a damaged database and its companion files, replacing an older copy. Returns the new path. Raises StateError."""
+    """Rename a damaged database and its companion files to `*.damaged`, and return the new path. Raises StateError.
+
+    An older copy with that name is replaced.
+    """
     aside = path.with_name(path.name + ".damaged")
     try:
         for ending in ("-wal", "-shm", "-journal", ""):
@@ -283,16 +325,18 @@ def _indicates_damage(error: BaseException) -> bool:
 
 
 def _create_file(path: Path) -> None:
+    """Make sure that the file exists, is usable, and is private to its owner. Raises StateError."""
     # SQLite would apply the umask. The -wal and -shm files inherit this file's mode.
     try:
         with contextlib.suppress(FileExistsError):
             os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-        # Do not open an existing file. Closing it would release the locks of all connections in this process (sqlite.org/howtocorrupt.html,
-        # 2.2), and the next process to exit would delete their log.
+        # Do not open an existing file. Closing it would release the locks of all connections in this process
+        # (sqlite.org/howtocorrupt.html, 2.2), and the next process to exit would delete their log.
         info = os.lstat(path)
         if not stat.S_ISREG(info.st_mode) or not os.access(path, os.R_OK | os.W_OK):
             os.close(os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW))  # fails with the reason
-        if stat.S_IMODE(info.st_mode) & 0o077 and info.st_uid == os.geteuid():
+        is_open_to_others = stat.S_IMODE(info.st_mode) & 0o077
+        if is_open_to_others and info.st_uid == os.geteuid():
             os.chmod(path, 0o600)
     except OSError as error:
         raise StateError(
@@ -314,19 +358,25 @@ def _split_statements(script: str) -> Iterator[str]:
 
 
 def _sqlite_error() -> type[Exception]:
+    """Return the base class of SQLite's errors. This is a function so that sqlite3 is imported only when needed."""
     import sqlite3
 
     return sqlite3.Error
 
 
 def _get_code(error: BaseException) -> int:
-    return (getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
+    """Return the primary result code of an SQLite error, or 0 if the error has none."""
+    extended_code = getattr(error, "sqlite_errorcode", None) or 0
+    return extended_code & 0xFF
 
 
 @contextlib.contextmanager
 def _translate_errors(path: Path, foreign: bool = False) -> Iterator[None]:
-    """Translate SQLite errors to StateError. Programming errors (invalid SQL, constraints) pass through, except in a `foreign` file, whose
-    tables may have any columns."""
+    """Translate SQLite errors to StateError.
+
+    Programming errors (invalid SQL, constraints) pass through. In a `foreign` file they count as damage, because its
+    tables may have any columns.
+    """
     try:
         yield
     except (_sqlite_error(), UnicodeError) as error:
@@ -336,7 +386,10 @@ def _translate_errors(path: Path, foreign: bool = False) -> Iterator[None]:
             raise StateError(
                 f"{path} is damaged: {error}", hint=f"move it away, or recover its data: sqlite3 {path.name} .recover"
             ) from error
-        if explained is not None:
-            what, hint = explained
-            raise StateError(f"{path} {what}: {error}" if code == 10 else f"{path} {what}", hint=hint) from error
-        raise
+        if explained is None:
+            raise
+        problem, hint = explained
+        message = f"{path} {problem}"
+        if code == _SQLITE_IOERR:
+            message += f": {error}"
+        raise StateError(message, hint=hint) from error

@@ -22,6 +22,9 @@ _STALE_AGE = 3600.0
 """Seconds after which a temporary file counts as abandoned."""
 
 _VERSION = re.compile(rb'\s*\{\s*"schema"\s*:\s*([0-9]{1,9})\b')
+"""Matches the beginning of a versioned JSON file: `{"schema": 2`."""
+_MAX_NAME_PREFIX = 200
+"""How many characters of a file's name its temporary file repeats. A whole name may have only 255 bytes."""
 
 _HINTS = {
     errno.ENOSPC: "free some space there",
@@ -36,8 +39,8 @@ _HINTS = {
 def ensure_state_dir() -> Path:
     """Return the state directory, creating it with mode 0700 if needed. Raises StateError.
 
-    A directory of another user is rejected, because its content cannot be trusted. Loose permissions are fixed silently; they are no reason
-    to fail a check.
+    A directory of another user is rejected, because its content cannot be trusted. Loose permissions are fixed
+    silently; they are no reason to fail a check.
     """
     path = state_folder()
     with translate_errors(path, "be created"):
@@ -71,18 +74,13 @@ def write(path: Path, data: bytes | str, mode: int = 0o600) -> None:
         if target.exists() and not target.is_file():
             # A rename would replace /dev/null with a regular file.
             raise StateError(f"{path} is not a regular file", hint="name a file, or use standard output")
+
         # Hidden and with another suffix, so that a collector reading *.prom ignores it.
-        temporary = target.with_name(f".{target.name[:200]}.{os.urandom(6).hex()}.tmp")
+        random_part = os.urandom(6).hex()
+        temporary = target.with_name(f".{target.name[:_MAX_NAME_PREFIX]}.{random_part}.tmp")
         handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         try:
-            try:
-                left = memoryview(content)
-                while left:
-                    left = left[os.write(handle, left) :]
-                os.fchmod(handle, mode)
-                os.fsync(handle)
-            finally:
-                os.close(handle)
+            _write_and_close(handle, content, mode)
             os.replace(temporary, target)
         except BaseException:
             with contextlib.suppress(OSError):
@@ -92,10 +90,24 @@ def write(path: Path, data: bytes | str, mode: int = 0o600) -> None:
         _remove_stale(target)
 
 
+def _write_and_close(handle: int, content: bytes, mode: int) -> None:
+    """Write all of `content` to a descriptor, set the file's mode, and wait until both are on the disk."""
+    try:
+        unwritten = memoryview(content)
+        while unwritten:
+            count = os.write(handle, unwritten)
+            unwritten = unwritten[count:]
+        os.fchmod(handle, mode)
+        os.fsync(handle)
+    finally:
+        os.close(handle)
+
+
 def _remove_stale(target: Path) -> None:
     """Remove old temporary files left by killed writers of `target`."""
     with contextlib.suppress(OSError):
-        for path in target.parent.glob(f".{glob.escape(target.name[:200])}.*.tmp"):
+        prefix = glob.escape(target.name[:_MAX_NAME_PREFIX])
+        for path in target.parent.glob(f".{prefix}.*.tmp"):
             if time.time() - path.stat().st_mtime > _STALE_AGE:
                 path.unlink()
 
@@ -103,16 +115,18 @@ def _remove_stale(target: Path) -> None:
 def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
     """Write JSON atomically. Raises ValueError for NaN and infinities.
 
-    The first field, `schema`, is the version (default 1). Raises NewerError instead of replacing a newer version.
+    The first field, `schema`, is the version (default 1). Raises NewerFormatError instead of replacing a newer version.
     """
     with contextlib.suppress(OSError), path.open("rb") as file:
         match = _VERSION.match(file.read(100))
         if match and int(match[1]) > _version(document):
             raise _newer_error(path)
-    write(path, json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")) + "\n", mode)
+    text = json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    write(path, text + "\n", mode)
 
 
 def _version(document: Any) -> int:
+    """Return the version of a document's format: its field `schema`, or 1 if it has none."""
     schema = document.get("schema") if isinstance(document, dict) else None
     return schema if type(schema) is int else 1
 
@@ -122,10 +136,10 @@ def _newer_error(path: Path) -> NewerFormatError:
 
 
 def read_json(path: Path, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]] = ()) -> Any:
-    """Read a JSON file, or return None if it does not exist. Raises StateError, or NewerError for a newer version.
+    """Read a JSON file, or return None if it does not exist. Raises StateError, or NewerFormatError.
 
-    `migrations` upgrade each version to the next, starting at 1. A damaged file is renamed to `*.damaged` before the error is raised, so
-    the next run starts with a new one.
+    `migrations` upgrade each version to the next, starting at 1. A damaged file is renamed to `*.damaged` before the
+    error is raised, so the next run starts with a new one.
     """
     with translate_errors(path, "be read"):
         try:
@@ -145,25 +159,30 @@ def read_json(path: Path, migrations: Sequence[Callable[[dict[str, Any]], dict[s
 
 
 def parse_json(content: bytes) -> Any:
-    """Raises ValueError, with one line that describes the damage."""
+    """Parse the content of a JSON file. Raises ValueError, with one line that describes the damage."""
     try:
         return json.loads(content)
     # RecursionError: deeply nested brackets.
     except (ValueError, RecursionError) as error:
-        raise ValueError("it is empty" if not content.strip() else str(error).splitlines()[0]) from None
+        if not content.strip():
+            raise ValueError("it is empty") from None
+        first_line = str(error).splitlines()[0]
+        raise ValueError(first_line) from None
 
 
 def migrate(path: Path, document: Any, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]]) -> Any:
     """Upgrade the document of a file to the current version. Raises NewerFormatError."""
-    if _version(document) > len(migrations) + 1:
+    version = _version(document)
+    current_version = len(migrations) + 1
+    if version > current_version:
         raise _newer_error(path)
-    for upgrade in migrations[_version(document) - 1 :]:
+    for upgrade in migrations[version - 1 :]:
         document = upgrade(document)
     return document
 
 
 def _sync_directory(path: Path) -> None:
-    # Makes the rename survive a power failure. Some file systems cannot fsync a directory.
+    """Make a rename in this directory survive a power failure. Some file systems cannot, which is ignored."""
     with contextlib.suppress(OSError):
         handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -195,9 +214,10 @@ class LockHeld(LockedError):
 
 @contextlib.contextmanager
 def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: bool = False) -> Iterator[Path]:
-    """Hold the flock(2) `name` in the state directory or `at`, and yield its path. The kernel releases it if the process dies.
+    """Hold the lock `name` during the block, and yield the path of its file, in the state directory or in `at`.
 
-    Blocks up to `timeout` seconds, then raises LockedError with the holder's pid, even within one process. Raises StateError if the file is
+    This is a flock(2), so the kernel releases it if the process dies. If it is held, even by this process, the call
+    blocks up to `timeout` seconds, and then raises LockedError with the holder's pid. Raises StateError if the file is
     unusable. The file is never removed, because that would race. With `read_only`, it must exist.
     """
     if not _LOCK_NAME.fullmatch(name):
@@ -207,15 +227,8 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: boo
     with translate_errors(path, "be opened", hint="remove it"):
         handle = os.open(path, access | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
-        until = time.monotonic() + timeout
         try:
-            while not _try_lock(handle):
-                if time.monotonic() >= until:
-                    holder = _describe_holder(handle)
-                    held = LockHeld(f"another run holds the lock {name}{holder}", hint="wait for it, or terminate it")
-                    held.holder = holder
-                    raise held
-                time.sleep(_LOCK_POLL_INTERVAL)
+            _wait_for_lock(handle, name, timeout)
         except OSError as error:
             raise StateError(
                 f"{path} cannot be locked: {error.strerror}", hint="set XDG_STATE_HOME to a directory on a local disk"
@@ -229,8 +242,23 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: boo
         os.close(handle)
 
 
+def _wait_for_lock(handle: int, name: str, timeout: float) -> None:
+    """Lock an open file. Raises LockHeld if that is not possible within `timeout` seconds, or OSError."""
+    deadline = time.monotonic() + timeout
+    while not _try_lock(handle):
+        if time.monotonic() >= deadline:
+            holder = _describe_holder(handle)
+            error = LockHeld(f"another run holds the lock {name}{holder}", hint="wait for it, or terminate it")
+            error.holder = holder
+            raise error
+        time.sleep(_LOCK_POLL_INTERVAL)
+
+
 def identify_file(path: Path) -> tuple[int, int] | None:
-    """Return the device and inode, or None for a missing file. While the file is open, no other can get the same ones."""
+    """Return a file's device and inode, or None if it is missing.
+
+    While the file is open, no other file can get the same two numbers.
+    """
     try:
         info = path.stat()
     except OSError:
@@ -241,12 +269,17 @@ def identify_file(path: Path) -> tuple[int, int] | None:
 def is_holder_stopped(path: Path) -> bool:
     """Whether the process that has this lock was suspended, as by Ctrl-Z. Always False without proc(5)."""
     try:
-        return Path(f"/proc/{int(path.read_text())}/stat").read_text().rpartition(")")[2].startswith(" T")
+        pid = int(path.read_text())
+        status_line = Path(f"/proc/{pid}/stat").read_text()
     except (OSError, ValueError):
         return False
+    # The line begins like `4711 (python3) T`, where T is the state "stopped".
+    _, _, after_name = status_line.rpartition(")")
+    return after_name.startswith(" T")
 
 
 def _try_lock(handle: int) -> bool:
+    """Lock an open file without waiting. Return False if somebody else has the lock."""
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -255,6 +288,9 @@ def _try_lock(handle: int) -> bool:
 
 
 def _describe_holder(handle: int) -> str:
-    with contextlib.suppress(OSError, ValueError):
-        return f" (process {int(os.pread(handle, 32, 0))})"
-    return ""
+    """Return ` (process 4711)` with the pid in a lock file, or "" if the file has none."""
+    try:
+        pid = int(os.pread(handle, 32, 0))
+    except (OSError, ValueError):
+        return ""
+    return f" (process {pid})"

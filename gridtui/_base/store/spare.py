@@ -1,15 +1,15 @@
 """Keep the files that alerts depend on usable while the state directory is full, read-only or damaged.
 
-What cannot be written there becomes a *spare copy*: in a private directory below /dev/shm or /tmp, where the next run from cron finds it,
-or else in the memory of this process. Readers prefer the copy while the file that it replaces is unchanged. The next successful write, or
-`find_fault`, moves it back. All functions block.
+What cannot be written there becomes a *spare copy*: in a private directory below /dev/shm or /tmp, where the next run
+from cron finds it, or else in the memory of this process. A copy is *current* while the file that it replaces is
+unchanged or missing, and readers then prefer it. The next successful write, or `find_fault`, moves it back. All
+functions block.
 """
 
 from __future__ import annotations
 
 import errno
 import hashlib
-import itertools
 import json
 import os
 import stat
@@ -25,9 +25,12 @@ from ...settings import state_folder
 from . import files
 
 PLACES = ("/dev/shm", "/tmp")  # noqa: S108 - `_is_private` guards them
-"""Not XDG_RUNTIME_DIR or TMPDIR, which cron lacks."""
+"""Where the directories for spare copies are created. Not XDG_RUNTIME_DIR or TMPDIR, which cron lacks."""
 PROBE_SIZE = 8192
-"""Bytes. Some file systems store smaller files in their metadata, which may have room when the disk is full."""
+"""Bytes to write when testing a directory.
+
+Some file systems store smaller files in their metadata, which may have room when the disk is full.
+"""
 _SIGNS_OF_DAMAGE = (errno.EACCES, errno.EPERM, errno.EIO, errno.EBADMSG, errno.ELOOP)
 """Errors of reading that concern the file, unlike a lack of memory or of descriptors."""
 _UNREADABLE = "unreadable"
@@ -39,6 +42,8 @@ _unreported_damage: dict[Path, str] = {}
 
 @dataclass(frozen=True)
 class _Copy:
+    """A spare copy: the document that could not be written, and what was known about the file at that time."""
+
     document: Any
     replaces: str
     """The digest of the file when the copy was made."""
@@ -57,11 +62,15 @@ class VitalFile:
 
     def read_stamp(self) -> object:
         """Return a value that changes with the content; None if there is none."""
-        stamps = [*map(_read_stamp, (self.path, *self._spare_paths)), _copies_in_memory.get(self.path)]
+        stamps = [_read_stamp(path) for path in (self.path, *self._spare_paths)]
+        stamps.append(_copies_in_memory.get(self.path))
         return stamps if any(stamps) else None
 
     def read(self, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]] = ()) -> Any:
-        """Return the current document, or None. Raises StateError like `read_json`; after damage, the next call succeeds."""
+        """Return the current document, or None if there is none.
+
+        Raises StateError like `read_json`. A damaged file is set aside, so the next call succeeds.
+        """
         copy = self._read_copy()
         if copy and self._is_current(copy):
             return files.migrate(self.path, copy.document, migrations)
@@ -93,7 +102,9 @@ class VitalFile:
     def read_overtaken_copy(self) -> Any:
         """Return the document of a copy that no longer counts, because the file has changed since; else None."""
         copy = self._read_copy()
-        return copy.document if copy and not self._is_current(copy) else None
+        if copy is None or self._is_current(copy):
+            return None
+        return copy.document
 
     def write(self, document: Any) -> None:
         """Replace the content. Raises StateError if only a spare copy could be kept."""
@@ -112,16 +123,22 @@ class VitalFile:
             self._discard_copies()
 
     def set_aside(self, reason: str) -> StateError:
-        """Stop using a damaged file, without deleting it. Returns the error to raise; `take_damage_reports` has it too."""
+        """Stop using a damaged file, without deleting it, and return the error for the caller to raise.
+
+        `take_damage_reports` reports the error too.
+        """
         copy = self._read_copy()
         if copy and self._is_current(copy):  # the invalid content came from there
             self._discard_copies()
             copy = None
         try:
-            hint = f"it was moved to {self._move_aside().name}, and its data is no longer used"
+            aside = self._move_aside()
+            hint = f"it was moved to {aside.name}, and its data is no longer used"
         except StateError as failure:
             hint = "it cannot be moved aside yet, and its data is no longer used"
-            self._keep_copy(_Copy(copy.document if copy else None, self._digest_file(), str(failure), True))
+            # Readers prefer the copy, so it hides the damaged file.
+            document = copy.document if copy else None
+            self._keep_copy(_Copy(document, self._digest_file(), str(failure), is_file_damaged=True))
         error = StateError(f"{self.path} is damaged: {reason}", hint=hint)
         report_damage(self.path, str(error))
         return error
@@ -155,15 +172,18 @@ class VitalFile:
                 raise StateError(copy.error) from None
 
     def _move_aside(self) -> Path:
-        endings = itertools.chain([".damaged"], (f".damaged.{number}" for number in itertools.count(2)))
-        paths = (self.path.with_name(self.path.name + ending) for ending in endings)
-        aside = next(path for path in paths if not os.path.lexists(path))
+        """Rename the file to the first free one of `*.damaged`, `*.damaged.2` and so on. Return the new path."""
+        aside = self.path.with_name(f"{self.path.name}.damaged")
+        number = 1
+        while os.path.lexists(aside):
+            number += 1
+            aside = self.path.with_name(f"{self.path.name}.damaged.{number}")
         with files.translate_errors(self.path, "be moved aside"):
             os.rename(self.path, aside)
         return aside
 
     def _digest_file(self) -> str:
-        """Return '' for a missing file."""
+        """Return the SHA-256 of the file's content; "" if it is missing, and `_UNREADABLE` if it cannot be read."""
         if not os.path.lexists(self.path):
             return ""
         with suppress(OSError):
@@ -172,9 +192,11 @@ class VitalFile:
         return _UNREADABLE
 
     def _is_current(self, copy: _Copy) -> bool:
+        """Whether the copy still counts: the file is missing, or has not changed since the copy was made."""
         return self._digest_file() in ("", copy.replaces)
 
     def _read_copy(self) -> _Copy | None:
+        """Return the spare copy from memory, or else from the first spare directory that has one; otherwise None."""
         text = _copies_in_memory.get(self.path)
         if text:
             return _Copy(**json.loads(text))
@@ -185,6 +207,7 @@ class VitalFile:
         return None
 
     def _keep_copy(self, copy: _Copy) -> None:
+        """Store a spare copy in the first spare directory that accepts it, or else in memory. Remove all others."""
         text = json.dumps(vars(copy))
         for folder in _create_spare_folders():
             with suppress(StateError):
@@ -195,6 +218,7 @@ class VitalFile:
         self._remove_spare_files()
 
     def _discard_copies(self, but: Path | None = None) -> None:
+        """Remove the spare copies from memory and from all directories except `but`."""
         self._remove_spare_files(but)
         _copies_in_memory.pop(self.path, None)
 
@@ -208,7 +232,10 @@ class VitalFile:
 
 @contextmanager
 def lock(name: str, timeout: float = 0.0) -> Iterator[Path | None]:
-    """Like `store.lock`, but raises only LockedError. Yields None if the lock is not the one in the state directory."""
+    """Hold the lock `name` like `store.lock`, even if the state directory fails. Raises only LockedError.
+
+    Yields the path of the lock in the state directory, or None if a lock in another place had to be used.
+    """
     path = state_folder() / f"{name}.lock"
     # A process that took the lock before the file system turned read-only still holds it.
     read_only = os.path.isfile(path) and not os.access(path, os.W_OK)
@@ -223,6 +250,7 @@ def lock(name: str, timeout: float = 0.0) -> Iterator[Path | None]:
 
 @contextmanager
 def _lock_elsewhere(path: Path, timeout: float) -> Iterator[None]:
+    """Hold a substitute for the lock at `path`: in a spare directory, or else only among this process's threads."""
     with ExitStack() as stack:
         for folder in _create_spare_folders():
             with suppress(StateError):
@@ -260,10 +288,12 @@ def report_damage(path: Path, text: str) -> None:
 def take_damage_reports() -> list[str]:
     """Return a line for each file that this process has found damaged or lost since the last call."""
     paths = [path for path in list(_unreported_damage) if path.is_relative_to(state_folder())]
-    return [text for path in paths if (text := _unreported_damage.pop(path, ""))]
+    reports = [_unreported_damage.pop(path, "") for path in paths]
+    return [report for report in reports if report]  # another thread may have taken one
 
 
 def _list_copies() -> list[str]:
+    """Return the names, without `.json`, of the files that have a spare copy."""
     paths = [path for path in list(_copies_in_memory) if path.parent == state_folder()]
     for folder in filter(_is_private, _list_spare_folders()):
         with suppress(OSError):
@@ -280,6 +310,7 @@ def _probe(folder: Path, size: int) -> None:
 
 
 def _read_stamp(path: Path) -> object:
+    """Return a value that changes when the file does, or None if the file is missing."""
     try:
         info = path.stat()
     except OSError:
@@ -299,6 +330,7 @@ def _list_spare_folders() -> list[Path]:
 
 
 def _create_spare_folders() -> Iterator[Path]:
+    """Yield the spare directories that are safe to use. Each is created only when the caller asks for it."""
     for folder in _list_spare_folders():
         with suppress(OSError):
             folder.mkdir(mode=0o700)
@@ -307,9 +339,10 @@ def _create_spare_folders() -> Iterator[Path]:
 
 
 def _is_private(folder: Path) -> bool:
-    """Anybody can create a directory of this name."""
+    """Whether this is a real directory that only our user can access. Anybody could have created one of this name."""
     try:
         info = folder.lstat()
     except OSError:
         return False
-    return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not info.st_mode & 0o077
+    is_open_to_others = info.st_mode & 0o077
+    return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not is_open_to_others

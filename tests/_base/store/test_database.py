@@ -153,7 +153,7 @@ def test_commits_of_other_connections_are_detected(tmp_path: Path) -> None:
 
 
 def test_a_second_connection_of_a_process_leaves_the_locks_of_the_first(tmp_path: Path) -> None:
-    """Without them, another process that ends takes itself for the last one, and removes the log that is still written."""
+    """Without them, another process that ends takes itself for the last one, and removes a log that is in use."""
     first = Database.open("words", [FIRST], tmp_path)
     Database.open("words", [FIRST], tmp_path).close()
     other = (

@@ -16,7 +16,10 @@ import pytest
 from gridtui._base.store import lock
 from gridtui.errors import LockedError, StateError
 
-HOLD = "import sys\nfrom gridtui._base.store import lock\nwith lock('check'):\n    print('held', flush=True)\n    sys.stdin.read()\n"
+HOLD = (
+    "import sys\nfrom gridtui._base.store import lock\n"
+    "with lock('check'):\n    print('held', flush=True)\n    sys.stdin.read()\n"
+)
 
 
 @pytest.fixture(autouse=True)
