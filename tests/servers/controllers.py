@@ -1,6 +1,7 @@
 """A controller whose disk and clock can fail: real processes, with the state on a small tmpfs.
 
-They replace `time.time` themselves. With libfaketime 0.9.10 and a real monotonic clock, Python's `time.sleep` fails with EINVAL.
+They replace `time.time` themselves. With libfaketime 0.9.10 and a real monotonic clock, Python's `time.sleep` fails
+with EINVAL.
 """
 
 import contextlib

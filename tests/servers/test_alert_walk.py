@@ -1,4 +1,6 @@
-"""Random outages under `watch` and `check --notify`, while storage fills, turns read-only or is damaged, and the clock jumps.
+"""Random outages under `watch` and `check --notify`.
+
+Meanwhile storage fills, turns read-only or is damaged, and the clock jumps.
 
 No outage may go unannounced. `GRIDTUI_TEST_SEEDS=20` runs more sequences.
 """

@@ -277,7 +277,8 @@ async def test_results_have_no_secrets_and_no_control_characters(grid, tmp_path)
     (log := lab / "app.log").write_text(key + text)
     (tmp_path / "play.yml").write_text(
         "- hosts: all\n  gather_facts: false\n  tasks:\n"
-        f"    - {{name: Write the file, copy: {{dest: {lab}/made, content: x}}}}\n    - fail: {{msg: 'no {{{{ seed }}}}'}}\n"
+        f"    - {{name: Write the file, copy: {{dest: {lab}/made, content: x}}}}\n"
+        "    - fail: {msg: 'no {{ seed }}'}\n"
     )
     options = "--allow", "exec", "--allow-local", "--log-file", log, "--playbook", "play.yml"
     async with connect(program, "mcp", *options) as agent:

@@ -1,4 +1,6 @@
-"""Random faults, repairs, reboots and mutes, seen by a changing mix of checks, `watch` and the dashboard, against a model.
+"""Random faults, repairs, reboots and mutes, compared with a model.
+
+They are seen by a changing mix of checks, `watch` and the dashboard.
 
 The programs are real and are killed with SIGKILL. `GRIDTUI_TEST_SEEDS=20` runs more sequences.
 """
@@ -63,7 +65,10 @@ class NodeModel:
         self.acknowledged = set(self.visible) if kind == "ack" else set()
 
     def observe(self):
-        """Two observations in a row change a problem, whoever makes them. While a node is down, its other problems rest."""
+        """Two observations in a row change a problem, whoever makes them.
+
+        While a node is down, its other problems rest.
+        """
         for rule in WORDS:
             if rule != "reach" and "reach" in self.faults | self.confirmed:
                 break
@@ -241,7 +246,8 @@ class Observers:
 def test_all_observers_agree_and_announce_each_problem_once(site, seed):  # noqa: F811
     site.start_nodes(2)
     site.settings.write_text(
-        "[intervals]\nfast = 0.2\nslow = 0.2\n[ssh]\nbackoff = 0.1\nbackoff_max = 0.2\n[notify]\nlimit = 1000\n[posture]\ncheck = false\n"
+        "[intervals]\nfast = 0.2\nslow = 0.2\n[ssh]\nbackoff = 0.1\nbackoff_max = 0.2\n"
+        "[notify]\nlimit = 1000\n[posture]\ncheck = false\n"
         + disable_rules({*HOST_RULES, "flapping"} - WORDS.keys())
         + "clock = {warn = '-100:100', crit = '-100:100'}\n"
     )

@@ -21,11 +21,16 @@ from .session import EXIT_TIMEOUT, BrowserSession, format_notice
 
 ADDRESS = "127.0.0.1"
 MAX_SESSIONS = 8
-"""Each is a process that may have its own connections to all nodes."""
+"""The most tabs that may be open. Each is a process that may have its own connections to all nodes."""
 _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")
-"""With any port, for `ssh -L`. Another name may be a foreign site's that resolves to loopback (DNS rebinding)."""
+"""The accepted values of the header `Host`, with any port, for `ssh -L`.
+
+Another name may belong to a foreign site that makes it resolve to loopback (DNS rebinding).
+"""
 _HEADERS = {
-    "Content-Security-Policy": "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data:; frame-ancestors 'none'",
+    "Content-Security-Policy": (
+        "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data:; frame-ancestors 'none'"
+    ),
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
@@ -47,41 +52,55 @@ class BrowserServer(Server):
     @contextlib.asynccontextmanager
     async def listen(self, port: int) -> AsyncIterator[str]:
         """Serve for the duration of the context, which gets the URL with the token. Raises GridtuiError."""
-        log = logging.getLogger("textual-serve")
-        log.disabled = True  # aiohttp quotes invalid requests, which may contain the token
-        app = await self._make_app()
-        app.router.add_get("/page.js", _send_script)
-        app.middlewares.append(self._check_access)
-        app.on_response_prepare.append(_add_headers)
-        runner = web.AppRunner(app, access_log=None, logger=log, shutdown_timeout=EXIT_TIMEOUT + 5)
-        await runner.setup()
+        runner = await self._create_runner()
         try:
             try:
                 await web.TCPSite(runner, ADDRESS, port).start()
             except OSError as error:
+                reason = os.strerror(error.errno or 0).lower()
                 raise GridtuiError(
-                    f"cannot listen on {ADDRESS}:{port}: {os.strerror(error.errno or 0).lower()}",
+                    f"cannot listen on {ADDRESS}:{port}: {reason}",
                     hint="fix: `gridtui serve --port 0` takes a free port",
                 ) from None
-            yield f"http://{ADDRESS}:{runner.addresses[0][1]}/?token={self._token}"
+            _, actual_port = runner.addresses[0]
+            yield f"http://{ADDRESS}:{actual_port}/?token={self._token}"
         finally:
             await runner.cleanup()
+
+    async def _create_runner(self) -> web.AppRunner:
+        """Set up the web application of textual-serve, with our script, access rules and headers."""
+        log = logging.getLogger("textual-serve")
+        log.disabled = True  # aiohttp quotes invalid requests, which may contain the token
+
+        app = await self._make_app()
+        app.router.add_get("/page.js", _send_script)
+        app.middlewares.append(self._check_access)
+        app.on_response_prepare.append(_add_headers)
+
+        runner = web.AppRunner(app, access_log=None, logger=log, shutdown_timeout=EXIT_TIMEOUT + 5)
+        await runner.setup()
+        return runner
 
     async def on_startup(self, app: web.Application) -> None:
         """Print no banner."""
 
     async def on_shutdown(self, app: web.Application) -> None:
+        """Close the websockets, which ends their dashboards."""
         await asyncio.gather(*(socket.close() for socket in self._sockets if socket.prepared))
 
     @web.middleware
     async def _check_access(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Pass a request on only if its host, origin and cookie are right. The URL with the token sets the cookie."""
         host = request.headers.get("Host", "")
         if not _LOOPBACK.fullmatch(host):
             return _refuse(f"invalid host name: use {ADDRESS} or localhost")
+
         # SameSite ignores ports, so a page from another local port sends the cookie too.
         origin = request.headers.get("Origin")
-        if origin != f"http://{host}" and (origin or request.path == "/ws"):
+        must_check_origin = bool(origin) or request.path == "/ws"
+        if must_check_origin and origin != f"http://{host}":
             return _refuse("invalid origin: only the dashboard's own page may connect")
+
         if request.path == "/" and _matches(request.query.get("token", ""), self._token):
             response = web.Response(status=303, headers={"Location": "/"})  # takes the token out of the address bar
             response.set_cookie(self._cookie_name, self._cookie, httponly=True, samesite="Strict")
@@ -94,17 +113,21 @@ class BrowserServer(Server):
         return aiohttp_jinja2.render_template("page.html", request, {"host": request.host})
 
     async def handle_websocket(self, request: web.Request) -> web.WebSocketResponse:
+        """Run one dashboard for as long as the websocket of its tab is open."""
         socket = web.WebSocketResponse(heartbeat=15, timeout=2)
         if len(self._sockets) >= MAX_SESSIONS:
             await socket.prepare(request)  # a page cannot read the reason of a refused handshake
             await socket.send_bytes(format_notice(f"cannot open more than {MAX_SESSIONS} dashboards: close a tab"))
             await socket.close()
             return socket
+
         session = BrowserSession(self._argv, socket, self.download_manager)
         self._sockets.add(socket)
         try:
             await socket.prepare(request)
-            await session.start(to_int(request.query.get("width", ""), 80), to_int(request.query.get("height", ""), 24))
+            width = to_int(request.query.get("width", ""), 80)
+            height = to_int(request.query.get("height", ""), 24)
+            await session.start(width, height)
             await self._process_messages(socket, session)
         finally:
             await session.stop()
@@ -115,6 +138,7 @@ class BrowserServer(Server):
 
 
 def _matches(given: str, secret: str) -> bool:
+    """Compare in constant time. `compare_digest` would raise for text that is not ASCII."""
     return given.isascii() and secrets.compare_digest(given, secret)
 
 

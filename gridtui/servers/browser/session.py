@@ -44,15 +44,20 @@ class BrowserSession(AppService):
         """Leave the websocket open for `run`, which may have an error to show."""
 
     async def _open_app_process(self, width: int = 80, height: int = 24) -> Process:
+        """Start the dashboard with this size, and return its process."""
         inherited = self._build_environment(_clamp(width), _clamp(height)) | {"TERM": "xterm-256color"}
         environment = {name: value for name, value in inherited.items() if name not in _SERVER_TERMINAL}
         # In a session of its own, it can neither prompt on the server's terminal nor get its Ctrl-C.
-        self._process = process = await asyncio.create_subprocess_exec(
+        process = await asyncio.create_subprocess_exec(
             *self._argv, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment, start_new_session=True
         )
+        self._process = process
+        self._stdin = process.stdin
+
+        # The base class would copy standard error to standard output, so it gets an empty stream instead.
         assert process.stderr is not None
-        # The base class would copy standard error to standard output.
-        self._stdin, self._stderr, process.stderr = process.stdin, process.stderr, asyncio.StreamReader()
+        self._stderr = process.stderr
+        process.stderr = asyncio.StreamReader()
         return process
 
     async def set_terminal_size(self, width: int, height: int) -> None:
@@ -63,7 +68,9 @@ class BrowserSession(AppService):
         assert self._process is not None
         _, stderr, status = await asyncio.gather(super().run(), self._stderr.read(), self._process.wait())
         if status and not self._stopping:
-            last_line = stderr.strip().rpartition(b"\n")[2] if 0 < status < 128 else b""
+            last_line = b""
+            if 0 < status < 128:  # other statuses mean that a signal ended it
+                _, _, last_line = stderr.strip().rpartition(b"\n")
             self.error = clean(last_line) or f"the dashboard exited with status {status}"
             await self._send(format_notice(self.error))
         await self._socket.close()
@@ -74,15 +81,16 @@ class BrowserSession(AppService):
             return
         self._stopping = True
         self.stdin.close()  # like a terminal that hangs up
-        if not (await asyncio.wait([self._task], timeout=EXIT_TIMEOUT))[0]:
+        finished, _ = await asyncio.wait([self._task], timeout=EXIT_TIMEOUT)
+        if not finished:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
 
 
 def format_notice(text: str) -> bytes:
-    """Terminal output that replaces the screen with a sanitised text."""
+    """Return the terminal output that clears the screen and shows `text`, which must already be sanitised."""
     return f"\x1bc{text}\r\n".encode()
 
 
-def _clamp(width: int) -> int:
-    return min(max(width, 1), MAX_CELLS)
+def _clamp(cells: int) -> int:
+    return min(max(cells, 1), MAX_CELLS)

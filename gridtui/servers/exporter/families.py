@@ -1,6 +1,7 @@
 """The names, labels and values of all Prometheus metrics, for `export` and `check --format prometheus`.
 
-Values use base units and ratios, as the naming conventions require. Unknown values have no sample, so alerts on absence work.
+A "family" is Prometheus's word for one metric with all its samples, which differ by their labels. Values use base units
+and ratios, as the naming conventions require. Unknown values have no sample, so alerts on absence work.
 """
 
 from __future__ import annotations
@@ -8,10 +9,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from ...model import MuteKind, State
 from ...model.metrics import CHECK, METRICS, Metric
 from ...monitor.health import CheckReport, NodeReport
+
+if TYPE_CHECKING:
+    from ...fleet.gpus import Card
 
 # Unit -> suffix and divisor. Dividing makes 91 % exactly 0.91.
 _UNITS: Mapping[str, tuple[str, float]] = {
@@ -24,14 +29,14 @@ _UNITS: Mapping[str, tuple[str, float]] = {
     "1/s": ("_per_second", 1.0),
     "": ("", 1.0),
 }
-# `_count` is reserved for histograms.
+# Metrics that get another name in Prometheus. There, the suffix `_count` is reserved for histograms.
 _NAMES = {"gpu.count": "gpus", "reboot": "reboot_required"}
 
 Labels = tuple[tuple[str, str], ...]
 
 
 def _build_labels(**labels: str) -> Labels:
-    # A lone surrogate cannot be encoded as UTF-8.
+    """Return the labels as pairs. A lone surrogate becomes `?`, because it cannot be encoded as UTF-8."""
     return tuple((key, text.encode("utf-8", "replace").decode()) for key, text in labels.items())
 
 
@@ -45,6 +50,7 @@ class MetricFamily:
     """Keyed by labels, which removes duplicates."""
 
     def add(self, value: float | None, labels: Labels = ()) -> None:
+        """Add a sample, unless its value is unknown or there is already one with these labels."""
         if value is not None and math.isfinite(value):
             self.samples.setdefault(labels, float(value))
 
@@ -53,6 +59,7 @@ def _is_muted(node: NodeReport, kind: MuteKind) -> bool:
     return node.verdict.mute is not None and node.verdict.mute.kind is kind
 
 
+# The name, the help text, and how to read the value, of each gauge that describes a node's state.
 _NODE_GAUGES: tuple[tuple[str, str, Callable[[NodeReport], float | None]], ...] = (
     ("gridtui_up", "Whether the node runs a shell, or is scraped.", lambda n: None if n.unknown else n.up),
     ("gridtui_state", "State of the node: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.", lambda n: n.verdict.state),
@@ -78,47 +85,71 @@ _NODE_GAUGES: tuple[tuple[str, str, Callable[[NodeReport], float | None]], ...] 
 def metric_name(metric: Metric) -> str:
     """Return the family name, such as `gridtui_disk_ratio` or `gridtui_load`."""
     suffix, _ = _UNITS[metric.unit]
-    return f"gridtui_{_NAMES.get(metric.name, metric.name.replace('.', '_'))}{suffix}"
+    name = _NAMES.get(metric.name, metric.name.replace(".", "_"))
+    return f"gridtui_{name}{suffix}"
 
 
 def build_families(report: CheckReport, *, live: bool = False) -> Iterator[MetricFamily]:
-    """Yield every family, including empty ones. With `live`, pending nodes are no alerts: after a start, all nodes are pending."""
+    """Yield every family, including empty ones.
+
+    With `live`, nodes whose state is not known yet have no sample of `gridtui_alert`. After the exporter's start,
+    that is true of all nodes.
+    """
+    yield from _build_summary(report)
+    labelled = [(node, _build_labels(node=node.name)) for node in report.nodes]
+    yield from _build_node_states(labelled, live)
+    yield _build_failed_layers(report)
+    yield from _build_problems(report)
+    yield from _build_custom_checks(report)
+    yield from _build_cards(report)
+    yield from _build_measurements(labelled)
+
+
+def _build_summary(report: CheckReport) -> Iterator[MetricFamily]:
+    """Yield the families that describe the check as a whole."""
+    controller_state = report.controller.verdict.state if report.controller else State.OK
     for name, text, value in (
         ("gridtui_check_time_seconds", "When this check began, seconds since the epoch.", report.time),
         ("gridtui_check_duration_seconds", "How long this check took.", report.seconds),
         ("gridtui_check_state", "Overall state: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.", report.state),
-        (
-            "gridtui_here_state",
-            "State of the controller: 0 OK, 1 WARNING, 2 CRITICAL.",
-            report.controller.verdict.state if report.controller else State.OK,
-        ),
+        ("gridtui_here_state", "State of the controller: 0 OK, 1 WARNING, 2 CRITICAL.", controller_state),
     ):
         family = MetricFamily(name, text)
         family.add(value)
         yield family
+
     family = MetricFamily("gridtui_nodes", "Number of nodes in each category.")
     for kind, count in report.counts.items():
         if kind not in ("total", "up"):
             family.add(count, _build_labels(kind=kind))
     yield family
-    labelled = [(node, _build_labels(node=node.name)) for node in report.nodes]
+
+
+def _build_node_states(labelled: list[tuple[NodeReport, Labels]], live: bool) -> Iterator[MetricFamily]:
+    """Yield a family for each of `_NODE_GAUGES`."""
     for name, text, read in _NODE_GAUGES:
         family = MetricFamily(name, text)
+        needs_known_state = live and name == "gridtui_alert"
         for node, labels in labelled:
-            if node.verdict.known or not (live and name == "gridtui_alert"):
+            if node.verdict.known or not needs_known_state:
                 family.add(read(node), labels)
         yield family
+
+
+def _build_failed_layers(report: CheckReport) -> MetricFamily:
     family = MetricFamily("gridtui_layer_failed", "The first failed layer of a node that is down.")
     for node in report.nodes:
         if node.layer is not None:
             family.add(1, _build_labels(node=node.name, layer=node.layer.value))
-    yield family
-    yield from _build_problems(report)
-    yield from _build_custom_checks(report)
-    yield from _build_cards(report)
+    return family
+
+
+def _build_measurements(labelled: list[tuple[NodeReport, Labels]]) -> Iterator[MetricFamily]:
+    """Yield a family for each of gridtui's own metrics, such as CPU and memory."""
     for metric in METRICS.values():
         _, divisor = _UNITS[metric.unit]
-        family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
+        help_text = metric.text[0].upper() + metric.text[1:] + "."
+        family = MetricFamily(metric_name(metric), help_text)
         for node, labels in labelled:
             number = node.metrics.get(metric.name)
             if number is not None:
@@ -127,10 +158,12 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
 
 
 def _build_problems(report: CheckReport) -> tuple[MetricFamily, ...]:
+    """Return the families with a sample for each confirmed problem. A "soft" reason is not confirmed yet."""
     state = MetricFamily("gridtui_problem_state", "State of a confirmed problem: 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
     since = MetricFamily("gridtui_problem_since_seconds", "When the problem began, seconds since the epoch.")
     alert = MetricFamily("gridtui_problem_alert", "Whether the problem is neither muted nor blamed on another node.")
-    for verdict in (node.verdict for node in report.nodes):
+    for node in report.nodes:
+        verdict = node.verdict
         for reason in verdict.reasons:
             if not reason.soft:
                 labels = _build_labels(node=verdict.node, rule=reason.rule, object=reason.object)
@@ -141,12 +174,15 @@ def _build_problems(report: CheckReport) -> tuple[MetricFamily, ...]:
 
 
 def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
+    """Return the families for the user's own checks, whose metrics are `check.NAME` and `check.NAME.LABEL`."""
     state = MetricFamily(
         "gridtui_custom_check_state", "Result of a custom check: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN."
     )
     value = MetricFamily("gridtui_custom_check_value", "Performance data of a custom check.")
     for node in report.nodes:
-        for name, number in node.metrics.items() if CHECK in node.metrics else ():
+        if CHECK not in node.metrics:
+            continue
+        for name, number in node.metrics.items():
             match name.split(".", 2):
                 case "check", check:
                     state.add(number, _build_labels(node=node.name, check=check))
@@ -156,32 +192,38 @@ def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
 
 
 def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
+    """Return the families with a sample for each GPU."""
     from ...fleet.gpus import list_cards  # loads asyncio
 
-    families = state, idle, load, total, used, heat, held = tuple(
-        MetricFamily(f"gridtui_card_{name}", text)
-        for name, text in (
-            ("state", "1 for the GPU's state: free, busy, idle, broken or integrated."),
-            ("idle_seconds", "How long the GPU has been held without load."),
-            ("load_ratio", "Share of time in which the GPU was in use."),
-            ("memory_bytes", "Memory of the GPU."),
-            ("memory_used_bytes", "Memory in use on the GPU."),
-            ("temperature_celsius", "Temperature of the GPU."),
-            ("user_memory_bytes", "Memory that a user's processes hold on the GPU."),
-        )
-    )
-    for card in (card for node in report.nodes for card in list_cards(node.name, node.parts)):
-        gpu = card.gpu
-        labels = _build_labels(node=card.node, gpu=gpu.bus if gpu.index < 0 else card.label, model=gpu.name)
-        state.add(1, labels + _build_labels(state=card.state))
-        idle.add(card.idle, labels)
-        load.add(None if gpu.share is None else gpu.share / 100, labels)
-        total.add(gpu.memory, labels)
-        used.add(gpu.memory_used, labels)
-        heat.add(gpu.celsius, labels)
-        for user in sorted({process.user for process in gpu.processes}):
-            amounts = [
-                process.memory for process in gpu.processes if process.user == user and process.memory is not None
-            ]
-            held.add(sum(amounts) if amounts else None, labels + _build_labels(user=user))
-    return families
+    state = MetricFamily("gridtui_card_state", "1 for the GPU's state: free, busy, idle, broken or integrated.")
+    idle = MetricFamily("gridtui_card_idle_seconds", "How long the GPU has been held without load.")
+    load = MetricFamily("gridtui_card_load_ratio", "Share of time in which the GPU was in use.")
+    total = MetricFamily("gridtui_card_memory_bytes", "Memory of the GPU.")
+    used = MetricFamily("gridtui_card_memory_used_bytes", "Memory in use on the GPU.")
+    heat = MetricFamily("gridtui_card_temperature_celsius", "Temperature of the GPU.")
+    held = MetricFamily("gridtui_card_user_memory_bytes", "Memory that a user's processes hold on the GPU.")
+
+    for node in report.nodes:
+        for card in list_cards(node.name, node.parts):
+            gpu = card.gpu
+            identifier = gpu.bus if gpu.index < 0 else card.label
+            labels = _build_labels(node=card.node, gpu=identifier, model=gpu.name)
+            state.add(1, labels + _build_labels(state=card.state))
+            idle.add(card.idle, labels)
+            if gpu.share is not None:
+                load.add(gpu.share / 100, labels)
+            total.add(gpu.memory, labels)
+            used.add(gpu.memory_used, labels)
+            heat.add(gpu.celsius, labels)
+            for user, memory in _sum_memory_by_user(card):
+                held.add(memory, labels + _build_labels(user=user))
+    return state, idle, load, total, used, heat, held
+
+
+def _sum_memory_by_user(card: Card) -> list[tuple[str, float]]:
+    """Return the memory that each user's processes hold on a GPU, sorted by user. Unknown amounts are left out."""
+    totals: dict[str, float] = {}
+    for process in card.gpu.processes:
+        if process.memory is not None:
+            totals[process.user] = totals.get(process.user, 0) + process.memory
+    return sorted(totals.items())

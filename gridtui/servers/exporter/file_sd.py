@@ -13,21 +13,28 @@ from ...ssh import config as ssh_config
 
 
 def join_address(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def list_targets(
     nodes: Iterable[Node], port: int, settings: SshSettings, warn: Callable[[str], None]
 ) -> Iterator[dict[str, object]]:
-    """Yield one target group per node. `warn` gets the nodes without a usable address. Blocks while `ssh -G` runs."""
+    """Yield one target group per node. Blocks while `ssh -G` runs.
+
+    `warn` gets a line for each node without a usable address.
+    """
     for node in nodes:
         try:
-            yield {"targets": [join_address(_find_host(node, settings), port)], "labels": _build_labels(node)}
+            host = _find_host(node, settings)
         except ResolveError as error:
             warn(f"skipped {node.name}: {error}")
+            continue
+        yield {"targets": [join_address(host, port)], "labels": _build_labels(node)}
 
 
 def _find_host(node: Node, settings: SshSettings) -> str:
+    """Return the host name or address at which Prometheus can reach the node. Raises ResolveError."""
     if node.problem or "address" in node.encrypted:
         raise ResolveError(node.problem or "its address is encrypted")
     if node.local:
@@ -36,9 +43,12 @@ def _find_host(node: Node, settings: SshSettings) -> str:
 
 
 def _build_labels(node: Node) -> dict[str, str]:
-    # Commas at both ends let `.*,web,.*` match any position.
-    labels = {"node": node.name, "groups": f",{','.join(node.groups)},"}
-    for name, value in () if "labels" in node.encrypted else node.labels.items():
+    """Return the labels of a node's target: its name, its groups, and those of its own labels that are not secret."""
+    groups = ",".join(node.groups)
+    labels = {"node": node.name, "groups": f",{groups},"}  # commas at both ends let `.*,web,.*` match any position
+    if "labels" in node.encrypted:
+        return labels
+    for name, value in node.labels.items():
         key = re.sub(r"\W", "_", name)
         if not is_secret(key):
             labels[f"label_{key}"] = value  # the prefix protects `job`, `instance` and the labels of metrics

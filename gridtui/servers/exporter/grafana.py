@@ -12,7 +12,23 @@ WIDTH = 24
 """Columns of Grafana's grid."""
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 _COLOURS = {State.OK: "green", State.WARNING: "orange", State.CRITICAL: "red", State.UNKNOWN: "purple"}
-_STATES = [{"type": "value", "options": {str(s.value): {"text": s.name, "color": c} for s, c in _COLOURS.items()}}]
+_STATE_OPTIONS = {str(state.value): {"text": state.name, "color": colour} for state, colour in _COLOURS.items()}
+_STATES = [{"type": "value", "options": _STATE_OPTIONS}]
+"""Makes a table show the number of a state as its name, in its colour."""
+_NODE_VARIABLE = {
+    "name": "node",
+    "label": "Node",
+    "type": "query",
+    "datasource": _SOURCE,
+    "refresh": 2,  # whenever the time range changes
+    "sort": 1,  # alphabetically
+    "query": "label_values(gridtui_state, node)",
+    "multi": True,
+    "includeAll": True,
+    "allValue": ".+",
+}
+_SOURCE_VARIABLE = {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
+# The title, the metric without `gridtui_`, and Grafana's unit of each chart.
 _CHARTS = (
     ("CPU", "cpu_ratio", "percentunit"),
     ("Load per CPU", "load_cpu", "short"),
@@ -30,6 +46,7 @@ _CHARTS = (
 
 
 def build_dashboard() -> dict[str, Any]:
+    """Return the dashboard: a row of counts, an overview of the nodes, and charts of the ten highest nodes."""
     panels = [
         _build_count("Up", f"sum({_select('up')})", "green"),
         _build_count("Down", f"sum(1 - {_select('up')})", "red"),
@@ -40,41 +57,54 @@ def build_dashboard() -> dict[str, Any]:
         _build_table("Nodes that are not OK", f"{_select('state')} > 0", mappings=_STATES),
         _build_table("First failed layer", _select("layer_failed", "node, layer"), "Value"),
         _build_panel(
-            "timeseries", "All nodes by category", "max by (kind) (gridtui_nodes)", 8, 8, "{{kind}}", decimals=0
-        ),
-        *(
-            _build_panel("timeseries", f"{title}, top 10", f"topk(10, {_select(name)})", 8, 8, unit=unit, min=0)
-            for title, name, unit in _CHARTS
+            "timeseries",
+            "All nodes by category",
+            "max by (kind) (gridtui_nodes)",
+            width=8,
+            height=8,
+            legend="{{kind}}",
+            decimals=0,
         ),
     ]
-    x = y = 0
-    for number, panel in enumerate(panels, 1):
-        panel["id"] = number
-        panel["gridPos"] |= {"x": x, "y": y}
-        x = (x + panel["gridPos"]["w"]) % WIDTH
-        y += 0 if x else panel["gridPos"]["h"]
-    node = {"name": "node", "label": "Node", "type": "query", "datasource": _SOURCE, "refresh": 2, "sort": 1}
-    node |= {"query": "label_values(gridtui_state, node)", "multi": True, "includeAll": True, "allValue": ".+"}
-    source = {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
+    for title, metric, unit in _CHARTS:
+        query = f"topk(10, {_select(metric)})"
+        panels.append(_build_panel("timeseries", f"{title}, top 10", query, width=8, height=8, unit=unit, min=0))
+    _lay_out(panels)
+
     return {
         "uid": "gridtui",
         "title": "gridtui",
         "schemaVersion": 39,
         "time": {"from": "now-1h", "to": "now"},
         "refresh": "30s",
-        "templating": {"list": [source, node]},
+        "templating": {"list": [_SOURCE_VARIABLE, _NODE_VARIABLE]},
         "panels": panels,
     }
 
 
+def _lay_out(panels: list[Panel]) -> None:
+    """Number the panels, and place them from left to right. Their widths must fill each row exactly."""
+    x = 0
+    y = 0
+    for number, panel in enumerate(panels, 1):
+        panel["id"] = number
+        position = panel["gridPos"]
+        position.update(x=x, y=y)
+        x = (x + position["w"]) % WIDTH
+        if x == 0:  # the row is full
+            y += position["h"]
+
+
 def _select(name: str, labels: str = "node") -> str:
-    # A node counts once, even if several exporters report it.
+    """Return the PromQL query for a metric of the nodes that the user has chosen, with only these labels."""
+    # With `max by`, a node counts once, even if several exporters report it.
     return f'max by ({labels}) (gridtui_{name}{{node=~"$node"}})'
 
 
 def _build_panel(
     kind: str, title: str, query: str, width: int, height: int, legend: str = "{{node}}", **defaults: Any
 ) -> Panel:
+    """Return a panel that shows one query. `defaults` are Grafana's options for its values, such as the unit."""
     is_chart = kind == "timeseries"
     return {
         "type": kind,
@@ -87,12 +117,15 @@ def _build_panel(
 
 
 def _build_count(title: str, query: str, colour: str) -> Panel:
+    """Return a small panel with one number, which has this colour unless it is 0."""
     steps = [{"color": "text", "value": None}, {"color": colour, "value": 1}]
-    return _build_panel("stat", title, query, 4, 3, title, thresholds={"mode": "absolute", "steps": steps})
+    thresholds = {"mode": "absolute", "steps": steps}
+    return _build_panel("stat", title, query, width=4, height=3, legend=title, thresholds=thresholds)
 
 
 def _build_table(title: str, query: str, *hidden: str, **defaults: Any) -> Panel:
-    panel = _build_panel("table", title, query, 8, 8, noValue="none", **defaults)
+    """Return a panel that shows a query as a table, without the time and the `hidden` columns."""
+    panel = _build_panel("table", title, query, width=8, height=8, noValue="none", **defaults)
     panel["targets"][0]["format"] = "table"
     columns = {"excludeByName": dict.fromkeys(("Time", *hidden), True), "renameByName": {"Value": "state"}}
     return panel | {"transformations": [{"id": "organize", "options": columns}]}

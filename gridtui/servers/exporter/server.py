@@ -38,7 +38,8 @@ class FleetExporter(Collector):
         self._loop = asyncio.get_running_loop()
         self._names = selection.resolve(fleet.inventory, fleet.live.status)
         self._selection_error = ""
-        for text in bind_policies(fleet.settings, fleet.inventory)[1]:
+        _, policy_warnings = bind_policies(fleet.settings, fleet.inventory)
+        for text in policy_warnings:
             warn(text)
 
     @asynccontextmanager
@@ -51,7 +52,9 @@ class FleetExporter(Collector):
         try:
             server, _ = await asyncio.to_thread(start_http_server, port, host, registry)
         except (OSError, UnicodeError) as error:
-            reason = (error.strerror or "").lower() if isinstance(error, OSError) else "invalid host name"
+            reason = "invalid host name"
+            if isinstance(error, OSError):
+                reason = (error.strerror or "").lower()
             raise GridtuiError(f"cannot listen on {join_address(host, port)}: {reason}", hint=hint) from None
         # A client that resets its connection would cause a traceback.
         server.handle_error = lambda *_: None  # type: ignore[method-assign]
@@ -82,7 +85,9 @@ class FleetExporter(Collector):
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Answer one scrape, in a thread of the HTTP server."""
         try:
-            report = asyncio.run_coroutine_threadsafe(self._build_report(), self._loop).result()
+            # The fleet may only be read in the thread of its event loop.
+            building = asyncio.run_coroutine_threadsafe(self._build_report(), self._loop)
+            report = building.result()
         except concurrent.futures.CancelledError:
             raise ConnectionAbortedError from None  # shutting down; the server closes the connection silently
         for family in build_families(report, live=True):
@@ -93,6 +98,7 @@ class FleetExporter(Collector):
                 yield gauge
 
     async def _build_report(self) -> CheckReport:
+        """Return what the monitor knows about the selected nodes, in the form of a check's report."""
         fleet = self._fleet
         started = time.time()
         nodes = []
@@ -101,11 +107,14 @@ class FleetExporter(Collector):
                 nodes.append(_report_node(fleet.live.status(name)))
             if count % NODES_PER_STEP == 0:
                 await asyncio.sleep(0)
+
         verdict = fleet.live.controller
         controller = NodeReport(verdict) if verdict else None
         members, _ = bind_policies(fleet.settings, fleet.inventory)
-        policies = tuple(evaluate_policies(members, {node.name: node.verdict for node in nodes}))
-        return CheckReport(started, time.time() - started, tuple(nodes), controller, fleet.inventory.left_out, policies)
+        verdicts = {node.name: node.verdict for node in nodes}
+        policies = tuple(evaluate_policies(members, verdicts))
+        seconds = time.time() - started
+        return CheckReport(started, seconds, tuple(nodes), controller, fleet.inventory.left_out, policies)
 
     def _select(self) -> list[str]:
         """Return the selected names, or the previous ones if a reload removed a name that the selection uses."""
@@ -120,8 +129,11 @@ class FleetExporter(Collector):
 
 
 def _report_node(status: Status) -> NodeReport:
-    # The monitor keeps the last sample and the recent round trips of a node that is down.
+    """Convert a node's status in the monitor to the report of a check."""
+    # The monitor keeps the last sample and the recent round trips of a node that is down. They must not be exported.
     if not status.reach.up:
         return NodeReport(status.verdict, status.reach)
-    metrics = (copy_metrics(status.sample) if status.sample else {}) | trip_metrics(status.trips)
-    return NodeReport(status.verdict, status.reach, metrics, parts=status.sample.parts if status.sample else {})
+    if not status.sample:
+        return NodeReport(status.verdict, status.reach, trip_metrics(status.trips), parts={})
+    metrics = copy_metrics(status.sample) | trip_metrics(status.trips)
+    return NodeReport(status.verdict, status.reach, metrics, parts=status.sample.parts)

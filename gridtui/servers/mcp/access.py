@@ -1,4 +1,9 @@
-"""What an agent may see and change. Selections are resolved to names once, so a grant cannot grow while the server runs."""
+"""What an AI agent may see and change.
+
+The "visible" nodes are those that the user has selected with `-w` and `-x`. A "grant" comes from `--allow`, and lets
+one kind of tool change some of them. Selections are resolved to names once, so a grant cannot grow while the server
+runs. The "controller" is the machine on which gridtui runs.
+"""
 
 from __future__ import annotations
 
@@ -21,15 +26,16 @@ if TYPE_CHECKING:
 
 KINDS = ("exec", "push", "jobs")
 _MAX_NODE_SET = 500
-"""Characters. Names without numbers do not fold."""
+"""The most characters of a node set. It can get long, because names without numbers do not fold."""
 
 
 def fold(names: Collection[str]) -> str:
-    """Fold names into a node set of limited length."""
+    """Fold names into a node set of limited length, such as `web[01-20],db`."""
     text = inventories.fold(names)
     if len(text) <= _MAX_NODE_SET:
         return text
-    return f"{text[:_MAX_NODE_SET].rpartition(',')[0]},… ({len(names)} nodes in total)"
+    beginning, _, _ = text[:_MAX_NODE_SET].rpartition(",")
+    return f"{beginning},… ({len(names)} nodes in total)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +64,7 @@ class AgentAccess:
         self.inventory = _restrict(fleet.inventory, visible)
         """The visible nodes. The agent's selections are checked against these, so that errors name no others."""
         self.hidden = inventories.fold(fleet.nodes.keys() - visible)
+        """The other nodes, as a selection to exclude."""
         self.grants: dict[str, set[str]] = {}
         """The nodes that each kind of tool may change."""
         for text in options.allow:
@@ -72,14 +79,19 @@ class AgentAccess:
             self.grants = {}
 
     def _add_grant(self, text: str, allow_local: bool, warn: Callable[[str], None]) -> None:
+        """Add the nodes of one `--allow KIND[=SELECTION]` to the grants. Raises UsageError."""
         kind, equals, where = (part.strip() for part in text.partition("="))
         if kind not in KINDS or (equals and not where):
             raise UsageError(f"invalid --allow `{text}`", hint=f"use {', '.join(KINDS)}, or KIND=SEL as in `exec=@lab`")
         names = _resolve_fixed(where, "", self.fleet.inventory) & self.inventory.nodes.keys()
         if not names:
             raise UsageError(f"invalid --allow `{text}`: it selects no visible node", hint="correct it, -w or -x")
+
         # A command on the controller could use the keys of all nodes, and edit the audit log.
-        if not allow_local and (local := {name for name in names if _is_controller(self.fleet.nodes[name])}):
+        local = set()
+        if not allow_local:
+            local = {name for name in names if _is_controller(self.fleet.nodes[name])}
+        if local:
             fix = "add --allow-local, which gives the agent everything that your login can do"
             if local == names:
                 raise UsageError(f"invalid --allow `{text}`: {fold(local)} is this machine", hint=fix)
@@ -94,7 +106,8 @@ class AgentAccess:
     async def choose(self, where: str) -> list[str]:
         """Return the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
         self.validate(where)
-        names = [name for name in await self.fleet.selector.choose(where, self.hidden) if name in self.inventory.nodes]
+        chosen = await self.fleet.selector.choose(where, self.hidden)
+        names = [name for name in chosen if name in self.inventory.nodes]
         if not names:
             raise UsageError(f"no node matches `{where}`")
         return names
@@ -120,9 +133,11 @@ class AgentAccess:
 
 
 def _resolve_fixed(where: str, exclude: str, inventory: Inventory) -> set[str]:
-    names = inventories.combine_selections(where, exclude).bind(inventory).static
+    """Return the selected names. Raises UsageError if the selection depends on values that nodes report."""
+    selection = inventories.combine_selections(where, exclude).bind(inventory)
+    names = selection.static
     if names is None:
-        text = " ! ".join(filter(None, (where, exclude)))
+        text = " ! ".join(part for part in (where, exclude) if part)
         raise UsageError(
             f"cannot limit an agent to `{text}`: nodes report these values", hint="use names, groups or labels"
         )
@@ -130,21 +145,24 @@ def _resolve_fixed(where: str, exclude: str, inventory: Inventory) -> set[str]:
 
 
 def _restrict(inventory: Inventory, names: set[str]) -> Inventory:
-    groups = {group: tuple(filter(names.__contains__, hosts)) for group, hosts in inventory.groups.items()}
-    return replace(
-        inventory,
-        nodes={name: node for name, node in inventory.nodes.items() if name in names},
-        groups={group: hosts for group, hosts in groups.items() if hosts},
-    )
+    """Return a copy of the inventory with only these nodes, and without the groups that become empty."""
+    nodes = {name: node for name, node in inventory.nodes.items() if name in names}
+    groups = {}
+    for group, members in inventory.groups.items():
+        remaining = tuple(name for name in members if name in names)
+        if remaining:
+            groups[group] = remaining
+    return replace(inventory, nodes=nodes, groups=groups)
 
 
 def _is_controller(node: Node) -> bool:
-    """Other ports on loopback usually lead to containers or tunnels."""
+    """Whether the node is this machine. Ports other than 22 on loopback usually lead to containers or tunnels."""
     own = ("localhost", "127.0.0.1", "::1", os.uname().nodename)
     return node.local or (node.address in own and node.port in (None, 22))
 
 
 def _find_push_root(directory: Path | None) -> Path:
+    """Validate the directory of `--push-from`, and return its real path. Raises UsageError."""
     if directory is None:
         raise UsageError("--allow push needs --push-from DIR, the directory whose files the agent may copy")
     root = directory.expanduser().resolve()

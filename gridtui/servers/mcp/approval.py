@@ -1,7 +1,8 @@
 """Show a change, and apply exactly that change once it is confirmed.
 
-A client with elicitation asks the user: during the call or, since protocol 2026-07-28, between two calls. With other clients the agent gets
-a preview, and repeats its call with the preview's id.
+"Elicitation" is the feature of MCP by which a server asks the client's user a question. A client that has it asks the
+user: during the call or, since protocol 2026-07-28, between two calls. With other clients the agent gets a preview, and
+repeats its call with the preview's id.
 """
 
 from __future__ import annotations
@@ -32,8 +33,10 @@ _FORM = {
 
 @dataclass(frozen=True, slots=True)
 class _PendingChange:
+    """A change that has been shown, and waits for its confirmation."""
+
     call: object
-    """The arguments, whose type identifies the tool, and whether the user is asked."""
+    """What the confirming call must repeat: the arguments, whose type identifies the tool, and `can_ask_user`."""
     change: Change[Any]
     expires: float
 
@@ -51,36 +54,55 @@ class Approvals:
         arguments: ChangeArguments,
         prepare: Callable[[], Awaitable[Change[Any]]],
     ) -> Findings[Any] | types.InputRequiredResult:
-        """Take the next step of a change. Raises UsageError if it is declined or the id is invalid."""
-        asks = _can_ask_user(context)
-        call = (arguments.model_copy(update={"confirm": ""}), asks)
+        """Apply a change if this call confirms it. Otherwise `prepare` the change, and ask for a confirmation.
+
+        Raises UsageError if the user declines, or if the id of the confirmation is invalid.
+        """
+        can_ask_user = _can_ask_user(context)
+        call = (arguments.model_copy(update={"confirm": ""}), can_ask_user)
+
         # The agent writes the arguments, so where the user can be asked, `confirm` counts for nothing.
-        id = request.request_state if asks else arguments.confirm
+        id = request.request_state if can_ask_user else arguments.confirm
         if id:
             change = self._take(id, call)
-            if asks:
-                _require_consent((request.input_responses or {}).get(_KEY))
+            if can_ask_user:
+                answers = request.input_responses or {}
+                _require_consent(answers.get(_KEY))
             return await change.apply()
+
         change = await prepare()
-        if not asks:
-            summary = f"Preview; nothing has changed. Show this to the user, then repeat the call with `confirm`.\n{change.description}"
-            return Findings(summary, change.preview, self._store(call, change))
+        if can_ask_user:
+            return await self._ask_user(context, call, change)
+        summary = (
+            "Preview; nothing has changed. Show this to the user, then repeat the call with `confirm`.\n"
+            f"{change.description}"
+        )
+        return Findings(summary, change.preview, confirm=self._store(call, change))
+
+    async def _ask_user(
+        self, context: ServerRequestContext[Any], call: object, change: Change[Any]
+    ) -> Findings[Any] | types.InputRequiredResult:
+        """Return the question to a modern client, which calls again. With an older one, ask now and then apply."""
         # Not redacted: a mask could hide part of the command from the user. The text is the agent's own.
         question = f"An AI agent requests a change through gridtui.\n{change.description}"
         if context.protocol_version in MODERN_PROTOCOL_VERSIONS:
             form = types.ElicitRequest(params=types.ElicitRequestFormParams(message=question, requested_schema=_FORM))
             return types.InputRequiredResult(input_requests={_KEY: form}, request_state=self._store(call, change))
-        _require_consent(await context.session.elicit_form(question, _FORM, context.request_id))
+        answer = await context.session.elicit_form(question, _FORM, context.request_id)
+        _require_consent(answer)
         return await change.apply()
 
     def _store(self, call: object, change: Change[Any]) -> str:
+        """Keep a change until it is confirmed, and return its new id."""
         if len(self._pending) >= MAX_PENDING:
-            del self._pending[next(iter(self._pending))]
+            oldest_id = next(iter(self._pending))
+            del self._pending[oldest_id]
         id = secrets.token_hex(8)
         self._pending[id] = _PendingChange(call, change, time.time() + LIFETIME)
         return id
 
     def _take(self, id: str, call: object) -> Change[Any]:
+        """Remove and return the change with this id. Raises UsageError if it has expired or belongs to another call."""
         pending = self._pending.pop(id, None)
         fix = "nothing was changed; call again without `confirm`"
         if pending is None or time.time() > pending.expires:
@@ -91,13 +113,20 @@ class Approvals:
 
 
 def _can_ask_user(context: ServerRequestContext[Any]) -> bool:
-    """An empty capability means forms; a client that offers only URLs cannot show them."""
+    """Whether the client can show a form to its user."""
     capabilities = context.session.client_capabilities
-    offered = capabilities.elicitation if capabilities else None
-    return offered is not None and (offered.form is not None or offered.url is None)
+    if not capabilities or capabilities.elicitation is None:
+        return False
+    # An empty capability means forms. A client that offers only URLs cannot show them.
+    offered = capabilities.elicitation
+    offers_only_urls = offered.form is None and offered.url is not None
+    return not offers_only_urls
 
 
 def _require_consent(answer: object) -> None:
-    accepted = isinstance(answer, types.ElicitResult) and answer.action == "accept" and answer.content
-    if not accepted or accepted.get(_KEY) is not True:
-        raise UsageError("the user did not confirm the change", hint="nothing was changed")
+    """Raise UsageError unless the user has accepted the form, with its box ticked."""
+    if isinstance(answer, types.ElicitResult) and answer.action == "accept":
+        fields = answer.content or {}
+        if fields.get(_KEY) is True:
+            return
+    raise UsageError("the user did not confirm the change", hint="nothing was changed")

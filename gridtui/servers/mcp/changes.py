@@ -1,4 +1,8 @@
-"""The tools `exec` and `push`. They never use sudo themselves, and have no password for it."""
+"""The tools `exec` and `push`. They never use sudo themselves, and have no password for it.
+
+Each tool only prepares a `Change`, whose `apply` is called after the user has confirmed it. The agent reads the
+docstrings of tools and of pydantic models, which is why the models have none.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ MAX_OUTPUT = 64 << 20
 
 
 def _require_visible(text: str) -> str:
-    """The user must be able to read all that is confirmed."""
+    """Return the text, or raise ValueError if it has invisible characters: the user must see all that is confirmed."""
     plain = text.replace("\t", " ").replace("\n", " ")
     if clean(plain) != plain:
         raise ValueError("it contains control or invisible characters")
@@ -50,11 +54,14 @@ FilePath = Annotated[str, Field(min_length=1, max_length=500, pattern=r"^[^\n]*$
 
 def describe_targets(nodes: Iterable[Node]) -> str:
     """Return `web[1-2] as deploy; db as root`."""
-    logins = (
-        (node.name, "you, on this machine" if node.local else node.public("user") or "the login of your ssh_config")
-        for node in nodes
-    )
+    logins = [(node.name, _describe_login(node)) for node in nodes]
     return "; ".join(f"{fold(names)} as {login}" for login, names in group_names(logins).items())
+
+
+def _describe_login(node: Node) -> str:
+    if node.local:
+        return "you, on this machine"
+    return node.public("user") or "the login of your ssh_config"
 
 
 def quote_command(command: str) -> str:
@@ -68,6 +75,7 @@ class ExecArguments(ChangeArguments):
     timeout: int = Field(default=45, ge=1, le=3600, description="Seconds per node.")
 
 
+# The result of a command, on the nodes where it was the same.
 class CommandOutput(NodeEntry):
     status: str
     exit: int | None = None
@@ -84,35 +92,48 @@ async def exec(access: AgentAccess, arguments: ExecArguments) -> Change[CommandO
     async def apply() -> Findings[CommandOutput]:
         limit = min(1 << 20, MAX_OUTPUT // len(names))
         results = await access.grid.on(names).run(command, timeout=arguments.timeout, max_output=limit)
-        return await asyncio.to_thread(_report_output, {name: result.details for name, result in results.items()})
+        details = {name: result.details for name, result in results.items()}
+        return await asyncio.to_thread(_report_output, details)
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
     return Change(f"Run on {targets}, for at most {arguments.timeout} s:{quote_command(command)}", apply)
 
 
 def _report_output(results: Mapping[str, ExecResult]) -> Findings[CommandOutput]:
-    groups = group_names(
-        (name, replace(result, node="", seconds=0.0, error=result.error.removeprefix(f"{name}: ")))
-        for name, result in sorted(results.items(), key=lambda pair: pair[1].ok)
-    )
-    limit = min(MAX_EXCERPT, max(500, MAX_RESULT // 2 // len(groups)))
+    """Return one entry for each group of nodes with the same result, failures first."""
+    comparable = []
+    for name in sorted(results, key=lambda name: results[name].ok):
+        # Without the node's name and time, equal results fall into one group.
+        error = results[name].error.removeprefix(f"{name}: ")
+        comparable.append((name, replace(results[name], node="", seconds=0.0, error=error)))
+    groups = group_names(comparable)
 
-    def shorten(output: bytes, truncated: bool) -> str:
-        whole = output.rpartition(b"\n")[0] if truncated else output  # half of a secret is not recognised
-        return excerpt(whole.decode("utf-8", "replace"), limit)
-
-    entries = [
-        CommandOutput(
+    room_per_stream = MAX_RESULT // 2 // len(groups)
+    limit = min(MAX_EXCERPT, max(500, room_per_stream))
+    entries = []
+    for result, names in groups.items():
+        error = result.error
+        if result.left:
+            error += "; the command may still be running"
+        entry = CommandOutput(
             nodes=fold(names),
             status=result.status,
             exit=result.exit,
-            stdout=shorten(result.stdout, result.truncated),
-            stderr=shorten(result.stderr, result.truncated),
-            error=result.error + ("; the command may still be running" if result.left else ""),
+            stdout=_shorten_output(result.stdout, result.truncated, limit),
+            stderr=_shorten_output(result.stderr, result.truncated, limit),
+            error=error,
         )
-        for result, names in groups.items()
-    ]
-    return Findings(count_statuses({name: result.status for name, result in results.items()}), entries)
+        entries.append(entry)
+
+    summary = count_statuses({name: result.status for name, result in results.items()})
+    return Findings(summary, entries)
+
+
+def _shorten_output(output: bytes, is_truncated: bool, limit: int) -> str:
+    """Return the beginning and end of a command's output, in about `limit` characters."""
+    if is_truncated:  # drop the incomplete last line, because half of a secret is not recognised
+        output, _, _ = output.rpartition(b"\n")
+    return excerpt(output.decode("utf-8", "replace"), limit)
 
 
 class PushArguments(ChangeArguments):
@@ -121,6 +142,7 @@ class PushArguments(ChangeArguments):
     destination: FilePath = Field(description="On the nodes; a relative path starts at the home directory.")
 
 
+# The result of a copy, or of its dry run.
 class Transfer(NodeEntry):
     status: str
     files: int = Field(description="Files that were copied or, in a preview, would be.")
@@ -139,41 +161,55 @@ async def push(access: AgentAccess, arguments: PushArguments) -> Change[Transfer
         results = await access.grid.on(names).push(source, arguments.destination, dry_run=dry_run)
         return {name: result.details for name, result in results.items()}
 
-    dry = await copy(dry_run=True)
+    dry_results = await copy(dry_run=True)
 
     async def apply() -> Findings[Transfer]:
-        if await asyncio.to_thread(_scan_source, root, arguments.source) != (source, files):
+        current = await asyncio.to_thread(_scan_source, root, arguments.source)
+        if current != (source, files):
             raise UsageError(
                 f"cannot push {arguments.source}: it has changed since the preview", hint="call push again"
             )
         return _report_transfers(await copy(dry_run=False))
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
-    preview = _report_transfers(dry)
-    most = max(result.size for result in dry.values())
-    effect = f"up to {max(result.files for result in dry.values())} files and {size(most)} per node; {preview.summary}"
+    preview = _report_transfers(dry_results)
+    most_bytes = max(result.size for result in dry_results.values())
+    most_files = max(result.files for result in dry_results.values())
+    effect = f"up to {most_files} files and {size(most_bytes)} per node; {preview.summary}"
     description = f"Copy to {targets}:\nfrom: {clean(source)}\nto: {arguments.destination}\ndry run: {effect}"
     return Change(description, apply, preview.entries)
 
 
 def _scan_source(root: Path, source: str) -> tuple[str, dict[str, tuple[int, int, int]]]:
-    """Return the absolute path and the versions of its files. Links inside a directory are copied as links."""
+    """Return the absolute path of a source below `root`, and the inode, size and ctime of everything in it.
+
+    A second scan thus shows whether anything has changed. Links inside a directory are allowed, because they are copied
+    as links. Raises UsageError if the source itself is outside `root`, or cannot be read.
+    """
     path = Path(os.path.normpath(root / source))
     if not path.is_relative_to(root) or os.path.realpath(path) != str(path):
         raise UsageError(f"cannot push {source}: it is outside {root}, or behind a symbolic link")
-    below = (os.path.join(parent, name) for parent, folders, files in os.walk(path) for name in (*folders, *files))
+
+    names = [str(path)]
+    for parent, folders, files in os.walk(path):
+        names += [os.path.join(parent, name) for name in (*folders, *files)]
     try:
-        stats = {name: os.lstat(name) for name in (str(path), *below)}
+        stats = {name: os.lstat(name) for name in names}
     except OSError as error:
         raise UsageError(f"cannot push {source}: {error.strerror}") from None
-    contents = source.endswith(("/", "/.")) or source == "."
     versions = {name: (stat.st_ino, stat.st_size, stat.st_ctime_ns) for name, stat in stats.items()}
-    return f"{path}/" if contents else str(path), versions
+
+    # With a final slash, rsync copies the contents of a directory instead of the directory itself.
+    if source.endswith(("/", "/.")) or source == ".":
+        return f"{path}/", versions
+    return str(path), versions
 
 
 def _report_transfers(results: Mapping[str, TransferResult]) -> Findings[Transfer]:
+    """Return one entry for each group of nodes with the same result, failures first."""
     entries = {}
-    for name, result in sorted(results.items(), key=lambda pair: pair[1].ok):
+    for name in sorted(results, key=lambda name: results[name].ok):
+        result = results[name]
         changes = excerpt("\n".join(result.changes))
         entries[name] = Transfer(status=result.status, files=result.files, changes=changes, error=result.error)
     summary = count_statuses({name: result.status for name, result in results.items()})

@@ -1,4 +1,7 @@
-"""The tools that look inside nodes, without changing them. Their docstrings are written for the agent."""
+"""The tools that look inside nodes, without changing them.
+
+The agent reads the docstrings of tools and of pydantic models, which is why the models have none.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,11 @@ from .queries import MAX_RUNTIME
 from .tools import Arguments, Findings, NodeEntry, RequiredWhere, Selected, Tool, count_statuses, fold_entries
 
 if TYPE_CHECKING:
+    from ...monitor.oneshot import Examination
     from ...ssh import Connection
 
 
+# The base class of the entries here. For a node that cannot be read, only `error` is set.
 class QueryEntry(NodeEntry):
     error: str = ""
 
@@ -34,21 +39,30 @@ E = TypeVar("E", bound=QueryEntry)
 async def _query(
     access: AgentAccess, where: str, kind: type[E], read: Callable[[Connection], Awaitable[Iterable[E]]]
 ) -> Findings[E]:
-    async def ask(name: str) -> Sequence[E]:
-        try:
-            async with time_limit(MAX_RUNTIME):
-                return list(await read(await pool.connect(access.inventory.nodes[name])))
-        except (SshError, ProbeError, TimeoutError) as error:
-            return [kind(error=str(error) or "no reply in time")]
-
+    """Call `read` with a connection to each selected node. A node that fails gets one entry of `kind` with an error."""
     names = await access.choose(where)
     async with access.fleet.access.hold_connections() as pool:
-        return _summarise(dict(zip(names, await asyncio.gather(*map(ask, names)), strict=True)))
+
+        async def ask(name: str) -> Sequence[E]:
+            try:
+                async with time_limit(MAX_RUNTIME):
+                    connection = await pool.connect(access.inventory.nodes[name])
+                    return list(await read(connection))
+            except (SshError, ProbeError, TimeoutError) as error:
+                return [kind(error=str(error) or "no reply in time")]
+
+        answers = await asyncio.gather(*map(ask, names))
+        return _summarise(dict(zip(names, answers, strict=True)))
 
 
-def _summarise(entries: dict[str, Sequence[E]]) -> Findings[E]:
-    statuses = {name: "failed" if any(entry.error for entry in entries[name]) else "read" for name in entries}
-    pairs = ((name, entry) for name in entries for entry in entries[name])
+def _summarise(entries_by_node: dict[str, Sequence[E]]) -> Findings[E]:
+    """Count the nodes that were read and those that failed, and join their identical entries."""
+    statuses = {}
+    pairs: list[tuple[str, E]] = []
+    for name, entries in entries_by_node.items():
+        has_failed = any(entry.error for entry in entries)
+        statuses[name] = "failed" if has_failed else "read"
+        pairs += [(name, entry) for entry in entries]
     return Findings(count_statuses(statuses), fold_entries(pairs))
 
 
@@ -72,6 +86,7 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
 
     async def read(connection: Connection) -> Iterable[ProcessEntry]:
         running = await list_processes(connection, MAX_PROCESSES)
+        busiest_first = sorted(running, key=lambda process: -getattr(process, arguments.sort))
         return (
             ProcessEntry(
                 pid=process.pid,
@@ -81,7 +96,7 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
                 cpu=f"{process.cpu:.0f} %",
                 memory=size(process.memory),
             )
-            for process in sorted(running, key=lambda process: -getattr(process, arguments.sort))[: arguments.count]
+            for process in busiest_first[: arguments.count]
         )
 
     return await _query(access, arguments.where, ProcessEntry, read)
@@ -107,25 +122,27 @@ async def unit_status(access: AgentAccess, arguments: UnitArguments) -> Findings
     words = ("show", services.unit_name(arguments.unit)) if arguments.unit else ("list",)
 
     async def read(connection: Connection) -> Iterable[UnitEntry]:
-        reply = await connection.run(
-            f"exec {portable(services.SCRIPT, *words)}", timeout=QUERY_TIMEOUT, limit=services.LIMIT
-        )
-        units = [services.parse_show(reply.stdout)] if arguments.unit else services.parse_list(reply.stdout)
-        return (
-            UnitEntry(
-                unit=service.name,
-                state=service.state,
-                detail=service.detail,
-                at_boot=service.boot,
-                since="" if service.age is None else f"{duration(service.age)} ago",
-                restarts=service.restarts or 0,
-                memory=size(service.memory) if service.memory else "",
-            )
-            for service in units
-            if arguments.unit or service.state == "failed"
-        )
+        command = f"exec {portable(services.SCRIPT, *words)}"
+        reply = await connection.run(command, timeout=QUERY_TIMEOUT, limit=services.LIMIT)
+        if arguments.unit:
+            units = [services.parse_show(reply.stdout)]
+        else:
+            units = [unit for unit in services.parse_list(reply.stdout) if unit.state == "failed"]
+        return [_describe_unit(unit) for unit in units]
 
     return await _query(access, arguments.where, UnitEntry, read)
+
+
+def _describe_unit(service: services.Service) -> UnitEntry:
+    return UnitEntry(
+        unit=service.name,
+        state=service.state,
+        detail=service.detail,
+        at_boot=service.boot,
+        since="" if service.age is None else f"{duration(service.age)} ago",
+        restarts=service.restarts or 0,
+        memory=size(service.memory) if service.memory else "",
+    )
 
 
 class DiskEntry(QueryEntry):
@@ -140,15 +157,22 @@ class DiskEntry(QueryEntry):
 
 async def disk_usage(access: AgentAccess, arguments: Selected) -> Findings[DiskEntry]:
     """Read the size and use of local file systems, fullest first."""
-    entries: dict[str, Sequence[DiskEntry]] = {}
-    exams = await access.fleet.selector.examine(names=await access.choose(arguments.where), max_runtime=MAX_RUNTIME)
-    for name, exam in exams.items():
-        disks = exam.sample.parts.get("filesystems") if exam and exam.sample else None
-        if isinstance(disks, tuple):
-            entries[name] = [_describe_disk(disk) for disk in sorted(disks, key=lambda disk: -disk.percent)]
-        else:
-            entries[name] = [DiskEntry(error=disks.why if disks else (exam and exam.reach.error) or "no reply in time")]
-    return _summarise(entries)
+    names = await access.choose(arguments.where)
+    exams = await access.fleet.selector.examine(names=names, max_runtime=MAX_RUNTIME)
+    return _summarise({name: _list_disks(exam) for name, exam in exams.items()})
+
+
+def _list_disks(exam: Examination | None) -> list[DiskEntry]:
+    """Return a node's file systems, fullest first, or one entry that says why they are unknown."""
+    if not exam:
+        return [DiskEntry(error="no reply in time")]
+    disks = exam.sample.parts.get("filesystems") if exam.sample else None
+    if isinstance(disks, tuple):
+        fullest_first = sorted(disks, key=lambda disk: -disk.percent)
+        return [_describe_disk(disk) for disk in fullest_first]
+    if disks:  # instead of its values, the probe has given a reason
+        return [DiskEntry(error=disks.why)]
+    return [DiskEntry(error=exam.reach.error or "no reply in time")]
 
 
 def _describe_disk(disk: FileSystem) -> DiskEntry:

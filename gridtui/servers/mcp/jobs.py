@@ -1,11 +1,16 @@
-"""The job tools. The server never dispatches, because that would also start the user's jobs, on any node.
+"""The tools with which an agent lists, submits and cancels jobs.
 
-An agent's job has no inputs, outputs, log file, verification, mounts or engine options: they reach the controller or leave the sandbox.
+The server never dispatches (starts queued jobs), because that would also start the user's jobs, on any node. An agent's
+job has no inputs, outputs, log file, verification, mounts or engine options: they reach the controller or leave the
+sandbox.
+
+The agent reads the docstrings of tools and of pydantic models, which is why the models have none.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Callable
 
 from pydantic import Field
@@ -33,10 +38,12 @@ from .tools import (
 
 LABEL = "origin"
 ORIGIN = "agent"
+"""The jobs that an agent has submitted have the label `origin=agent`."""
 MAX_SCANNED = 5000
-"""The newest jobs that a listing looks at."""
+"""How many of the newest jobs a listing looks at."""
 
 
+# A job in a listing. `why` is the reason for its state.
 class JobEntry(Entry):
     id: str
     state: str
@@ -53,35 +60,48 @@ def _describe(job: Job) -> JobEntry:
 def _find_nodes(access: AgentAccess, job: Job) -> list[str]:
     """Return the nodes on which a job may run; none if it belongs to another inventory."""
     with contextlib.suppress(SelectionError):
-        return find_candidates(access.fleet.job_view, access.fleet.jobs.show(job.id).spec.where)
+        view = access.fleet.job_view
+        spec = access.fleet.jobs.show(job.id).spec
+        return find_candidates(view, spec.where)
     return []
 
 
 def _build_filter(access: AgentAccess) -> Callable[[Job], bool]:
-    """A job is visible if its node is or, before it has one, if all its possible nodes are."""
-    visible = access.inventory.nodes.keys()
-    waiting = {}
+    """Return a function that says whether the agent may see a job.
+
+    A job is visible if its node is. Before it has a node, it is visible if all its possible nodes are.
+    """
+    visible_nodes = access.inventory.nodes.keys()
+    # The elements of an array have the same number and the same possible nodes, so those are looked up once.
+    is_visible_by_number: dict[int, bool] = {}
 
     def is_visible(job: Job) -> bool:
-        if job.node or not access.hidden:
-            return job.node in visible or not access.hidden
-        if job.id.number not in waiting:
-            nodes = _find_nodes(access, job)
-            waiting[job.id.number] = bool(nodes) and visible >= set(nodes)
-        return waiting[job.id.number]
+        if not access.hidden:
+            return True
+        if job.node:
+            return job.node in visible_nodes
+        number = job.id.number
+        if number not in is_visible_by_number:
+            possible_nodes = _find_nodes(access, job)
+            is_visible_by_number[number] = bool(possible_nodes) and visible_nodes >= set(possible_nodes)
+        return is_visible_by_number[number]
 
     return is_visible
 
 
 def _find_job(access: AgentAccess, id: str) -> JobDetails:
+    """Return a job's details. Raises the same UsageError for a hidden job as for one that does not exist."""
     wanted = JobId.parse(id)
     with contextlib.suppress(UsageError):
-        if _build_filter(access)((details := access.fleet.jobs.show(wanted)).job):
+        is_visible = _build_filter(access)
+        details = access.fleet.jobs.show(wanted)
+        if is_visible(details.job):
             return details
     raise UsageError(f"unknown job {wanted}", hint="see job_list")
 
 
 def _note_dispatcher(access: AgentAccess, summary: str) -> str:
+    """Return the summary, with a warning added if no dispatcher is running."""
     if access.fleet.jobs.dispatcher_info():
         return summary
     return f"{summary}; no dispatcher is running: jobs start and stop only once the user runs `gridtui job dispatch`"
@@ -95,16 +115,21 @@ async def job_list(access: AgentAccess, arguments: ListArguments) -> Findings[Jo
     """List jobs, newest first."""
     states = set(JobState) - ENDED if arguments.active else ()
     scanned = access.fleet.jobs.list(states=states, newest=True, limit=MAX_SCANNED)
-    jobs = list(filter(_build_filter(access), scanned))
-    counts = ", ".join(f"{count} {state}" for state in JobState if (count := sum(job.state is state for job in jobs)))
-    summary = (counts or "no jobs") + (f" among the newest {MAX_SCANNED}" if len(scanned) == MAX_SCANNED else "")
-    return Findings(_note_dispatcher(access, summary), list(map(_describe, jobs)))
+    is_visible = _build_filter(access)
+    jobs = [job for job in scanned if is_visible(job)]
+
+    counts = Counter(job.state for job in jobs)
+    summary = ", ".join(f"{counts[state]} {state}" for state in JobState if counts[state]) or "no jobs"
+    if len(scanned) == MAX_SCANNED:
+        summary += f" among the newest {MAX_SCANNED}"
+    return Findings(_note_dispatcher(access, summary), [_describe(job) for job in jobs])
 
 
 class OneJob(Arguments):
     id: str = Field(description="`12`, or `12.7` for an element of an array.", coerce_numbers_to_str=True)
 
 
+# A job with the details that `job_show` adds.
 class JobDescription(JobEntry):
     command: str
     submitted: str
@@ -118,9 +143,10 @@ async def job_show(access: AgentAccess, arguments: OneJob) -> Findings[JobDescri
     details = _find_job(access, arguments.id)
     job = details.job
     spec = details.spec
+    command = Redactor(spec.env.values()).mask_known(spec.command)  # any value of a variable may be a secret
     entry = JobDescription(
         **_describe(job).model_dump(),
-        command=excerpt(Redactor(spec.env.values()).mask_known(spec.command)),
+        command=excerpt(command),
         submitted=format_time(job.submitted),
         attempts=job.attempt,
         seconds=round(job.ended - job.started, 1) if job.ended and job.started else None,
@@ -137,7 +163,8 @@ async def job_logs(access: AgentAccess, arguments: OneJob) -> Findings[JobOutput
     """Read the beginning and end of a job's output so far."""
     details = _find_job(access, arguments.id)
     job = details.job
-    text = b"".join([chunk async for chunk in access.fleet.jobs.logs(job.id, job.attempt)]).decode("utf-8", "replace")
+    chunks = [chunk async for chunk in access.fleet.jobs.logs(job.id, job.attempt)]
+    text = b"".join(chunks).decode("utf-8", "replace")
     output = Redactor(details.spec.env.values()).mask_known(excerpt(text))
     return Findings(f"job {job.id}: {job.state}", [JobOutput(output=output)])
 
@@ -171,17 +198,17 @@ async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[
 
     async def apply() -> Findings[JobEntry]:
         async with fleet.audit.record("job", f"submit: {spec.command}", nodes) as statuses:
-            job = fleet.jobs.show(JobId(await fleet.jobs.submit(spec))).job
+            number = await fleet.jobs.submit(spec)
+            job = fleet.jobs.show(JobId(number)).job
             statuses.update(dict.fromkeys(names, "ok"))
         return Findings(_note_dispatcher(access, f"submitted job {job.id}"), [_describe(job)])
 
-    needs = f"CPUs: {arguments.cpus}, GPUs: {arguments.gpus}, memory: {size(spec.needs.memory) if spec.needs.memory else 'any'}"
-    limits = (
-        f"time limit: {duration(wall)}, network requested: {'yes' if arguments.network else 'no'}, engine: {engine}"
-    )
-    return Change(
-        f"Submit a job to one of {describe_targets(nodes)} ({needs}, {limits}):{quote_command(spec.command)}", apply
-    )
+    memory = size(spec.needs.memory) if spec.needs.memory else "any"
+    network = "yes" if arguments.network else "no"
+    needs = f"CPUs: {arguments.cpus}, GPUs: {arguments.gpus}, memory: {memory}"
+    limits = f"time limit: {duration(wall)}, network requested: {network}, engine: {engine}"
+    description = f"Submit a job to one of {describe_targets(nodes)} ({needs}, {limits}):{quote_command(spec.command)}"
+    return Change(description, apply)
 
 
 class CancelArguments(OneJob, ChangeArguments):
@@ -193,7 +220,9 @@ async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[
     fleet = access.fleet
     details = _find_job(access, arguments.id)
     job = details.job
-    if job.labels.get(LABEL) != ORIGIN or not (names := _find_nodes(access, job)):
+    is_from_agent = job.labels.get(LABEL) == ORIGIN
+    names = _find_nodes(access, job) if is_from_agent else []
+    if not names:
         raise UsageError(f"cannot cancel job {job.id}: it is the user's own job")
     if job.state in ENDED:
         raise UsageError(f"cannot cancel job {job.id}: it has ended")
@@ -204,11 +233,11 @@ async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[
         async with fleet.audit.record("job", f"cancel {job.id}", nodes) as statuses:
             changed = await access.grid.job(str(job.id)).cancel(wait=False)
             statuses.update(dict.fromkeys(names, "ok" if changed else "unchanged"))
-        now = fleet.jobs.show(job.id).job
-        summary = f"job {job.id}: {now.state}"
-        return Findings(
-            summary if now.state in ENDED else _note_dispatcher(access, f"{summary}, to be cancelled"), [_describe(now)]
-        )
+        updated = fleet.jobs.show(job.id).job
+        summary = f"job {job.id}: {updated.state}"
+        if updated.state not in ENDED:
+            summary = _note_dispatcher(access, f"{summary}, to be cancelled")
+        return Findings(summary, [_describe(updated)])
 
     return Change(f"Cancel job {job.id}, which is {job.state}:{quote_command(details.spec.command)}", apply)
 

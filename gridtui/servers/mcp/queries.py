@@ -1,20 +1,24 @@
-"""The tools that only read. Their docstrings are written for the agent."""
+"""The tools that only read.
+
+The agent reads the docstrings of tools and of pydantic models, which is why the models have none. To "fold" entries is
+to join those that are identical for several nodes. A "soft" problem is one that is not confirmed yet.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import aclosing
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from pydantic import Field
 
 from ...errors import UsageError
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ...fleet.gpus import drop_arguments, format_holder, read_board
+from ...fleet.gpus import Card, drop_arguments, format_holder, read_board
 from ...model import State, Verdict, amounts, size
 from ...model.metrics import METRICS
 from ...monitor.health import CheckReport, NodeReport
@@ -35,13 +39,21 @@ from .tools import (
     format_time,
 )
 
+if TYPE_CHECKING:
+    from ...monitor.oneshot import Examination
+    from ...monitor.posture import PostureReport
+    from ...ops.logs import LogLine
+
 MAX_RUNTIME = 50.0
-"""Seconds. Many clients give up after 60."""
+"""Seconds that a tool waits for nodes. Many clients give up after 60."""
 MAX_LOG_LINES = 20_000
-"""Of all nodes together."""
+"""The most log lines to read, from all nodes together."""
+_HISTORY_STEPS = 500
+"""Into how many steps the time is divided to summarise a metric."""
 _WORST_FIRST = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
 
 
+# What the inventory and the user's options say about a node.
 class NodeSettings(NodeEntry):
     groups: tuple[str, ...] = ()
     labels: tuple[str, ...] = ()
@@ -56,10 +68,11 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
     def describe(name: str) -> NodeSettings:
         node = access.inventory.nodes[name]
         labels = {} if "labels" in node.encrypted else node.labels
+        allowed = [kind for kind, granted in access.grants.items() if name in granted]
         return NodeSettings(
             groups=node.groups,
             labels=tuple(f"{key}={value}" for key, value in labels.items()),
-            allowed=tuple(kind for kind, names in access.grants.items() if name in names),
+            allowed=tuple(allowed),
         )
 
     names = await access.choose(arguments.where)
@@ -67,6 +80,7 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
     return Findings(count_statuses(dict.fromkeys(names, "nodes")), entries)
 
 
+# The outcome of a check for a node.
 class Health(NodeEntry):
     state: str
     problems: tuple[str, ...] = ()
@@ -82,6 +96,7 @@ async def check(access: AgentAccess, arguments: Selected) -> Findings[Health]:
 
 
 async def _check(access: AgentAccess, where: str) -> CheckReport:
+    """Check the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
     access.validate(where)
     # Without `keep`, an agent's check does not use up the state change that the next check from cron reports.
     report = await access.fleet.queries.check(where, access.hidden, max_runtime=MAX_RUNTIME, keep=False)
@@ -94,15 +109,24 @@ def _describe(node: NodeReport) -> Health:
     verdict = node.verdict
     # Without the node's name, equal problems fold.
     problems = tuple(text.removeprefix(f"{node.name}: ") for text in _list_problems(verdict))
-    muted = "maintenance" if verdict.maintenance else verdict.mute.kind.value if verdict.mute else ""
-    return Health(
-        state=verdict.state.name,
-        problems=problems or (("not checked in time",) if node.unknown else ()),
-        muted=f"caused by {verdict.blamed}" if verdict.blamed else muted,
-    )
+    if not problems and node.unknown:
+        problems = ("not checked in time",)
+    return Health(state=verdict.state.name, problems=problems, muted=_explain_mute(verdict))
+
+
+def _explain_mute(verdict: Verdict) -> str:
+    """Return why a node's problems raise no alert, or "" if nothing mutes them."""
+    if verdict.blamed:
+        return f"caused by {verdict.blamed}"
+    if verdict.maintenance:
+        return "maintenance"
+    if verdict.mute:
+        return verdict.mute.kind.value
+    return ""
 
 
 def _list_problems(verdict: Verdict) -> list[str]:
+    """Return the texts of the confirmed problems."""
     return [reason.text for reason in verdict.reasons if not reason.soft]
 
 
@@ -110,6 +134,7 @@ class OneNode(Arguments):
     node: str
 
 
+# A node's health, with the details that `explain` adds.
 class Explanation(Health):
     address: str
     failed_layer: str = Field(default="", description="The first of icmp, tcp, banner, login and shell that failed.")
@@ -121,25 +146,32 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
     """Explain why one node has its state: the layer that failed, violated thresholds, and all current metrics."""
     if arguments.node not in access.inventory.nodes:
         raise UsageError(f"unknown node `{arguments.node}`", hint="see list_nodes")
-    node = (await _check(access, arguments.node)).all[-1]
+    report = await _check(access, arguments.node)
+    node = report.all[-1]  # the controller may come before it
     limits = node.rules.limits if node.rules else {}
+    violated = {reason.rule: limits[reason.rule] for reason in node.verdict.reasons if reason.rule in limits}
+    metrics = {name: _format_metric(name, value) for name, value in node.metrics.items() if math.isfinite(value)}
+    health = _describe(node).model_dump(exclude={"nodes"})
     entry = Explanation(
-        **_describe(node).model_dump(exclude={"nodes"}),
+        **health,
         address=access.inventory.nodes[arguments.node].public("address"),
         failed_layer=node.layer or "",
-        violated={reason.rule: limits[reason.rule] for reason in node.verdict.reasons if reason.rule in limits},
-        metrics={name: _format_metric(name, value) for name, value in node.metrics.items() if math.isfinite(value)},
+        violated=violated,
+        metrics=metrics,
     )
     return Findings(f"{arguments.node} is {entry.state}", [entry])
 
 
 def _format_metric(name: str, value: float) -> str:
+    """Return a metric's value, rounded and with its unit."""
     unit = METRICS[name].unit if name in METRICS else ""
     if unit in ("B", "B/s"):
         return size(value) + unit.removeprefix("B")
-    return f"{round(value, 4 if value < 1 else 1):.12g} {unit}".strip()
+    rounded = round(value, 4 if value < 1 else 1)
+    return f"{rounded:.12g} {unit}".strip()
 
 
+# A node's system and hardware. If they could not be read, only `error` is set.
 class NodeFacts(NodeEntry):
     os: str = ""
     kernel: str = ""
@@ -156,32 +188,38 @@ class NodeFacts(NodeEntry):
 async def facts(access: AgentAccess, arguments: Selected) -> Findings[NodeFacts]:
     """Read the operating system, hardware and capabilities of nodes."""
     access.validate(arguments.where)
-    entries = {}
     exams = await access.fleet.queries.facts(arguments.where, access.hidden, max_runtime=MAX_RUNTIME)
-    for name, exam in exams.items():
-        if exam is None or (machine := exam.facts) is None:
-            error = exam.reach.error.removeprefix(f"{name}: ") if exam else "not reached in time"
-            entries[name] = NodeFacts(error=error or "no facts")
-            continue
-        entries[name] = NodeFacts(
-            os=machine.os_name or machine.os,
-            kernel=machine.kernel,
-            arch=machine.arch,
-            virtualisation=machine.virt,
-            cpu=machine.cpu_model,
-            cpus=machine.cpus,
-            memory=size(machine.memory) if machine.memory else "",
-            gpus=machine.gpus,
-            capabilities=tuple(sorted(machine.capabilities)),
-        )
+    entries = {name: _describe_facts(name, exam) for name, exam in exams.items()}
     summary = count_statuses({name: "failed" if entry.error else "ok" for name, entry in entries.items()})
     return Findings(summary or "no node matches", fold_entries(entries.items()))
+
+
+def _describe_facts(name: str, exam: Examination | None) -> NodeFacts:
+    """Return the facts that the examination of a node has found, or an entry that says why there are none."""
+    if exam is None:
+        return NodeFacts(error="not reached in time")
+    machine = exam.facts
+    if machine is None:
+        error = exam.reach.error.removeprefix(f"{name}: ")
+        return NodeFacts(error=error or "no facts")
+    return NodeFacts(
+        os=machine.os_name or machine.os,
+        kernel=machine.kernel,
+        arch=machine.arch,
+        virtualisation=machine.virt,
+        cpu=machine.cpu_model,
+        cpus=machine.cpus,
+        memory=size(machine.memory) if machine.memory else "",
+        gpus=machine.gpus,
+        capabilities=tuple(sorted(machine.capabilities)),
+    )
 
 
 class GpuArguments(Selected):
     free: bool = Field(default=False, description="List only free cards.")
 
 
+# One GPU. For a node that was not reached, only `problem` is set.
 class GpuEntry(NodeEntry):
     gpu: str = ""
     model: str = ""
@@ -200,27 +238,36 @@ async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntr
     access.validate(arguments.where)
     board = await read_board(access.fleet.access, access.fleet.selector, arguments.where, access.hidden, MAX_RUNTIME)
     entries = [(name, GpuEntry(problem=f"not reached: {reason}")) for name, reason in board.unreachable.items()]
-    for card in map(drop_arguments, board.cards):
-        if card.state == "free" or not arguments.free:
-            load, memory, temperature = card.format_values()
-            entry = GpuEntry(
-                gpu=card.label,
-                model=card.gpu.name,
-                state=card.format_state(),
-                load=load,
-                memory=memory,
-                temperature=temperature,
-                processes=tuple(", ".join(cell or "-" for cell in format_holder(process)) for process in card.holders),
-                problem=card.describe(),
-            )
-            entries.append((card.node, entry))
+    cards = [drop_arguments(card) for card in board.cards]
+    if arguments.free:
+        cards = [card for card in cards if card.state == "free"]
+    entries += [(card.node, _describe_card(card)) for card in cards]
     return Findings(board.summarise(), fold_entries(entries))
+
+
+def _describe_card(card: Card) -> GpuEntry:
+    load, memory, temperature = card.format_values()
+    processes = []
+    for holder in card.holders:
+        cells = [cell or "-" for cell in format_holder(holder)]
+        processes.append(", ".join(cells))
+    return GpuEntry(
+        gpu=card.label,
+        model=card.gpu.name,
+        state=card.format_state(),
+        load=load,
+        memory=memory,
+        temperature=temperature,
+        processes=tuple(processes),
+        problem=card.describe(),
+    )
 
 
 class PostureArguments(Selected):
     fresh: bool = Field(default=False, description="Scan again even if a recent scan is stored.")
 
 
+# A weakness that a security scan has found, or the error of a scan.
 class PostureFinding(NodeEntry):
     severity: Literal["error", "high", "medium", "low"]
     title: str
@@ -231,26 +278,45 @@ class PostureFinding(NodeEntry):
 async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[PostureFinding]:
     """Audit the security of nodes: a grade from A to F, and each finding with its fix. Worst first."""
     every = 0.0 if arguments.fresh else access.fleet.settings.posture.every
-    reports = await access.fleet.queries.posture(names=await access.choose(arguments.where), every=every)
-    rows: list[tuple[int, str, PostureFinding]] = []
-    first: dict[str, PostureFinding] = {}
+    names = await access.choose(arguments.where)
+    reports = await access.fleet.queries.posture(names=names, every=every)
+    return Findings(_summarise_posture(reports), _list_posture_findings(reports))
+
+
+def _summarise_posture(reports: Mapping[str, PostureReport]) -> str:
+    """Return the nodes of each grade, and how old and how complete their scans are."""
     grades = {}
     for name, report in reports.items():
         scan = report.posture
         grades[name] = f"grade {scan.grade}" if scan and scan.grade else "not graded"
-        if report.error:
-            rows.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
-        for finding in scan.counted if scan else ():
-            fix = f"playbook {finding.playbook}" if finding.playbook else finding.advice
-            values = {"severity": finding.severity.word, "title": finding.title, "evidence": finding.seen, "fix": fix}
-            rows.append((-finding.severity, name, first.setdefault(finding.id, PostureFinding.model_validate(values))))
-    rows.sort(key=lambda row: row[0])
     summary = count_statuses(grades)
+
     scans = [report.posture for report in reports.values() if report.posture]
     if scans:
-        summary += f"; oldest scan: {format_time(min(scan.time for scan in scans))}"
-        summary += f"; at least {min(scan.confidence for scan in scans)} % of the checks could run"
-    return Findings(summary, fold_entries(row[1:] for row in rows))
+        oldest = min(scan.time for scan in scans)
+        confidence = min(scan.confidence for scan in scans)
+        summary += f"; oldest scan: {format_time(oldest)}; at least {confidence} % of the checks could run"
+    return summary
+
+
+def _list_posture_findings(reports: Mapping[str, PostureReport]) -> list[PostureFinding]:
+    """Return one entry for each kind of finding and for each error, the most severe first."""
+    rows: list[tuple[int, str, PostureFinding]] = []  # severity, node and entry
+    entry_by_id: dict[str, PostureFinding] = {}
+    for name, report in reports.items():
+        if report.error:
+            rows.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
+        if not report.posture:
+            continue
+        for finding in report.posture.counted:
+            fix = f"playbook {finding.playbook}" if finding.playbook else finding.advice
+            values = {"severity": finding.severity.word, "title": finding.title, "evidence": finding.seen, "fix": fix}
+            # All nodes with this finding share the entry of the first one, so that they fold.
+            entry = entry_by_id.setdefault(finding.id, PostureFinding.model_validate(values))
+            rows.append((finding.severity, name, entry))
+
+    rows.sort(key=lambda row: row[0], reverse=True)  # by severity
+    return fold_entries((name, entry) for _, name, entry in rows)
 
 
 class LogArguments(Arguments):
@@ -263,6 +329,7 @@ class LogArguments(Arguments):
     lines: int = Field(default=50, ge=1, le=1000, description="The last lines per node and source.")
 
 
+# A log line that has occurred `count` times, or a notice about its source.
 class LogEntry(NodeEntry):
     source: str
     text: str
@@ -278,27 +345,41 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
         fix = "only the user can allow it, with `gridtui mcp --log-file PATH`"
         raise UsageError(f"cannot read {denied[0]}: not allowed", hint=fix)
     names = await access.choose(arguments.where)
+
     since = amounts.parse_time(arguments.since, time.time()) if arguments.since else None
     count = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
     query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, count)
     notices: list[LogNotice] = []
     async with aclosing(access.fleet.queries.logs(query, names=names, on_notice=notices.append)) as batches:
-        lines = [line async for batch in batches for line in batch]
-    same: dict[tuple[str, str], list[tuple[float, str]]] = {}
-    for line in reversed(lines):
-        same.setdefault((line.source, line.text), []).append((line.time, line.node))
-    notices = [notice for notice in notices if notice.kind != "ready"]
-    pairs: list[tuple[str, LogEntry]] = []
-    for (source, text), seen in same.items():
-        entry = LogEntry(source=source, text=text, time=format_time(max(seen)[0]), count=len(seen))
-        pairs += [(name, entry) for _, name in seen]
-    # Last, so that many unreachable nodes do not displace the lines. The summary names them.
-    pairs += [
-        (notice.node, LogEntry(source=f"{notice.source} ({notice.kind})", text=notice.text)) for notice in notices
-    ]
-    statuses = dict.fromkeys(names, "read") | {notice.node: notice.kind for notice in notices if notice.kind != "info"}
+        lines: list[LogLine] = []
+        async for batch in batches:
+            lines += batch
+
+    pairs = _count_identical_lines(lines)
+    statuses = dict.fromkeys(names, "read")
+    # The notices come last, so that many unreachable nodes do not displace the lines. The summary names them.
+    for notice in notices:
+        if notice.kind == "ready":
+            continue
+        pairs.append((notice.node, LogEntry(source=f"{notice.source} ({notice.kind})", text=notice.text)))
+        if notice.kind != "info":
+            statuses[notice.node] = notice.kind
     summary = f"{len(lines)} lines, at most {count} per node and source; {count_statuses(statuses)}"
     return Findings(summary, await asyncio.to_thread(fold_entries, pairs))
+
+
+def _count_identical_lines(lines: list[LogLine]) -> list[tuple[str, LogEntry]]:
+    """Return a node and an entry for each line, newest first. Lines with the same source and text share one entry."""
+    identical: dict[tuple[str, str], list[LogLine]] = {}
+    for line in reversed(lines):
+        identical.setdefault((line.source, line.text), []).append(line)
+
+    pairs: list[tuple[str, LogEntry]] = []
+    for (source, text), occurrences in identical.items():
+        last_time = max(line.time for line in occurrences)
+        entry = LogEntry(source=source, text=text, time=format_time(last_time), count=len(occurrences))
+        pairs += [(line.node, entry) for line in occurrences]
+    return pairs
 
 
 class HistoryArguments(Selected):
@@ -306,6 +387,7 @@ class HistoryArguments(Selected):
     metric: str = Field(default="", description=f"Instead of events, summarise one of {', '.join(RECORDED)}.")
 
 
+# A recorded event, or the summary of a metric.
 class HistoryEntry(NodeEntry):
     time: str = Field(description="Of the event, to the minute, or of the metric's maximum.")
     text: str
@@ -323,7 +405,17 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
     return await asyncio.to_thread(_read_history, path, names, since, arguments.metric)
 
 
+class _HistoryRow(NamedTuple):
+    """One node's entry, before the entries are sorted and folded."""
+
+    rank: float
+    """The highest comes first. It is the time of an event, or the maximum of a metric."""
+    node: str
+    entry: HistoryEntry
+
+
 def _read_history(path: Path, names: list[str], since: float, metric: str) -> Findings[HistoryEntry]:
+    """Read from the recording at `path` the range of `metric` or, if that is empty, the events. Blocks."""
     with Recording.open(path) as recording:
         since = max(since, recording.since)
         until = time.time()
@@ -332,34 +424,47 @@ def _read_history(path: Path, names: list[str], since: float, metric: str) -> Fi
             rows = list(_summarise_metric(recording, names, metric, since, until))
         else:
             rows = list(_describe_events(recording.events(since, until, names)))
-    rows.sort(key=lambda row: -row[0])
-    summary = f"{len(rows)} {'nodes with values' if metric else 'events'} since {format_time(since)}"
-    return Findings(f"{summary}; not recorded: {missing:.0f} s", fold_entries(row[1:] for row in rows))
+
+    rows.sort(key=lambda row: -row.rank)
+    noun = "nodes with values" if metric else "events"
+    summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing:.0f} s"
+    return Findings(summary, fold_entries((row.node, row.entry) for row in rows))
 
 
 def _summarise_metric(
     recording: Recording, names: list[str], metric: str, since: float, until: float
-) -> Iterator[tuple[float, str, HistoryEntry]]:
-    for name in filter(recording.nodes.__contains__, names):
-        series = recording.series(name, metric, since, until, (until - since) / 500)
+) -> Iterator[_HistoryRow]:
+    """Yield the minimum, mean, maximum and last value of a metric, for each node that has values."""
+    step = (until - since) / _HISTORY_STEPS
+    for name in names:
+        if name not in recording.nodes:
+            continue
+        series = recording.series(name, metric, since, until, step)
         values = [value for value in series.values if math.isfinite(value)]
-        if values:
-            peak = max(values)
-            parts = {"min": min(values), "mean": sum(values) / len(values), "max": peak, "last": values[-1]}
-            text = ", ".join(f"{key} {_format_metric(metric, value)}" for key, value in parts.items())
-            when = format_time(series.start + series.values.index(peak) * series.step)
-            yield peak, name, HistoryEntry(time=when, text=text)
+        if not values:
+            continue
+
+        peak = max(values)
+        peak_time = series.start + series.values.index(peak) * series.step
+        figures = {"min": min(values), "mean": sum(values) / len(values), "max": peak, "last": values[-1]}
+        text = ", ".join(f"{key} {_format_metric(metric, value)}" for key, value in figures.items())
+        yield _HistoryRow(peak, name, HistoryEntry(time=format_time(peak_time), text=text))
 
 
-def _describe_events(events: Iterable[Event]) -> Iterator[tuple[float, str, HistoryEntry]]:
+def _describe_events(events: Iterable[Event]) -> Iterator[_HistoryRow]:
+    """Yield a row for each change of state, message and reboot."""
     for event in events:
         if isinstance(event, VerdictChanged):
-            text = "; ".join([f"{event.before.state.name} → {event.after.state.name}", *_list_problems(event.after)])
-        elif isinstance(event, MessageLogged | NodeRebooted):
-            text = event.text if isinstance(event, MessageLogged) else "rebooted"
+            change = f"{event.before.state.name} → {event.after.state.name}"
+            text = "; ".join([change, *_list_problems(event.after)])
+        elif isinstance(event, MessageLogged):
+            text = event.text
+        elif isinstance(event, NodeRebooted):
+            text = "rebooted"
         else:
             continue
-        yield event.time, event.node or "", HistoryEntry(time=format_time(event.time // 60 * 60), text=text)
+        minute = event.time // 60 * 60  # so that the same event on several nodes folds
+        yield _HistoryRow(event.time, event.node or "", HistoryEntry(time=format_time(minute), text=text))
 
 
 class PlaybookArguments(Arguments):
@@ -368,6 +473,7 @@ class PlaybookArguments(Arguments):
     where: RequiredWhere
 
 
+# The outcome of a dry run for a node.
 class PlaybookEntry(NodeEntry):
     status: str
     would_change: tuple[str, ...] = Field(
@@ -381,7 +487,8 @@ async def playbook_dry_run(access: AgentAccess, arguments: PlaybookArguments) ->
     if arguments.playbook not in access.playbooks:
         fix = "only the user can allow it, with `gridtui mcp --playbook NAME`"
         raise UsageError(f"cannot run playbook {arguments.playbook}: not allowed", hint=fix)
-    changed: dict[str, list[str]] = {name: [] for name in await access.choose(arguments.where)}
+    names = await access.choose(arguments.where)
+    changed: dict[str, list[str]] = {name: [] for name in names}  # the tasks that would change each node
 
     def collect(event: PlaybookEvent) -> None:
         if isinstance(event, TaskResult) and event.state is TaskState.CHANGED and event.node in changed:

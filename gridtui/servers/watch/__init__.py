@@ -1,4 +1,5 @@
-"""The background monitor. `server` keeps a fleet running and serves its socket; `checks` answers `check` from its samples.
+"""The background monitor, which `gridtui watch` runs.
 
-Clients are `watch_socket.ask_check` and `monitor.attached`.
+`server` keeps a fleet running and serves its socket; `checks` answers `check` from its samples. Clients are
+`watch_socket.ask_check` and `monitor.attached`.
 """

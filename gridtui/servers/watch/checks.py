@@ -1,4 +1,13 @@
-"""Run a check on the samples of a started fleet. It continues from the monitor's health states, and reports like a direct check."""
+"""Answer `gridtui check` from the samples that the background monitor already has.
+
+Such a check continues from the monitor's health states, and reports like a direct check, which is one that connects to
+the nodes itself. Terms:
+
+- A "watch" (`MonitoredNode`) is what the monitor knows about one node.
+- An "exam" (`Examination`) is what a check has found out about one node.
+- The "state" of a check (`CheckState`) is what it keeps for the next check of the same selection, in a file.
+- A "rejected login" has failed in a way that a retry will not fix, such as a wrong key.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +41,9 @@ if TYPE_CHECKING:
 MAX_DIRECT = 50
 """Nodes without a current observation that a check may examine itself. With more, it is declined."""
 MAX_STATES = 16
+"""For how many selections the state is kept in memory."""
 SAVE_DELAY = 5.0
-"""Seconds. Writing the state of 1,000 nodes takes longer than a check, so it must not delay the next one."""
+"""Seconds until a state is saved. For 1,000 nodes that takes longer than a check, so it must not delay the next one."""
 RECHECK_TIMEOUT = 2.0
 """Seconds that a check waits for nodes with an alert to be measured again."""
 RECHECK_POLL = 0.02
@@ -48,6 +58,8 @@ class CheckDeclined(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Observed(Examination):
+    """An examination that is made from the monitor's data. `via` is the route that the monitor has used."""
+
     via: str | None = None
 
     @property
@@ -57,12 +69,18 @@ class _Observed(Examination):
 
 @dataclass(slots=True)
 class _CachedState:
+    """The state of one selection's checks, kept in memory."""
+
     state: CheckState
     stamp: int
+    """The modification time of its file when we last read or wrote it. Another time means that a direct check ran."""
     save: asyncio.Task[None] | None = None
+    """The task that will soon write the file."""
 
 
 class LiveChecks:
+    """Answers checks from a running monitor. `on_error` gets the failures of the state directory."""
+
     def __init__(self, fleet: FleetCore, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
         self._fleet = fleet
         self._monitor = monitor
@@ -70,33 +88,47 @@ class LiveChecks:
         self._states: dict[str, _CachedState] = {}
         self._closing = asyncio.Event()
         self._posture = self._get_state("", "").state.posture
-        """Shared by all states."""
+        """The results of the security scans, which all states share."""
         self._rejections: dict[str, tuple[float, int]] = {}
         """When the monitor last tried each rejected login, and how often."""
 
     def retry_logins(self, by_hand: bool = False) -> None:
-        """Repeat the rejected logins whose pause is over. `by_hand` allows the second attempt at once, and then the shortest pause."""
+        """Repeat the rejected logins whose pause is over.
+
+        `by_hand` means that a person asks. That allows the second attempt at once, and then uses the shortest pause.
+        """
         now = time.monotonic()
-        before = self._rejections
+        earlier_rejections = self._rejections
         self._rejections = {}
         if self._fleet.access.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
             return
+
+        pauses = PAUSES[:2] if by_hand else PAUSES[1:]
         for name in self._fleet.nodes:
             watch = self._monitor.watch(name)
-            if watch.reach.failed and watch.setup_error and not watch.setup_error.retry:
-                last, count = before.get(name, (now, 1))
-                pauses = PAUSES[:2] if by_hand else PAUSES[1:]
-                if now - last >= pauses[min(count, len(pauses)) - 1]:
-                    last = now
-                    count = count + 1
-                    self._fleet.live.retry(name)
-                self._rejections[name] = last, count
+            is_rejected = watch.reach.failed and watch.setup_error and not watch.setup_error.retry
+            if not is_rejected:
+                continue
+            last_attempt, attempts = earlier_rejections.get(name, (now, 1))
+            pause = pauses[min(attempts, len(pauses)) - 1]  # the last pause repeats
+            if now - last_attempt >= pause:
+                last_attempt = now
+                attempts += 1
+                self._fleet.live.retry(name)
+            self._rejections[name] = (last_attempt, attempts)
 
     def has_other_keys(self, names: Iterable[str], agent: str) -> bool:
-        """Whether a client with this SSH agent, or with a prompt for passphrases, may log in where the monitor cannot."""
-        errors = [watch.setup_error if watch.reach.failed else None for watch in map(self._monitor.watch, names)]
-        rejected = [error for error in errors if isinstance(error, LoginError) and not isinstance(error, HostKeyError)]
-        return bool(rejected) and (len(rejected) == len(errors) or agent not in ("", os.environ.get("SSH_AUTH_SOCK")))
+        """Whether a client may be able to log in to some of these nodes, although the monitor cannot.
+
+        `agent` is the socket of the client's SSH agent, or "". If all logins fail, the client may do better even
+        without an agent, because it can ask for a passphrase.
+        """
+        watches = [self._monitor.watch(name) for name in names]
+        rejected = [watch for watch in watches if _is_login_refused(watch)]
+        if not rejected:
+            return False
+        has_other_agent = agent not in ("", os.environ.get("SSH_AUTH_SOCK"))
+        return has_other_agent or len(rejected) == len(watches)
 
     async def check(
         self,
@@ -113,76 +145,124 @@ class LiveChecks:
         warnings: Sequence[str],
         on_warning: Callable[[str], None],
     ) -> health.CheckReport:
-        """Like `Queries.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
+        """Check the selected nodes, like `Queries.check`. Raises CheckDeclined if the client has to do it itself.
+
+        Without `damp`, nodes with an alert are measured again first. Without `all_metrics`, the costly metrics are left
+        out unless they have a rule. `agent` is the client's SSH agent. `on_warning` gets those of `warnings` that the
+        previous check did not have.
+        """
         fleet = self._fleet
-        inventory = self._fleet.inventory
+        inventory = fleet.inventory
         started = time.time()
         chosen = inventories.combine_selections(where, exclude, inventory)
         names = fleet.selector.candidates(chosen)
-        own = {split_key(key)[0] for key in (*warn, *crit)}
-        watches = list(map(self._monitor.watch, names))
-        rules = {watch.node.name: watch.rules for watch in watches}
-        if own:
+        watches = [self._monitor.watch(name) for name in names]
+        needs_facts = inventories.RequiredData.FACTS in chosen.needs
+        all_metrics = all_metrics or "cpu.core" in chosen.fields
+
+        overridden_rules = {split_key(key)[0] for key in (*warn, *crit)}
+        if overridden_rules:
             rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
-        facts = inventories.RequiredData.FACTS in chosen.needs
+        else:
+            rules = {watch.node.name: watch.rules for watch in watches}
+
         if not damp:
             await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
-            if fleet.inventory is not inventory:
-                raise CheckDeclined
-        direct = [watch.node.name for watch in watches if not _is_current(watch, facts)]
-        if len(direct) > MAX_DIRECT:
-            raise CheckDeclined(f"it has no current samples of {len(direct):,} nodes")
-        if direct and self.has_other_keys(names, agent):
-            self.retry_logins(by_hand=not is_unattended)
-            raise CheckDeclined("it cannot log in everywhere, and you may have other keys")
-        all_metrics |= "cpu.core" in chosen.fields
-        exams: dict[str, Examination | None] = {
-            name: _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)
-            for name, watch in zip(names, watches, strict=True)
-        }
-        states = {watch.node.name: state for watch in watches if (state := watch.last_state)}
-        if direct:
-            backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
-            paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in direct])
-            counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in direct}
-            exams |= await fleet.selector.examine(
-                names=direct, facts=facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
-            )
-            await asyncio.to_thread(backoff.record, [exams[name] for name in direct])
-            if fleet.inventory is not inventory:
-                raise CheckDeclined
-            for name in direct:
-                exam = exams[name]
-                if exam and exam.reach.up and self._monitor.watch(name).reach.failed:
-                    fleet.live.retry(name)
-        if chosen.needs:
+            self._decline_if_reloaded(inventory)
+
+        # Use the monitor's data, and examine only those nodes whose data is outdated.
+        outdated = [watch.node.name for watch in watches if not _is_current(watch, needs_facts)]
+        if outdated:
+            self._decline_if_client_is_better(names, outdated, agent, is_unattended)
+        exams: dict[str, Examination | None] = {}
+        for name, watch in zip(names, watches, strict=True):
+            exams[name] = _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)
+        health_states = _collect_health_states(watches)
+        if outdated:
+            exams |= await self._examine(outdated, rules, needs_facts, is_unattended, max_runtime)
+
+        if chosen.needs:  # a condition such as `disk>90` can be decided only now
             statuses: dict[str, Status] = {name: fleet.live.build_status(name, exam) for name, exam in exams.items()}
             exams = {name: exams[name] for name in chosen.resolve(inventory, statuses.get) if name in exams}
-        cached = self._get_state(where, exclude)
-        stored = cached.state
-        stored.begin_run()
-        stored.posture = self._posture
-        for text in filter(stored.is_new, warnings):
-            on_warning(text)
+
+        cached = self._begin_run(where, exclude, warnings, on_warning)
         report = conclude_check(
             fleet.access,
             fleet.alerts.store,
             started,
             exams,
             rules,
-            stored,
-            states,
-            own,
+            cached.state,
+            health_states,
+            overridden_rules,
             damp,
-            True,
+            True,  # keep the outcome for the next check
             self._on_error,
             on_warning,
         )
-        if report.reboots or any(node.changed for node in report.all):  # the next check may be a direct one
-            await self._write(cached)
-        else:
-            cached.save = cached.save or asyncio.create_task(self._save(cached))
+        await self._store_state(cached, report)
         return report
+
+    def _decline_if_reloaded(self, inventory: inventories.Inventory) -> None:
+        """Raise CheckDeclined if the fleet has replaced this inventory while the check was waiting."""
+        if self._fleet.inventory is not inventory:
+            raise CheckDeclined
+
+    def _decline_if_client_is_better(
+        self, names: Iterable[str], outdated: Sequence[str], agent: str, is_unattended: bool
+    ) -> None:
+        """Raise CheckDeclined if too many of the nodes are outdated, or if the client may have better keys."""
+        if len(outdated) > MAX_DIRECT:
+            raise CheckDeclined(f"it has no current samples of {len(outdated):,} nodes")
+        if self.has_other_keys(names, agent):
+            self.retry_logins(by_hand=not is_unattended)
+            raise CheckDeclined("it cannot log in everywhere, and you may have other keys")
+
+    async def _examine(
+        self,
+        names: list[str],
+        rules: Mapping[str, health.Rules],
+        needs_facts: bool,
+        is_unattended: bool,
+        max_runtime: float,
+    ) -> Mapping[str, Examination | None]:
+        """Examine nodes as a direct check does. Raises CheckDeclined if the inventory is reloaded in the meantime."""
+        fleet = self._fleet
+        inventory = fleet.inventory
+        backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
+        paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in names])
+        counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in names}
+        exams = await fleet.selector.examine(
+            names=names, facts=needs_facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
+        )
+        await asyncio.to_thread(backoff.record, [exams[name] for name in names])
+        self._decline_if_reloaded(inventory)
+
+        # Let the monitor connect again to the nodes that have turned out to work.
+        for name in names:
+            exam = exams[name]
+            if exam and exam.reach.up and self._monitor.watch(name).reach.failed:
+                fleet.live.retry(name)
+        return exams
+
+    def _begin_run(
+        self, where: str, exclude: str, warnings: Sequence[str], on_warning: Callable[[str], None]
+    ) -> _CachedState:
+        """Return the state of a selection, ready for another check, and report the warnings that are new to it."""
+        cached = self._get_state(where, exclude)
+        cached.state.begin_run()
+        cached.state.posture = self._posture
+        for text in warnings:
+            if cached.state.is_new(text):
+                on_warning(text)
+        return cached
+
+    async def _store_state(self, cached: _CachedState, report: health.CheckReport) -> None:
+        """Write the state soon. If the report has news, write it at once, since the next check may be a direct one."""
+        if report.reboots or any(node.changed for node in report.all):
+            await self._write(cached)
+        elif not cached.save:
+            cached.save = asyncio.create_task(self._save(cached))
 
     def _get_state(self, where: str, exclude: str) -> _CachedState:
         """Return the state of a selection, reading it only if a direct check has replaced the file."""
@@ -195,16 +275,23 @@ class LiveChecks:
             except StateError as error:
                 self._on_error(error)
             cached.state.warnings = set(cached.state.previous_warnings)
-        self._states = dict([*self._states.items()][1 - MAX_STATES :]) | {path.name: cached}
+
+        # The states are in the order of their last use. Forget the oldest one if there are too many.
+        self._states[path.name] = cached
+        if len(self._states) > MAX_STATES:
+            oldest = next(iter(self._states))
+            del self._states[oldest]
         return cached
 
     async def _save(self, cached: _CachedState) -> None:
+        """Write the state after `SAVE_DELAY`, or as soon as the monitor closes."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._closing.wait(), SAVE_DELAY)
         cached.save = None
         await self._write(cached)
 
     async def _write(self, cached: _CachedState) -> None:
+        """Write the state to its file, unless a direct check has the file's lock or has replaced it."""
         state = cached.state
         path = cached.state.path
         assert path
@@ -222,26 +309,46 @@ class LiveChecks:
             self._on_error(error)
 
     async def scan_posture(self) -> None:
-        """Run the posture queries that are due. Checks do not wait for them."""
+        """Run the security ("posture") scans that are due. Checks do not wait for them."""
         fleet = self._fleet
         started = time.time()
         names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
         state = replace(self._get_state("", "").state, posture=self._posture)
         posture = await asyncio.to_thread(plan_posture, fleet.access, state, names, None, self._on_error)
-        if posture:
-            queries = posture.build_queries()
-            exams = await fleet.selector.examine(
-                names=[name for name in queries if name in fleet.nodes], sample=False, also=queries
-            )
-            replies = {name: exam.also for name, exam in exams.items() if exam}
-            await posture.store_replies(replies, self._posture, started, fleet.settings.posture.every)
+        if not posture:
+            return
+
+        queries = posture.build_queries()
+        due = [name for name in queries if name in fleet.nodes]
+        exams = await fleet.selector.examine(names=due, sample=False, also=queries)
+        replies = {name: exam.also for name, exam in exams.items() if exam}
+        await posture.store_replies(replies, self._posture, started, fleet.settings.posture.every)
 
     async def close(self) -> None:
+        """Write the states that are waiting to be saved."""
         self._closing.set()
         await asyncio.gather(*(state.save for state in self._states.values() if state.save))
 
 
+def _collect_health_states(watches: Iterable[MonitoredNode]) -> dict[str, health.HealthState]:
+    """Return the health of each node after its latest observation, for the nodes that have been observed."""
+    states = {}
+    for watch in watches:
+        state = watch.last_state
+        if state:
+            states[watch.node.name] = state
+    return states
+
+
+def _is_login_refused(watch: MonitoredNode) -> bool:
+    """Whether the monitor's login to a node has failed, for another reason than the node's host key."""
+    if not watch.reach.failed:
+        return False
+    return isinstance(watch.setup_error, LoginError) and not isinstance(watch.setup_error, HostKeyError)
+
+
 def _read_stamp(path: Path) -> int:
+    """Return a file's modification time in nanoseconds, or 0 if it is missing."""
     try:
         return path.stat().st_mtime_ns
     except OSError:
@@ -251,49 +358,70 @@ def _read_stamp(path: Path) -> int:
 async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
     """Repeat the slow probes, because whoever has just repaired a node expects the next check to see that."""
 
-    def read_times(watch: MonitoredNode) -> object:
-        return watch.sample.parts.get("taken") if watch.sample else None
-
     if len(watches) > MAX_DIRECT:
         return
-    waiting = [(watch, read_times(watch)) for watch in watches if watch.sample]
+    waiting = [(watch, _get_probe_times(watch)) for watch in watches if watch.sample]
     for watch, _ in waiting:
         watch.refresh()
+
     deadline = time.monotonic() + RECHECK_TIMEOUT
-    while time.monotonic() < deadline and any(read_times(watch) == old for watch, old in waiting):  # noqa: ASYNC110
+    while time.monotonic() < deadline:
+        if all(_get_probe_times(watch) != old_times for watch, old_times in waiting):
+            return
         await asyncio.sleep(RECHECK_POLL)
+
+
+def _get_probe_times(watch: MonitoredNode) -> object:
+    """Return when the slow probes of a node last ran, or None."""
+    return watch.sample.parts.get("taken") if watch.sample else None
 
 
 def describe_age(report: health.CheckReport) -> str:
     """Say how old the oldest values are that a direct check would have measured itself; '' if all are recent."""
     times = [report.time]
     for node in report.nodes:
-        times += [*node.parts.get("taken", {}).values(), node.parts.get("queried_at") or report.time]
+        times += node.parts.get("taken", {}).values()  # when each slow probe ran
+        times.append(node.parts.get("queried_at") or report.time)
     age = report.time - min(times)
     if age < NOTABLE_AGE:
         return ""
     return f"the background monitor's values are up to {duration(age)} old; `check --direct` measures now"
 
 
-def _is_current(watch: MonitoredNode, facts: bool) -> bool:
-    """The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has fixed it."""
+def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
+    """Whether the monitor's data about a node is recent and complete enough for a check."""
     if watch.reach.failed:
+        # The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has
+        # fixed it. It repeats other failures often enough.
         return watch.setup_error is None or watch.setup_error.retry
-    if watch.node.ping_only or not watch.is_complete:
-        return watch.is_complete and watch.reach.up
-    if watch.reach.pending or watch.sample is None or watch.history.count < 2 or (facts and watch.facts is None):
+    if not watch.is_complete:
         return False
-    return watch.sample_age <= MAX_SAMPLE_AGE * watch.sample_interval + 5
+    if watch.node.ping_only:
+        return watch.reach.up
+
+    if watch.reach.pending or watch.sample is None:
+        return False
+    if watch.history.count < 2:  # rates, such as the use of the CPU, need two samples
+        return False
+    if needs_facts and watch.facts is None:
+        return False
+    max_age = MAX_SAMPLE_AGE * watch.sample_interval + 5  # some intervals, and 5 seconds
+    return watch.sample_age <= max_age
 
 
 def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:
+    """Return the examination that a direct check would make, built from the monitor's data about the node."""
     sample = watch.sample
     if sample and watch.reach.up:
         if not all_metrics:
             sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, get_eager_metrics(sample))
         return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)
+
+    # Without a sample, report only as many pings as a direct check sends.
     recent = ping.RoundTripRing(PING_COUNT)
     for rtt in watch.ring.newest(PING_COUNT):
-        if not math.isnan(rtt):
-            recent.add(None if rtt == math.inf else rtt)
+        if rtt == math.inf:  # a lost ping
+            recent.add(None)
+        elif not math.isnan(rtt):
+            recent.add(rtt)
     return _Observed(node, watch.reach, recent.trips(watch.method), setup_error=watch.setup_error, via=watch.route)

@@ -1,4 +1,9 @@
-"""Keep a fleet monitored, follow its inventory, and serve the socket of `watch_socket`."""
+"""The background monitor: keep a fleet monitored, follow its inventory, and serve the socket of `watch_socket`.
+
+Two kinds of clients use the socket: `gridtui check` asks for a report, and a dashboard "attaches" to share the
+monitor's samples. A request that is "declined" makes the client do the work itself. A lock file ensures that each
+inventory has only one monitor. The monitor can have two more "roles": dispatching jobs and exporting metrics.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +43,10 @@ POSTURE_INTERVAL = 60.0
 WATCHDOG_INTERVAL = 10.0
 CLAIM_INTERVAL = 1.0
 """Seconds between looks at the lock and the socket. While the lock is deleted, a second monitor can start."""
-STANDBY_INTERVAL, RESTART_INTERVAL = 1.0, 10.0
-"""Seconds between looks at the dispatcher's lease, and until a failed dispatcher or exporter is started again."""
+STANDBY_INTERVAL = 1.0
+"""Seconds between looks at the dispatcher's lease, which says who may dispatch jobs."""
+RESTART_INTERVAL = 10.0
+"""Seconds until a failed dispatcher or exporter is started again."""
 
 Reply = Callable[[Any], Awaitable[None]]
 CheckHandler = Callable[["WatchServer", Any, Reply], Awaitable[None]]
@@ -48,22 +55,51 @@ CheckHandler = Callable[["WatchServer", Any, Reply], Awaitable[None]]
 
 @cache
 def _take_notify_socket() -> str:
+    """Return the address for `notify_systemd`, or "", and remove it from the environment."""
     return os.environ.pop("NOTIFY_SOCKET", "")  # child processes must not report as the service
 
 
 def notify_systemd(text: str) -> None:
-    """See sd_notify(3)."""
+    """Send a status such as `READY=1` to systemd, if it has started this process. See sd_notify(3)."""
     address = _take_notify_socket()
-    if address:
-        with suppress(OSError), platform.open_socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
-            end.sendto(text.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
+    if not address:
+        return
+    if address.startswith("@"):  # a socket in the abstract namespace, whose real name begins with NUL
+        address = "\0" + address[1:]
+    with suppress(OSError), platform.open_socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
+        end.sendto(text.encode(), address)
 
 
 def _bind(path: Path) -> socket.socket:
+    """Create the monitor's socket at `path`, replacing an old one. Raises StateError."""
     with translate_errors(path, "be created"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
         path.unlink(missing_ok=True)
-        return socket.socket(fileno=watch_socket.open_socket(path.name, listen=True).detach())
+        bound = watch_socket.open_socket(path.name, listen=True)
+        return socket.socket(fileno=bound.detach())  # asyncio needs the full class, not that of `_socket`
+
+
+def _describe_reboot(event: NodeRebooted) -> str:
+    text = f"{event.node}: rebooted"
+    explanation = explain_event(event, event.time)
+    return f"{text}; {explanation}" if explanation else text
+
+
+def _describe_change(event: VerdictChanged) -> str:
+    """Return a log line with a node's new state, its confirmed problems, and how they are muted."""
+    verdict = event.after
+    details = [reason.text for reason in verdict.reasons if not reason.soft]
+    if details and verdict.mute:
+        details.append(verdict.mute.kind.value)
+    return f"{event.node}: " + "; ".join([verdict.state.name, *details])
+
+
+async def _read_request(reader: asyncio.StreamReader) -> Any:
+    """Read the client's frame, which has the kind of request, the client's build, and the request itself."""
+    async with time_limit(watch_socket.TIMEOUT):
+        size = int.from_bytes(await reader.readexactly(4))
+        data = await reader.readexactly(min(MAX_REQUEST, size))
+        return marshal.loads(data)  # noqa: S302  # the directory has mode 0700
 
 
 class _Claim:
@@ -74,6 +110,7 @@ class _Claim:
         self._identity = identify_file(path)
 
     def is_lost(self) -> bool:
+        """Whether the file was deleted or replaced."""
         return identify_file(self.path) != self._identity
 
 
@@ -114,35 +151,45 @@ class WatchServer:
 
     def is_current(self) -> bool:
         """Whether the monitored inventory is what its files say now."""
-        return not (self._invalid or self._reloading.locked()) and self._files.is_current()
+        if self._invalid or self._reloading.locked():
+            return False
+        return self._files.is_current()
 
     async def run(self, stop: asyncio.Future[Any]) -> None:
         """Serve until `stop` is done. Raises LockedError if another monitor has this inventory."""
-        fleet = self.fleet
         notify_systemd("STATUS=starting")
         with self._held:
             with suppress(StateError):  # `_listen` reports it
                 self._take_lock()
             try:
-                fleet.live.is_background = True
-                await fleet.live.start(attach=False)
-                assert fleet.live.monitor
-                self.checks = LiveChecks(fleet, fleet.live.monitor, lambda error: self.log(str(error)))
-                await self._listen()
+                await self._start()
                 try:
                     await self._work(stop)
                 finally:
-                    self._stop_listening()
-                    if self._jobs:
-                        await fleet.jobs.stop_dispatcher()
-                    for task in self._tasks:
-                        task.cancel()
-                    await asyncio.gather(*self._tasks, self.checks.close(), return_exceptions=True)
+                    await self._shut_down()
             finally:
-                await fleet.close()
+                await self.fleet.close()
+
+    async def _start(self) -> None:
+        """Start monitoring the nodes, and open the socket."""
+        live = self.fleet.live
+        live.is_background = True
+        await live.start(attach=False)
+        assert live.monitor
+        self.checks = LiveChecks(self.fleet, live.monitor, lambda error: self.log(str(error)))
+        await self._listen()
+
+    async def _shut_down(self) -> None:
+        """Close the socket, end the roles and the clients' requests, and save the state of the checks."""
+        self._stop_listening()
+        if self._jobs:
+            await self.fleet.jobs.stop_dispatcher()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, self.checks.close(), return_exceptions=True)
 
     def _take_lock(self) -> None:
-        """Raises LockedError or StateError."""
+        """Take the lock of this inventory's monitor, unless we have it. Raises LockedError or StateError."""
         if self._lock:
             return
         try:
@@ -152,7 +199,10 @@ class WatchServer:
         self._lock = _Claim(path)
 
     async def _listen(self) -> None:
-        """Open the socket as soon as the state directory allows it. Alerts do not need it, and checks connect by themselves."""
+        """Open the socket, unless it is open. A failure is only logged, because `_keep_listening` tries again.
+
+        The monitor is useful without the socket: alerts do not need it, and checks connect by themselves.
+        """
         if self._listener:
             return
         path = Path(watch_socket.get_directory(), self.name)
@@ -166,9 +216,13 @@ class WatchServer:
             return
         self._listen_error = ""
         self._socket = _Claim(path)
-        self._listener = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
+        self._listener = await asyncio.start_unix_server(self._on_connection, sock=end)
+
+    def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._spawn(self._serve(reader, writer))
 
     def _stop_listening(self) -> None:
+        """Close the socket, and remove its file if that is still ours."""
         if self._socket and not self._socket.is_lost():  # otherwise, the path may be another monitor's
             with suppress(OSError):  # the file system may have become read-only
                 self._socket.path.unlink()
@@ -199,42 +253,56 @@ class WatchServer:
                 self._lock = None
             await self._listen()
             if is_lock_lost:
-                # The list of inventories may be gone too. One that has moved then has another name for its state.
+                # The state directory's list of inventories may be gone too. An inventory that has moved then gets
+                # another name for its state, which a reload finds.
                 self._spawn(self._reload())
 
     async def _work(self, stop: asyncio.Future[Any]) -> None:
+        """Run the monitor's tasks and roles, and show systemd that it is alive, until `stop` is done."""
         async with asyncio.TaskGroup() as group:
-            parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
-            parts.append(group.create_task(self._keep_listening()))
-            parts.append(group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)))
+            tasks = [
+                group.create_task(self._log_events()),
+                group.create_task(self._follow_files()),
+                group.create_task(self._scan_posture()),
+                group.create_task(self._keep_listening()),
+                group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)),
+            ]
             if self._jobs:
                 self._spawn(self._keep_running("dispatch jobs", self._dispatch_jobs))
             if self._export:
                 self._spawn(self._keep_running("export metrics", self._export_metrics))
+
             notify_systemd("READY=1\nSTATUS=monitoring")
-            self.log(f"monitoring {len(self.fleet.nodes):,} node{'s' * (len(self.fleet.nodes) != 1)}")
+            count = len(self.fleet.nodes)
+            noun = "node" if count == 1 else "nodes"
+            self.log(f"monitoring {count:,} {noun}")
+
             while not stop.done():
                 notify_systemd("WATCHDOG=1")
                 self.checks.retry_logins()
                 await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
-            for task in parts:
+            for task in tasks:
                 task.cancel()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.add(task := asyncio.create_task(work))
+        """Run `work` in a task that is cancelled when the monitor shuts down."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _keep_running(self, role: str, work: Callable[[Callable[[str], None]], Awaitable[None]]) -> None:
         """Run `work` again whenever it ends. It gets a function that reports its state."""
 
         def report(text: str, alarm: bool = False) -> None:
-            if self._reported.get(role) != text:
-                self._reported[role] = text
-                if alarm:
-                    self.fleet.access.alarm(None, text)
-                else:
-                    self.log(text)
-                notify_systemd(f"STATUS={clean('; '.join(['monitoring', *self._reported.values()]), 1000)}")
+            if self._reported.get(role) == text:
+                return
+            self._reported[role] = text
+            if alarm:
+                self.fleet.access.alarm(None, text)
+            else:
+                self.log(text)
+            status = "; ".join(["monitoring", *self._reported.values()])
+            notify_systemd(f"STATUS={clean(status, 1000)}")
 
         while True:
             pause = RESTART_INTERVAL
@@ -250,10 +318,14 @@ class WatchServer:
             await asyncio.sleep(pause)
 
     async def _dispatch_jobs(self, report: Callable[[str], None]) -> None:
+        """Run the job dispatcher and log its warnings, until it ends. Raises the dispatcher's error."""
         dispatcher = asyncio.create_task(self.fleet.jobs.dispatch())
         warned = set[str]()
         try:
-            while not (await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL))[0]:
+            while True:
+                finished, _ = await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL)
+                if finished:
+                    break
                 report("dispatching jobs")
                 for text in self.fleet.job_system.dispatching.take_session_warnings(warned):
                     self.log(text)
@@ -263,6 +335,7 @@ class WatchServer:
         dispatcher.result()
 
     async def _export_metrics(self, report: Callable[[str], None]) -> None:
+        """Serve the metrics of all nodes to Prometheus, until cancelled."""
         exporter.require_extra()
         from ..exporter.server import FleetExporter
 
@@ -271,24 +344,23 @@ class WatchServer:
         hint = "stop the program that uses it, such as `gridtui export`"
         async with metrics.listen(*exporter.ADDRESS, hint=hint) as url:
             report(f"exporting metrics at {url}")
-            await asyncio.Future()
+            await asyncio.Future()  # never completes
 
     async def _log_events(self) -> None:
         async for event in self.fleet.live.events(statuses=False):
             if isinstance(event, MessageLogged):
                 self.log(f"{event.node}: {event.text}" if event.node else event.text)
             elif isinstance(event, NodeRebooted):
-                self.log("; ".join(filter(None, (f"{event.node}: rebooted", explain_event(event, event.time)))))
+                self.log(_describe_reboot(event))
             elif isinstance(event, VerdictChanged) and is_news(event):
-                texts = [reason.text for reason in event.after.reasons if not reason.soft]
-                if texts and event.after.mute:
-                    texts.append(event.after.mute.kind.value)
-                self.log(f"{event.node}: {'; '.join([event.after.state.name, *texts])}")
+                self.log(_describe_change(event))
 
     async def _follow_files(self) -> None:
+        """Reload the inventory whenever its files change."""
         await self._files.follow(lambda: self.fleet.inventory, self._reload, rerun=True)
 
     async def _reload(self) -> None:
+        """Load the inventory again. If it is invalid, keep the old one and log the error once."""
         async with self._reloading:
             try:
                 await self.fleet.live.reload()
@@ -299,6 +371,7 @@ class WatchServer:
                 self._invalid = str(error)
 
     async def _scan_posture(self) -> None:
+        """Run the security scans that are due, again and again. There are none if the samples come from Prometheus."""
         while not self.fleet.prometheus:
             try:
                 await self.checks.scan_posture()
@@ -307,33 +380,27 @@ class WatchServer:
             await asyncio.sleep(min(POSTURE_INTERVAL, self.fleet.settings.posture.every))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer one client. Until the reply, it gets a frame with None every second, as a sign of life."""
+
         async def send_signs_of_life() -> None:
             while True:
                 await asyncio.sleep(1)
                 writer.write(watch_socket.encode(None))
 
         async def reply(value: Any) -> None:
-            alive.cancel()
+            signs_of_life.cancel()
             writer.write(watch_socket.encode(value))
             await writer.drain()
 
-        alive = asyncio.create_task(send_signs_of_life())
+        signs_of_life = asyncio.create_task(send_signs_of_life())
         try:
-            async with time_limit(watch_socket.TIMEOUT):
-                size = min(MAX_REQUEST, int.from_bytes(await reader.readexactly(4)))
-                kind, build, request = marshal.loads(await reader.readexactly(size))  # noqa: S302  # the directory has mode 0700
-            # This fails if the client gave up while the monitor was stopped. Its check would take news from the next one.
+            kind, build, request = await _read_request(reader)
+            # This write fails if the client gave up while the monitor was stopped. Its check must then not run: a
+            # change of state is reported only once, so the next check would miss it.
             writer.write(watch_socket.encode(None))
             await writer.drain()
             try:
-                if self.fleet.live.monitor and self.fleet.live.monitor.is_catching_up:
-                    raise CheckDeclined("it was suspended until a moment ago")
-                if kind == "check" and self.fleet.live.monitor and self.fleet.live.monitor.is_behind:
-                    raise CheckDeclined("it stood still until a moment ago")
-                if build != self._build:
-                    raise CheckDeclined("it runs another installation of gridtui; restart it")
-                if self.fleet.prometheus or not self.is_current():
-                    raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
+                self._decline_if_unfit(kind, build)
                 if kind == "check":
                     await self._on_check(self, request, reply)
                 else:
@@ -347,10 +414,27 @@ class WatchServer:
         except Exception as error:  # the client continues without the monitor
             self.log(f"internal error: {type(error).__name__}: {error}")
         finally:
-            alive.cancel()
+            signs_of_life.cancel()
             writer.close()
 
+    def _decline_if_unfit(self, kind: str, build: object) -> None:
+        """Raise CheckDeclined if the monitor's answer could differ from what the client would find by itself."""
+        monitor = self.fleet.live.monitor
+        if monitor and monitor.is_catching_up:
+            raise CheckDeclined("it was suspended until a moment ago")
+        if kind == "check" and monitor and monitor.is_behind:
+            raise CheckDeclined("it stood still until a moment ago")
+        if build != self._build:
+            raise CheckDeclined("it runs another installation of gridtui; restart it")
+        if self.fleet.prometheus or not self.is_current():
+            raise CheckDeclined("its inventory has changed, or it reads from Prometheus")
+
     async def _attach(self, request: tuple[str, str], reply: Reply, link: WorkerLink) -> None:
+        """Share the monitor's nodes with a client, such as a dashboard, until it leaves.
+
+        The request has the client's settings and SSH agent. Raises CheckDeclined if the client might see something else
+        with those.
+        """
         fleet = self.fleet
         settings, agent = request
         assert fleet.live.monitor
