@@ -20,6 +20,7 @@ from .server import CYCLE, serve
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the simulator with these command-line arguments, and return the exit status."""
     options = _parser().parse_args(arguments)
     try:
         asyncio.run(_serve(options))
@@ -30,6 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 async def _serve(options: argparse.Namespace) -> None:
+    """Serve the nodes, print `ready`, and wait until a signal arrives or standard input closes."""
     task = asyncio.current_task()
     assert task
     loop = asyncio.get_running_loop()
@@ -66,11 +68,12 @@ async def _watch_input(on_close: Callable[[], object]) -> None:
 
 
 def _cycle(text: str) -> tuple[float, float]:
-    alive, _, dead = text.partition(":")
-    times = float(alive), float(dead)
-    if min(times) <= 0:
+    """Parse `UP:DOWN`, two positive numbers of seconds. Raises ValueError."""
+    up, _, down = text.partition(":")
+    seconds = (float(up), float(down))
+    if min(seconds) <= 0:
         raise ValueError(text)
-    return times
+    return seconds
 
 
 def _parser() -> argparse.ArgumentParser:

@@ -1,34 +1,66 @@
-"""The packages, disk contents and accounts of simulated nodes: replies to the scripts of `gridtui.ops`. Upgrades really change the list."""
+"""The packages, disk contents and accounts of simulated nodes: replies to the scripts of `gridtui.ops`.
+
+The scripts are not run. Each function imitates the output of one of them, in which a line such as `@packages` begins a
+section. An upgrade really changes the list of pending updates.
+"""
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import posixpath
 import re
 import shlex
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from . import proc
 from .machine import Machine
 from .population import SimFault
 
-_CALL = re.compile(r"set -- gridtui-(updates|du|users|reboot)\b(.*?) \"\$@\"", re.S)
+_CALL = re.compile(r"set -- gridtui-(?P<script>updates|du|users|reboot)\b(?P<arguments>.*?) \"\$@\"", re.S)
+"""Finds the script's name and its arguments in a command: `set -- gridtui-du /var "$@"`."""
+_RUN_SCRIPT = "exec /bin/sh -s --"
+"""The part of a command that runs a script from standard input."""
+_OCTAL_ESCAPE = re.compile(r"\\0([0-3][0-7]{2})")
+"""Matches a character that `ssh.portable` has encoded for `printf %b`."""
+
+
+class _Update(NamedTuple):
+    """An available update of one package."""
+
+    installed: str
+    candidate: str
+    is_security: bool
+
+
 _UPDATES = {
-    "openssl": ("3.0.15-1", "3.0.17-1", True),
-    "libssl3": ("3.0.15-1", "3.0.17-1", True),
-    "linux-image-generic": ("6.8.0-51", "6.8.0-57", True),
-    "curl": ("8.5.0-2", "8.5.0-3", True),
-    "tzdata": ("2026a-1", "2026b-1", False),
-    "git": ("2.43.0-1", "2.43.0-2", False),
-    "rsync": ("3.2.7-1", "3.2.7-2", False),
-    "docker-ce": ("27.3.1-1", "28.0.4-1", False),
-    "nvidia-driver-550": ("550.120-0", "550.144-0", False),
+    "openssl": _Update("3.0.15-1", "3.0.17-1", True),
+    "libssl3": _Update("3.0.15-1", "3.0.17-1", True),
+    "linux-image-generic": _Update("6.8.0-51", "6.8.0-57", True),
+    "curl": _Update("8.5.0-2", "8.5.0-3", True),
+    "tzdata": _Update("2026a-1", "2026b-1", False),
+    "git": _Update("2.43.0-1", "2.43.0-2", False),
+    "rsync": _Update("3.2.7-1", "3.2.7-2", False),
+    "docker-ce": _Update("27.3.1-1", "28.0.4-1", False),
+    "nvidia-driver-550": _Update("550.120-0", "550.144-0", False),
 }
-"""Installed and new version, and whether it is a security update."""
 _HELD = "docker-ce"
+"""The package that is on hold, so that no plan upgrades it."""
+_GPU_PACKAGES = (_HELD, "nvidia-driver-550")
+_COMMON_PACKAGES = [name for name in _UPDATES if name not in _GPU_PACKAGES]
+
+
+class _SimFile(NamedTuple):
+    """A file that takes up disk space."""
+
+    blocks: int
+    uid: int
+
+
 _FILES = {
     "home/ada/.cache/huggingface/hub": (24, 1001),
     "home/ada/runs/checkpoints": (17, 1001),
@@ -38,16 +70,23 @@ _FILES = {
     "var/log/journal": (3, 0),
     "usr/lib": (8, 0),
 }
-"""Directories with their percentage of the used space, and their owner."""
+"""Directories with their percentage of the used space, and their owner. Each holds one file, named `data`."""
 _PEOPLE = {"root": 0, "sim": 1000, "ada": 1001, "grace": 1002, "linus": 1003}
+"""The accounts, with their uid."""
 
 
 @dataclass(slots=True)
 class SimPackages:
+    """The state of one machine's package manager."""
+
     pending: list[str]
+    """The packages that have an update."""
     age: float
+    """Seconds since the package lists were refreshed."""
     changed: float = 0.0
+    """When packages were last installed."""
     outcome: str = ""
+    """The sections that describe the last upgrade."""
     needs_reboot: bool = False
 
 
@@ -55,33 +94,45 @@ _packages: WeakKeyDictionary[Machine, SimPackages] = WeakKeyDictionary()
 
 
 def get_packages(machine: Machine) -> SimPackages:
+    """Return a machine's packages. At first, they depend only on its name and hardware."""
     if machine not in _packages:
         seed = zlib.crc32(machine.profile.name.encode())
-        has_gpu = bool(machine.profile.hardware.gpus)
-        names = [*list(_UPDATES)[seed % 5 * 2 : 7], *[_HELD, "nvidia-driver-550"] * has_gpu]
-        _packages[machine] = SimPackages(names, 40 * 86400 if seed % 11 == 0 else seed % 40_000)
+        already_updated = seed % 5 * 2
+        pending = _COMMON_PACKAGES[already_updated:]
+        if machine.profile.hardware.gpus:
+            pending += _GPU_PACKAGES
+        has_stale_lists = seed % 11 == 0
+        age = 40 * 86400 if has_stale_lists else seed % 40_000
+        _packages[machine] = SimPackages(pending, age)
     return _packages[machine]
 
 
 def needs_reboot(machine: Machine) -> bool:
-    return get_packages(machine).needs_reboot or (SimFault.REBOOT in machine.profile.faults and machine.uptime > 3600)
+    """Whether an upgrade or the fault REBOOT requires a reboot. The fault is gone for an hour after each boot."""
+    if get_packages(machine).needs_reboot:
+        return True
+    return SimFault.REBOOT in machine.profile.faults and machine.uptime > 3600
 
 
 def describe_packages(machine: Machine) -> str:
-    """The section of the probe `packages`."""
+    """Imitate the probe `packages`: the package manager and the time, and when packages and their lists changed."""
     packages = get_packages(machine)
-    listed = (machine.now - packages.age) // 600 * 600
+    listed = (machine.now - packages.age) // 600 * 600  # rounded, so that it is the same in consecutive samples
     return f"apt {machine.now:.0f}\n{packages.changed:.0f}\n{listed:.0f}\n{listed:.0f}\n"
 
 
 def list_updates(machine: Machine) -> str:
+    """Imitate the listing of pending updates, whose sections have the output of `apt-cache policy` and `apt-get -s`."""
     pending = get_packages(machine).pending
     sources = "".join(f" 500 mirror {suite}\n     release a={suite}\n" for suite in ("stable", "stable-security"))
-    versions = "".join(
-        f"{name}:\n  Installed: {old}\n  Candidate: {new}\n     {new} 500\n        500 mirror stable{'-security' * is_security}\n"
-        for name, (old, new, is_security) in _UPDATES.items()
-        if name in pending
-    )
+    versions = ""
+    for name, update in _UPDATES.items():
+        if name in pending:
+            suite = "stable-security" if update.is_security else "stable"
+            versions += (
+                f"{name}:\n  Installed: {update.installed}\n  Candidate: {update.candidate}\n"
+                f"     {update.candidate} 500\n        500 mirror {suite}\n"
+            )
     return (
         f"@packages\n{describe_packages(machine)}@sources\n{sources}@versions\n{versions}"
         f"@held\n{_HELD}\n@possible\n{_format_plan(pending)}@end\n"
@@ -89,124 +140,181 @@ def list_updates(machine: Machine) -> str:
 
 
 def _format_plan(names: list[str]) -> str:
-    return "".join(
-        f"Inst {name} [{_UPDATES[name][0]}] ({_UPDATES[name][1]} stable)\n" for name in names if name != _HELD
-    )
+    """Imitate the lines of `apt-get -s` for an upgrade of these packages."""
+    plan = ""
+    for name in names:
+        if name != _HELD:
+            update = _UPDATES[name]
+            plan += f"Inst {name} [{update.installed}] ({update.candidate} stable)\n"
+    return plan
 
 
 def _update(
     machine: Machine, verb: str, keep: str = "", wanted: str = "", drivers: str = "", continues: str = ""
 ) -> str:
+    """Imitate the script for updates, which has the same arguments after `machine`.
+
+    `wanted` lists the packages to upgrade. `continues` is not empty if this continues the last upgrade. The simulation
+    ignores `keep` and `drivers`.
+    """
     packages = get_packages(machine)
     names = [name for name in wanted.split() if name in packages.pending]
     if verb == "list":
-        return f"{packages.outcome}@reboot\n{'/run/reboot-required exists' * needs_reboot(machine)}\n{list_updates(machine)}"
+        reboot_reason = "/run/reboot-required exists" if needs_reboot(machine) else ""
+        return f"{packages.outcome}@reboot\n{reboot_reason}\n{list_updates(machine)}"
     if verb == "plan":
         return f"@plan\n{_format_plan(names)}@end\n"
     if verb == "refresh":
         packages.age = 0.0
     elif verb == "start":
-        changes = "".join(f"{name} {_UPDATES[name][0]} {_UPDATES[name][1]}\n" for name in names)
-        packages.outcome = (continues and packages.outcome) or f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n"
-        packages.outcome += changes
-        packages.pending = [name for name in packages.pending if name not in names]
-        packages.changed = machine.now
-        packages.needs_reboot |= any(name.startswith(("linux-", "nvidia-")) for name in names)
+        _upgrade(machine, names, continues=bool(continues))
     return ""
 
 
+def _upgrade(machine: Machine, names: list[str], continues: bool) -> None:
+    """Install the updates of these packages at once, and record the outcome."""
+    packages = get_packages(machine)
+    if not (continues and packages.outcome):
+        packages.outcome = f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n"
+    for name in names:
+        update = _UPDATES[name]
+        packages.outcome += f"{name} {update.installed} {update.candidate}\n"
+        if name.startswith(("linux-", "nvidia-")):
+            packages.needs_reboot = True
+    packages.pending = [name for name in packages.pending if name not in names]
+    packages.changed = machine.now
+
+
 def _measure(machine: Machine, path: str) -> str:
-    volumes = machine.profile.hardware.volumes
-    path = path.rstrip("/") or "/" if path.startswith("/") else "/"
-    volume = max((volume for volume in volumes if path.startswith(volume.mount)), key=lambda volume: len(volume.mount))
+    """Imitate the script that reports what takes up the disk space below `path`. Sizes are in blocks of 512 bytes."""
+    if not path.startswith("/"):
+        path = "/"
+    path = path.rstrip("/") or "/"
+    enclosing = [volume for volume in machine.profile.hardware.volumes if path.startswith(volume.mount)]
+    volume = max(enclosing, key=lambda volume: len(volume.mount))
     blocks = volume.size // 512
     used = int(blocks * proc.usage(machine, volume))
-    top = volume.mount.rstrip("/")
-    files = {
-        f"{top}/{name.rpartition('/')[2] if top else name}/data": (used * share // 100, uid)
-        for name, (share, uid) in _FILES.items()
-    }
+    free = blocks - used
+
+    mount = volume.mount.rstrip("/")  # empty for the root file system
+    files = {}
+    for directory, (percent, uid) in _FILES.items():
+        # Other file systems get only the last part of each path, such as /data/checkpoints.
+        below_mount = posixpath.basename(directory) if mount else directory
+        files[f"{mount}/{below_mount}/data"] = _SimFile(used * percent // 100, uid)
+
     lines = [
         f"root {path}",
         f"mount {volume.mount}",
-        f"system 512 {blocks} {blocks - used} {blocks - used} 0 0 0 {volume.kind}",
+        f"system 512 {blocks} {free} {free} 0 0 0 {volume.kind}",
+        f"deleted {used * 6 // 100} 812 root rsyslogd/{mount}/var/log/syslog.1",
     ]
-    lines += [
-        f"deleted {used * 6 // 100} 812 root rsyslogd/{top}/var/log/syslog.1",
-        *(f"user {uid} {name}" for name, uid in _PEOPLE.items()),
-    ]
-
-    def describe(directory: str, shown: str) -> None:
-        inside = {
-            name.removeprefix(f"{directory}/"): file for name, file in files.items() if name.startswith(f"{directory}/")
-        }
-        children: dict[str, list[tuple[int, int]]] = {}
-        for name, file in inside.items():
-            children.setdefault(name.partition("/")[0], []).append(file)
-        for name in children.keys() - {"data"}:
-            describe(f"{directory}/{name}", f"{shown}/{name}")
-        total = sum(size for size, _ in inside.values())
-        owners = "".join(
-            f",{uid}:{sum(size for size, own in inside.values() if own == uid)}"
-            for uid in {uid for _, uid in inside.values()}
-        )
-        lines.append(f"directory {total} {len(inside) + 1} -{owners} {shown}")
-        if shown != ".":
-            lines.append(f"cache {total} {shown}")
-        for name, own in children.items():
-            lines.append(
-                f"entry {sum(size for size, _ in own)} {len(own)} {'f' if name == 'data' else 'd'} {max(own)[1]} {name}"
-            )
-
-    describe(path.rstrip("/"), ".")
+    lines += [f"user {uid} {name}" for name, uid in _PEOPLE.items()]
+    lines += _describe_directory(files, path.rstrip("/"), ".")
     return "\n".join([*lines, "complete", "end 0\n"])
 
 
+def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: str) -> list[str]:
+    """Return the lines about a directory, after those about its subdirectories.
+
+    `files` are all files by absolute path. `shown_as` is the directory's path relative to the start of the scan.
+    """
+    prefix = f"{directory}/"
+    inside: list[_SimFile] = []
+    files_by_entry: dict[str, list[_SimFile]] = {}
+    for path, file in files.items():
+        if path.startswith(prefix):
+            entry, _, _ = path.removeprefix(prefix).partition("/")
+            inside.append(file)
+            files_by_entry.setdefault(entry, []).append(file)
+
+    lines = []
+    for subdirectory in files_by_entry.keys() - {"data"}:
+        lines += _describe_directory(files, prefix + subdirectory, f"{shown_as}/{subdirectory}")
+
+    total = sum(file.blocks for file in inside)
+    owners = ""
+    for uid in {file.uid for file in inside}:
+        owned = sum(file.blocks for file in inside if file.uid == uid)
+        owners += f",{uid}:{owned}"
+    lines.append(f"directory {total} {len(inside) + 1} -{owners} {shown_as}")
+    if shown_as != ".":
+        lines.append(f"cache {total} {shown_as}")
+
+    for entry, entry_files in files_by_entry.items():
+        blocks = sum(file.blocks for file in entry_files)
+        kind = "f" if entry == "data" else "d"
+        largest = max(entry_files)
+        lines.append(f"entry {blocks} {len(entry_files)} {kind} {largest.uid} {entry}")
+    return lines
+
+
 def _list_accounts(machine: Machine) -> str:
-    lines = [
-        f"node 1 {machine.now:.0f}",
-        "login grace 2026-11-03T09:12:00",
-        *(f"login {session.user} now" for session in machine.sessions()),
-    ]
+    """Imitate the script that lists the accounts, with their logins, SSH keys and sudo rules."""
+    lines = [f"node 1 {machine.now:.0f}", "login grace 2026-11-03T09:12:00"]
+    lines += [f"login {session.user} now" for session in machine.sessions()]
     for name, uid in _PEOPLE.items():
-        fingerprint = base64.b64encode(hashlib.sha256(name.encode()).digest()).decode().rstrip("=")
+        expiry_day = "1" if name == "linus" else ""
         lines += [
             f"account {name} {uid} /bin/bash",
             f"groups {name}",
             "sshd permitrootlogin no",
-            f"shadow none {'1' * (name == 'linus')}",
+            f"shadow none {expiry_day}",
         ]
-        lines += [f"key 256 SHA256:{fingerprint} {name}@laptop (ED25519)"] * (uid in (1000, 1001, 1002))
-        lines += ["sudo (ALL : ALL) ALL"] * (uid in (1000, 1001))
+        if name in ("sim", "ada", "grace"):
+            digest = hashlib.sha256(name.encode()).digest()
+            fingerprint = base64.b64encode(digest).decode().rstrip("=")
+            lines.append(f"key 256 SHA256:{fingerprint} {name}@laptop (ED25519)")
+        if name in ("sim", "ada"):
+            lines.append("sudo (ALL : ALL) ALL")
     return "\n".join([*lines, "end\n"])
 
 
 def reply_to_script(command: str, machine: Machine) -> str | None:
-    """Return None for other commands."""
+    """Return the output of a command that runs one of the known scripts, or None for other commands."""
     if command == "exec /bin/sh -s gridtui-updates count":
         return list_updates(machine)
-    if "gridtui-" not in command or "exec /bin/sh -s --" not in command:
+    if "gridtui-" not in command or _RUN_SCRIPT not in command:
         return None
-    # Each layer of sudo and the login shell has quoted it once.
-    while not (call := _CALL.search(command)) or "\\0" in call[2] or "'\"'\"'" in call[2]:
-        words = [word for word in shlex.split(command) if "exec /bin/sh -s --" in word]
-        if not words:
+
+    # Each layer of sudo and the login shell has quoted the call once. Remove the layers one by one.
+    while True:
+        call = _CALL.search(command)
+        if call and not _is_still_quoted(call["arguments"]):
+            return run_script(call["script"], shlex.split(call["arguments"]), machine)
+        inner_commands = [word for word in shlex.split(command) if _RUN_SCRIPT in word]
+        if not inner_commands:
             return None
-        command = words[0]
-        if command.startswith("shift\\0"):
-            command = re.sub(r"\\0([0-3][0-7]{2})", lambda code: chr(int(code[1], 8)), command)
-    return run_script(call[1], shlex.split(call[2]), machine)
+        command = inner_commands[0]
+        if command.startswith("shift\\0"):  # a script that `ssh.portable` has encoded
+            command = _OCTAL_ESCAPE.sub(lambda code: chr(int(code[1], 8)), command)
+
+
+def _is_still_quoted(text: str) -> bool:
+    """Whether the text has an octal escape, or a single quote as `shlex.quote` writes it."""
+    return "\\0" in text or "'\"'\"'" in text
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:
-    if name == "reboot" and arguments:
-        machine.boot(machine.now)
-        get_packages(machine).needs_reboot = False
-        return ""
-    if name == "reboot":
-        jobs = any(not attempt.ended for attempt in machine.spool.attempts.values())
-        users = "".join(f"terminal {session.user} has a terminal: {session.tty}\n" for session in machine.sessions())
-        return f"\n== uses\n{users}{'job demo has running jobs' * jobs}\nend\n== end\n"
+    """Return the output of the script `updates`, `du`, `reboot` or `users`."""
     if name == "updates":
         return _update(machine, *arguments)
-    return _measure(machine, arguments[0]) if name == "du" else _list_accounts(machine)
+    if name == "du":
+        return _measure(machine, arguments[0])
+    if name != "reboot":
+        return _list_accounts(machine)
+
+    # Without arguments, the script only reports what a reboot would disturb.
+    if not arguments:
+        return _list_uses(machine)
+    machine.boot(machine.now)
+    get_packages(machine).needs_reboot = False
+    return ""
+
+
+def _list_uses(machine: Machine) -> str:
+    """Imitate the report of the people and jobs that are using a machine."""
+    uses = "".join(f"terminal {session.user} has a terminal: {session.tty}\n" for session in machine.sessions())
+    if machine.spool.has_unfinished():
+        uses += "job demo has running jobs"
+    return f"\n== uses\n{uses}\nend\n== end\n"

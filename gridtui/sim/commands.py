@@ -17,12 +17,13 @@ from .custom import fill_placeholders
 from .file_tree import SimFileRequest, parse_request
 from .logs import COMMAND as LOGS_COMMAND
 from .logs import SimLogShell
-from .machine import HERTZ, Machine
+from .machine import HERTZ, Machine, SimProcess
 from .population import Hardware, SimFault
 from .probe_loop import SimProbeLoop
 from .proc import meminfo
 from .services import change_container, command_line, get_units, list_containers, simulate_systemctl
 
+# The programs that every node has, then those of each role, and the further capabilities of each role.
 _ALWAYS = "systemctl systemd-run nft python3 rsync tar curl perl sudo tc apt-get"
 _PROGRAMS = {
     "web": "tmux git",
@@ -48,21 +49,24 @@ def facts(machine: Machine) -> str:
     """Simulate the output of `probes.facts_command()`."""
     profile = machine.profile
     hardware = profile.hardware
-    arm = hardware.arch == "aarch64"
+    is_board = hardware.arch == "aarch64"  # it has no DMI, and names its model in the device tree
+    vendor = "" if is_board else hardware.vendor
+    product = "" if is_board else hardware.product
+    capabilities = ["systemd", "cgroup2"]
+    if hardware.pressure:
+        capabilities.append("psi")
+    capabilities += _HAS[profile.role].split()
+
     parts = {
         "uname": f"{profile.name}\n{hardware.kernel}\n{hardware.arch}",
         "os": f'PRETTY_NAME="{hardware.os_name}"\nID={hardware.os}\nVERSION_ID="{hardware.os_version}"',
         "boot": machine.boot_id,
         "virt": hardware.virt,
         "container": "",
-        "dmi": "sys_vendor=\nproduct_name=\nproduct_version="
-        if arm
-        else f"sys_vendor={hardware.vendor}\nproduct_name={hardware.product}\nproduct_version=",
-        "board": hardware.product if arm else "",
+        "dmi": f"sys_vendor={vendor}\nproduct_name={product}\nproduct_version=",
+        "board": hardware.product if is_board else "",
         "cpu": _cpuinfo(hardware),
-        "flags": "Features\t: fp asimd evtstrm aes pmull sha1 sha2 crc32 atomics"
-        if arm
-        else f"flags\t\t: fpu vme de pse tsc msr {'hypervisor' if hardware.virt != 'none' else 'svm' if 'AMD' in hardware.cpu_model else 'vmx'} avx2",
+        "flags": _cpu_flags(hardware),
         "topology": f"{hardware.cores}\n{hardware.cores}\n{hardware.sockets}",
         "online": str(hardware.cpus),
         "memory": meminfo(machine),
@@ -70,7 +74,7 @@ def facts(machine: Machine) -> str:
         "pci": "",
         "programs": "\n".join(programs(machine)),
         "lsm": "lockdown,capability,landlock,yama,apparmor,bpf",
-        "has": "\n".join(f"systemd cgroup2 {'psi' if hardware.pressure else ''} {_HAS[profile.role]}".split()),
+        "has": "\n".join(capabilities),
         "shell": "/bin/bash",
         "end": "",
     }
@@ -83,39 +87,75 @@ def programs(machine: Machine) -> list[str]:
 
 
 def _cpuinfo(hardware: Hardware) -> str:
+    """Return the lines of /proc/cpuinfo that describe the CPUs."""
     if hardware.arch == "aarch64":
         rows = [f"processor\t: {number}\nCPU implementer\t: 0x41\nCPU part\t: 0xd0b" for number in range(hardware.cpus)]
         return "\n".join([*rows, f"Model\t\t: {hardware.product}"])
-    per_socket = hardware.cores // hardware.sockets
-    return "\n".join(
-        f"processor\t: {number}\nmodel name\t: {hardware.cpu_model}\nphysical id\t: {number % hardware.cores // per_socket}\n"
-        f"core id\t\t: {number % per_socket}\ncpu cores\t: {per_socket}"
-        for number in range(hardware.cpus)
-    )
+
+    cores_per_socket = hardware.cores // hardware.sockets
+    rows = []
+    for number in range(hardware.cpus):
+        socket = number % hardware.cores // cores_per_socket
+        core = number % cores_per_socket
+        rows.append(
+            f"processor\t: {number}\nmodel name\t: {hardware.cpu_model}\nphysical id\t: {socket}\n"
+            f"core id\t\t: {core}\ncpu cores\t: {cores_per_socket}"
+        )
+    return "\n".join(rows)
+
+
+def _cpu_flags(hardware: Hardware) -> str:
+    """Return the line of /proc/cpuinfo with the CPU's features."""
+    if hardware.arch == "aarch64":
+        return "Features\t: fp asimd evtstrm aes pmull sha1 sha2 crc32 atomics"
+    if hardware.virt != "none":
+        virtualisation = "hypervisor"
+    elif "AMD" in hardware.cpu_model:
+        virtualisation = "svm"
+    else:
+        virtualisation = "vmx"
+    return f"flags\t\t: fpu vme de pse tsc msr {virtualisation} avx2"
 
 
 def top(machine: Machine, pause: float = 0.5) -> str:
-    """Simulate the output of `probes.top_command()`, with the first reading `pause` seconds ago."""
-    rows = machine.processes()
-    readings = []
-    for earlier in (pause, 0.0):
-        lines = []
-        for row in rows:
-            spent = int((row.seconds - earlier * row.share / 100) * HERTZ)
-            lines.append(
-                f"{row.pid} ({row.command[:15]}) {'R' if row.share > 50 else 'S'} {int(row.pid > 1)} {row.pid} {row.pid} 0 -1 4194304 9000 0 12 0"
-                f" {spent * 4 // 5} {spent - spent * 4 // 5} 0 0 20 0 {1 + int(row.share / 100)} 0 {300 + row.pid} {row.rss * 3} {row.rss // 4096}\n"
-            )
-        readings.append(f"@uptime\n{machine.uptime - earlier:.2f} 0.00\n@stat\n{''.join(lines)}")
-    commands = "".join(f"{row.pid}/cmdline:{command_line(row.command)}\n" for row in rows)
-    owners = "".join(f"{row.user} /proc/{row.pid}\n" for row in rows)
-    return f"{''.join(readings)}@login\n{machine.boot_id}\n0 sim\n@page\n4096\n@owners\n{owners}@commands\n{commands}@end\n"
+    """Simulate the output of `probes.top_command()`: two readings of the processes, `pause` seconds ago and now."""
+    processes = machine.processes()
+    readings = ""
+    for seconds_ago in (pause, 0.0):
+        stats = "".join(_format_stat(process, seconds_ago) for process in processes)
+        readings += f"@uptime\n{machine.uptime - seconds_ago:.2f} 0.00\n@stat\n{stats}"
+    commands = "".join(f"{process.pid}/cmdline:{command_line(process.command)}\n" for process in processes)
+    owners = "".join(f"{process.user} /proc/{process.pid}\n" for process in processes)
+    return f"{readings}@login\n{machine.boot_id}\n0 sim\n@page\n4096\n@owners\n{owners}@commands\n{commands}@end\n"
+
+
+def _format_stat(process: SimProcess, seconds_ago: float) -> str:
+    """Return /proc/PID/stat as it was some seconds ago (proc(5))."""
+    pid = process.pid
+    name = process.command[:15]  # as the kernel cuts it
+    state = "R" if process.share > 50 else "S"
+    parent = 1 if pid > 1 else 0
+    ticks = int((process.seconds - seconds_ago * process.share / 100) * HERTZ)
+    user_ticks = ticks * 4 // 5
+    system_ticks = ticks - user_ticks
+    threads = 1 + int(process.share / 100)
+    start_time = 300 + pid
+    virtual_bytes = process.rss * 3
+    pages = process.rss // 4096
+    return (
+        f"{pid} ({name}) {state} {parent} {pid} {pid} 0 -1 4194304 9000 0 12 0"
+        f" {user_ticks} {system_ticks} 0 0 20 0 {threads} 0 {start_time} {virtual_bytes} {pages}\n"
+    )
 
 
 _UNIT = re.compile(r" sh '([A-Za-z0-9:_.@\\-]{1,250}\.[a-z]{1,16})'$")
+"""Finds the unit at the end of a journal command: ` sh 'backup.service'`."""
 _NONCE = re.compile(r"nonce=([0-9a-f]{16});")
+"""Finds the random marker with which the sections of a container listing must begin."""
 _SIGNAL = re.compile(r"exec /bin/sh -c .*set -- [A-Z]{3,4} \d{1,10} \S{2,40} \d{1,20} .*kill -s .*")
+"""Matches the command that sends a signal, such as TERM, to a process."""
 
+# The journal of one night's failed backup.
 _STEPS = (
     "Starting backup.service - Nightly backup of /srv to the storage node...",
     "backup[{pid}]: scanning for changes since the last run",
@@ -127,6 +167,8 @@ _STEPS = (
     "backup.service: Failed with result 'exit-code'.",
     "Failed to start backup.service - Nightly backup of /srv to the storage node.",
 )
+_SECONDS_PER_STEP = 19
+_DAY = 86400
 
 
 def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
@@ -134,7 +176,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
     unit = _UNIT.search(command)
     if unit and command == probes.journal_command(unit[1]):
         return _journal(unit[1], machine), 0
-    if nonce := _NONCE.search(command):
+    nonce = _NONCE.search(command)
+    if nonce:
         for sudo in (False, True):
             if command == probes.containers_command(nonce[1], sudo=sudo):
                 return list_containers(nonce[1], machine, programs(machine)), 0
@@ -144,27 +187,36 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
     if units:
         return units, 0
     if " gridtui-uses " in command:
-        jobs = any(not attempt.ended for attempt in machine.spool.attempts.values())
-        return "job demo has running jobs\n" * jobs + "end\n", 0
+        uses = "job demo has running jobs\n" if machine.spool.has_unfinished() else ""
+        return uses + "end\n", 0
     if _SIGNAL.fullmatch(command):
         return "simulated\n", 0
     return None
 
 
 def _journal(unit: str, machine: Machine) -> str:
+    """Simulate the status and the journal of a unit. Only the failed backup has entries, for the last seven nights."""
     if unit != "backup.service" or SimFault.UNIT not in machine.profile.faults:
         return "ActiveState=inactive\nResult=success\n\n-- No entries --\n"
-    began = machine.now - machine.now % 86400 + 2 * 3600
-    began -= 86400 if began > machine.now else 0
+
+    # The backup starts at 02:00 UTC.
+    midnight = machine.now - machine.now % _DAY
+    last_start = midnight + 2 * 3600
+    if last_start > machine.now:
+        last_start -= _DAY
+
     lines = []
-    for night in range(6, -1, -1):
-        pid = 31000 - night * 2711
-        for at, step in enumerate(_STEPS):
-            who = "systemd[1]: " if not step.startswith("backup[") else ""
-            args = step.format(pid=pid, files=41_200 + 37 * night, size=12 + night)
-            stamp = time.strftime("%Y-%m-%dT%H:%M:%S+0000", time.gmtime(began - 86400 * night + 19 * at))
-            lines.append(f"{stamp} {machine.profile.name} {who}{args}")
-    since = time.strftime("%a %Y-%m-%d %H:%M:%S UTC", time.gmtime(began + 19 * len(_STEPS)))
+    for nights_ago in range(6, -1, -1):
+        pid = 31000 - nights_ago * 2711
+        for index, step in enumerate(_STEPS):
+            sender = "" if step.startswith("backup[") else "systemd[1]: "
+            message = step.format(pid=pid, files=41_200 + 37 * nights_ago, size=12 + nights_ago)
+            when = last_start - _DAY * nights_ago + _SECONDS_PER_STEP * index
+            stamp = time.strftime("%Y-%m-%dT%H:%M:%S+0000", time.gmtime(when))
+            lines.append(f"{stamp} {machine.profile.name} {sender}{message}")
+
+    failed_at = last_start + _SECONDS_PER_STEP * len(_STEPS)
+    since = time.strftime("%a %Y-%m-%d %H:%M:%S UTC", time.gmtime(failed_at))
     head = (
         "ActiveState=failed\nSubState=failed\nResult=exit-code\nExecMainCode=1\nExecMainStatus=4\nNRestarts=0\n"
         f"StateChangeTimestamp={since}\n"
@@ -175,10 +227,13 @@ def _journal(unit: str, machine: Machine) -> str:
 _PAUSE = re.compile(r"PAUSE=[0-9.]+")
 _FACTS = probes.facts_command()
 _TOP = _PAUSE.sub("sleep", probes.top_command())
+"""The command that lists processes, without the length of its pause, which varies."""
+_SUDO_MARK = re.compile(r"sudo-runs-\w+:")
+"""Finds the text that a command prints on standard error to show that sudo has started it."""
 
 
 class CommandHandler(Protocol):
-    """One command on one channel."""
+    """What answers one command, on one SSH channel."""
 
     status: int | None
     """The exit status, once it has ended."""
@@ -219,6 +274,7 @@ class FixedReply:
 
 
 def create_handler(command: str, machine: Machine) -> CommandHandler:
+    """Recognise a command by its text, and return the handler that imitates it."""
     machine.advance(time.time())
     if command == probes.COMMAND:
         return SimProbeLoop(machine)
@@ -233,12 +289,16 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return FixedReply(facts(machine).encode(), 0)
     if _PAUSE.sub("sleep", command) == _TOP:
         return FixedReply(top(machine).encode(), 0)
-    reply = chores.reply_to_script(command, machine)
-    if reply is not None:
-        return FixedReply(reply.encode(), 0, "".join(re.findall(r"sudo-runs-\w+:", command)[:1]).encode())
+
+    script_output = chores.reply_to_script(command, machine)
+    if script_output is not None:
+        sudo_mark = _SUDO_MARK.search(command)
+        stderr = sudo_mark[0] if sudo_mark else ""
+        return FixedReply(script_output.encode(), 0, stderr.encode())
     answer = _reply_to_query(command, machine)
     if answer is not None:
-        return FixedReply(answer[0].encode(), answer[1])
+        output, status = answer
+        return FixedReply(output.encode(), status)
     return _simulate_command(command, machine)
 
 
@@ -251,34 +311,49 @@ def _simulate_command(command: str, machine: Machine) -> FixedReply:
         return FixedReply(b"", 2, b"sh: 1: Syntax error: Unterminated quoted string\n")
     if not args:
         return FixedReply(b"", 0)
-    if args[0] == "cat" and len(args) > 1 and all(path in proc.FILES for path in args[1:]):
-        return FixedReply("".join(proc.FILES[path](machine) for path in args[1:]).encode(), 0)
-    if args[0] == "exec":
+
+    program, *paths = args
+    if program == "cat" and paths and all(path in proc.FILES for path in paths):
+        content = "".join(proc.FILES[path](machine) for path in paths)
+        return FixedReply(content.encode(), 0)
+    if program == "exec":
         return FixedReply(b"", 127, b"simulated nodes cannot run scripts or transfer files\n")
-    known = _KNOWN.get(args[0])
-    if known is None or any(mark in command for mark in ";|&<>`$\n"):
-        return FixedReply(b"", 127, f"sh: 1: {args[0]}: not found\n".encode())
-    status, text = known(args, machine)
+    imitate = _KNOWN.get(program)
+    needs_shell = any(character in command for character in ";|&<>`$\n")
+    if imitate is None or needs_shell:
+        return FixedReply(b"", 127, f"sh: 1: {program}: not found\n".encode())
+    status, text = imitate(args, machine)
     return FixedReply(text.encode(), status)
 
 
 def _uptime(machine: Machine) -> str:
-    days, rest = divmod(int(machine.uptime), 86400)
-    since = f"{days} days, " if days != 1 else "1 day, "
+    """Imitate `uptime`."""
+    clock = time.strftime("%H:%M:%S", time.gmtime(machine.now))
+    days, seconds = divmod(int(machine.uptime), _DAY)
+    hours, minutes = divmod(seconds // 60, 60)
+    day_noun = "day" if days == 1 else "days"
     users = len(machine.sessions())
-    return (
-        f" {time.strftime('%H:%M:%S', time.gmtime(machine.now))} up {since}{rest // 3600:2d}:{rest % 3600 // 60:02d}, "
-        f" {users} user{'s' * (users != 1)},  load average: {machine.load1:.2f}, {machine.load5:.2f}, {machine.load15:.2f}\n"
-    )
+    user_noun = "user" if users == 1 else "users"
+    load = f"{machine.load1:.2f}, {machine.load5:.2f}, {machine.load15:.2f}"
+    return f" {clock} up {days} {day_noun}, {hours:2d}:{minutes:02d},  {users} {user_noun},  load average: {load}\n"
 
 
 def _uname(args: list[str], machine: Machine) -> str:
+    """Imitate `uname`. Except with `-a`, only the last option counts."""
     hardware = machine.profile.hardware
     if "-a" in args:
         return f"Linux {machine.profile.name} {hardware.kernel} #1 SMP {hardware.arch} GNU/Linux\n"
-    return {"-r": hardware.kernel, "-m": hardware.arch, "-n": machine.profile.name}.get(args[-1], "Linux") + "\n"
+    match args[-1]:
+        case "-r":
+            return f"{hardware.kernel}\n"
+        case "-m":
+            return f"{hardware.arch}\n"
+        case "-n":
+            return f"{machine.profile.name}\n"
+    return "Linux\n"
 
 
+# Each function gets the words of the command, and returns its exit status and output.
 _KNOWN: dict[str, Callable[[list[str], Machine], tuple[int, str]]] = {
     "true": lambda args, machine: (0, ""),
     ":": lambda args, machine: (0, ""),

@@ -1,4 +1,8 @@
-"""A small file system for each simulated node, which answers the scripts of `gridtui.ops.files`. Edits last until the simulation ends."""
+"""A small file system for each simulated node, which answers the scripts of `gridtui.ops.files`.
+
+A "tree" maps the absolute paths of files to their contents. A directory exists if it has a file below it. Edits last
+until the simulation ends. In replies, NUL separates the fields.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +10,17 @@ import hashlib
 import posixpath
 import re
 import shlex
+import stat
 from weakref import WeakKeyDictionary
 
 from . import proc
+from .custom import decode_octal_escapes
 from .machine import Machine
 
 HOME = "/home/sim"
 _MODIFIED = 1_760_000_000
 _REQUEST = re.compile(r"exec /bin/sh -c .*?set -- gridtui-files (.*) \"\$@\"\\0012(?:verb|real)=")
+"""Matches the command of a file operation. Its group has the arguments, quoted and with octal escapes."""
 _NGINX = """user www-data;
 worker_processes auto;
 
@@ -32,6 +39,7 @@ _trees: WeakKeyDictionary[Machine, dict[str, bytes]] = WeakKeyDictionary()
 
 
 def _create_tree(machine: Machine) -> dict[str, bytes]:
+    """Return a machine's initial files. Some nodes have other settings, so that comparing files shows something."""
     profile = machine.profile
     passwords = "yes" if profile.index % 7 == 3 else "no"
     texts = {
@@ -53,7 +61,7 @@ def parse_request(command: str) -> list[str] | None:
     match = _REQUEST.match(command)
     if match is None:
         return None
-    words = re.sub(rb"\\0([0-3][0-7]{2})", lambda octal: bytes([int(octal[1], 8)]), match[1].encode())
+    words = decode_octal_escapes(match[1])
     try:
         arguments = shlex.split(words.decode("utf-8", "surrogateescape"))
     except ValueError:
@@ -62,33 +70,60 @@ def parse_request(command: str) -> list[str] | None:
 
 
 def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -> bytes:
-    """Run a file operation on a mapping of paths to contents."""
+    """Run a file operation on a tree, and return the reply. `arguments` are a verb, a path, and the verb's own."""
     verb, path, *rest = arguments
-    path = posixpath.normpath(posixpath.join(HOME, re.sub(r"^~(/|$)", "", path)))
-
-    def describe(path: str) -> str:
-        mode, size = (0o100644, len(tree[path])) if path in tree else (0o40755, 4096)
-        return f"{mode:x}/{size}/{_MODIFIED}/1/sim/sim/"
-
+    path = re.sub(r"^~(/|$)", "", path)  # relative paths start at the home directory anyway
+    path = posixpath.normpath(posixpath.join(HOME, path))
     if path not in tree:
-        prefix = path.rstrip("/") + "/"
-        names = {other.removeprefix(prefix).partition("/")[0] for other in tree if other.startswith(prefix)}
-        if not names:
-            return b"error\0missing\0"
-        records = "".join(f"{describe(prefix + name)}./{name}//\n" for name in names)
-        return "\0".join(("directory", path, "", records, "0", "", "", "")).encode("utf-8", "surrogateescape")
+        return _list_directory(tree, path)
+
     digest = hashlib.sha256(tree[path]).hexdigest()
     if verb == "write":
-        if (digest, hashlib.sha256(stdin).hexdigest()) != (rest[0], rest[2]):
+        old_digest = rest[0]
+        new_digest = rest[2]
+        if digest != old_digest or hashlib.sha256(stdin).hexdigest() != new_digest:
             return b"error\0changed\0"
         tree[path] = stdin
         return b"saved\0atomic\0"
-    data = f"{digest}  -\n".encode() if verb == "hash" else tree[path][int(rest[0]) :][: int(rest[1]) + 1]
-    return f"file\0{path}\0{describe(path)}\0yes\0".encode("utf-8", "surrogateescape") + data
+
+    if verb == "hash":
+        data = f"{digest}  -\n".encode()
+    else:
+        offset = int(rest[0])
+        limit = int(rest[1])
+        data = tree[path][offset:][: limit + 1]  # one more byte shows the reader that the file goes on
+    head = f"file\0{path}\0{_describe(tree, path)}\0yes\0"
+    return head.encode("utf-8", "surrogateescape") + data
+
+
+def _list_directory(tree: dict[str, bytes], path: str) -> bytes:
+    """Return the reply with the entries of a directory, or the error that it does not exist."""
+    prefix = path.rstrip("/") + "/"
+    names = set()
+    for file in tree:
+        if file.startswith(prefix):
+            name, _, _ = file.removeprefix(prefix).partition("/")
+            names.add(name)
+    if not names:
+        return b"error\0missing\0"
+    records = "".join(f"{_describe(tree, prefix + name)}./{name}//\n" for name in names)
+    fields = ("directory", path, "", records, "0", "", "", "")
+    return "\0".join(fields).encode("utf-8", "surrogateescape")
+
+
+def _describe(tree: dict[str, bytes], path: str) -> str:
+    """Imitate `stat` for a file or directory: its mode in hexadecimal, size, time, links, owner and group."""
+    if path in tree:
+        mode = stat.S_IFREG | 0o644
+        size = len(tree[path])
+    else:
+        mode = stat.S_IFDIR | 0o755
+        size = 4096
+    return f"{mode:x}/{size}/{_MODIFIED}/1/sim/sim/"
 
 
 class SimFileRequest:
-    """The `CommandHandler` of one file operation."""
+    """The `CommandHandler` of one file operation. It collects its input, and answers at the end of that."""
 
     wake_at: float | None = None
     drops_requests = False

@@ -77,7 +77,11 @@ def known_hosts(endpoints: Iterable[SimEndpoint]) -> bytes:
 
 def inventory(folder: SimFiles, endpoints: Sequence[SimEndpoint], with_local: bool) -> str:
     """Format an Ansible YAML inventory. Ambiguous strings are quoted as JSON, a subset of YAML."""
-    one_port = endpoints[0].port if len({endpoint.port for endpoint in endpoints}) == 1 else None
+    ports = {endpoint.port for endpoint in endpoints}
+    shared_port = endpoints[0].port if len(ports) == 1 else None
+    identity = json.dumps(str(folder.identity))
+    ssh_options = json.dumps(_format_ssh_options(folder.known_hosts))
+
     lines = [
         "# SIMULATED nodes: none of them is real. Written by `python -m gridtui.sim`; valid while that process runs.",
         "all:",
@@ -95,31 +99,48 @@ def inventory(folder: SimFiles, endpoints: Sequence[SimEndpoint], with_local: bo
         "      vars:",
         "        simulated: true",
         f"        ansible_user: {USER}",
-        f"        ansible_ssh_private_key_file: {json.dumps(str(folder.identity))}",
-        f"        ansible_ssh_common_args: {json.dumps(_options(folder.known_hosts))}",
+        f"        ansible_ssh_private_key_file: {identity}",
+        f"        ansible_ssh_common_args: {ssh_options}",
     ]
-    if one_port is not None:
-        lines.append(f"        ansible_port: {one_port}")
+    if shared_port is not None:
+        lines.append(f"        ansible_port: {shared_port}")
     lines.append("      children:")
+    lines += _format_role_groups(endpoints, own_ports=shared_port is None)
+    lines += _format_site_groups(endpoints)
+    return "\n".join(lines) + "\n"
+
+
+def _format_role_groups(endpoints: Sequence[SimEndpoint], own_ports: bool) -> list[str]:
+    """Return the inventory's lines with one group for each role. They define the nodes and their variables."""
     roles: dict[str, list[SimEndpoint]] = {}
-    sites: dict[str, list[str]] = {}
     for endpoint in endpoints:
         roles.setdefault(endpoint.profile.role, []).append(endpoint)
-        sites.setdefault(endpoint.profile.site, []).append(endpoint.profile.name)
+
+    lines = []
     for role, members in roles.items():
         lines += [f"        {role}:", "          hosts:"]
         for endpoint in members:
             lines.append(f"            {endpoint.profile.name}:")
-            lines += [
-                f"              {name}: {_value(value)}"
-                for name, value in _variables(endpoint, one_port is None).items()
-            ]
+            for name, value in _build_variables(endpoint, own_ports).items():
+                lines.append(f"              {name}: {_format_yaml(value)}")
+    return lines
+
+
+def _format_site_groups(endpoints: Sequence[SimEndpoint]) -> list[str]:
+    """Return the inventory's lines with one group for each site."""
+    sites: dict[str, list[str]] = {}
+    for endpoint in endpoints:
+        sites.setdefault(endpoint.profile.site, []).append(endpoint.profile.name)
+
+    lines = []
     for site, names in sites.items():
-        lines += [f"    site_{site}:", "      hosts:", *(f"        {name}:" for name in names)]
-    return "\n".join(lines) + "\n"
+        lines += [f"    site_{site}:", "      hosts:"]
+        lines += [f"        {name}:" for name in names]
+    return lines
 
 
-def _variables(endpoint: SimEndpoint, own_port: bool) -> dict[str, object]:
+def _build_variables(endpoint: SimEndpoint, own_port: bool) -> dict[str, object]:
+    """Return a node's inventory variables. They include its port only with `own_port`."""
     profile = endpoint.profile
     values: dict[str, object] = {"ansible_host": endpoint.host}
     if own_port:
@@ -132,13 +153,15 @@ def _variables(endpoint: SimEndpoint, own_port: bool) -> dict[str, object]:
     return values
 
 
-def _value(value: object) -> str:
+def _format_yaml(value: object) -> str:
+    """Return a value in YAML's one-line style. Texts must not need quotes."""
     if isinstance(value, Mapping):
         return "{" + ", ".join(f"{name}: {item}" for name, item in value.items()) + "}"
     return json.dumps(value) if isinstance(value, bool | int) else str(value)
 
 
-def _options(known_hosts: Path) -> str:
+def _format_ssh_options(known_hosts: Path) -> str:
+    """Return the options that make ssh use only the simulation's known_hosts and key."""
     # ssh splits the value at spaces again (ssh_config(5)), so such a path needs inner quotes.
     path = str(known_hosts)
     value = f'"{path}"' if shlex.quote(path) != path else path

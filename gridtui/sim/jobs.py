@@ -1,5 +1,10 @@
 """The simulated job runner, which implements the line protocol of `gridtui.jobs.runner`.
 
+A request is a line `NUMBER VERB ARGUMENTS`. Each line of its reply begins with `@NONCE NUMBER`, where the nonce is a
+random text from the request `hello`, and the last one is a dot. A request with the number 0 gets no dot. Lines with `!`
+in place of a number report a change unasked. An "attempt" is one run of a job, and a "key" identifies it. The "spool"
+has a machine's attempts.
+
 No command is executed: `spool` predicts each outcome. There is no staging, so inputs and outputs are unsupported.
 """
 
@@ -16,17 +21,26 @@ from .spool import MAX_ATTEMPTS, SimAttempt, predict_outcome
 SERVE = re.compile(r"exec /bin/sh -c .*/runner-[0-9a-f]{16}.* serve ([0-9a-f]{8}|-) /bin/sh'?", re.DOTALL)
 """The command that opens the channel."""
 
-_LINE = 1 << 16
-_TEXTS = 512
-_TEXT = 1 << 18
+# Input beyond these limits ends the channel.
+_MAX_LINE_BYTES = 1 << 16
+_MAX_TEXTS = 512
+_MAX_TEXT_BYTES = 1 << 18
+_MAX_TEXT_PIECES = 4096
+_EXIT_INVALID = 2
+_STATUS_TERMINATED = 143
+"""The exit status that a shell reports after SIGTERM."""
+_BASE64_WIDTH = 76
+
 _NONCE = re.compile(r"[0-9a-f]{32}")
 _KEY = re.compile(r"[0-9a-f]{8}\.[1-9][0-9]{0,8}\.(?:-|[0-9]{1,9})\.[1-9][0-9]{0,5}")
-_PAIR = re.compile(r"(?:^|\s)'?(GRIDTUI_[A-Z]{1,16})=([^']*?)(?='?(?:\s|$))")
+"""Matches a key such as `0a1b2c3d.12.-.1`: the queue, the job, its array element or `-`, and the attempt."""
+_VARIABLE = re.compile(r"(?:^|\s)'?(GRIDTUI_[A-Z]{1,16})=([^']*?)(?='?(?:\s|$))")
+"""Finds the name and the value in `GRIDTUI_CPUS=2`, which may be in single quotes."""
 _COUNT = re.compile(r"-?[0-9]{1,15}")
 
 
 class SimRunner:
-    """One runner channel. Attempts are in the machine's spool and outlive the channel."""
+    """The `CommandHandler` of one runner channel. Attempts are in the machine's spool and outlive the channel."""
 
     drops_requests = False
 
@@ -38,24 +52,31 @@ class SimRunner:
         self._buffer = b""
         self._nonce = ""
         self._texts: dict[str, bytes] = {"0": b""}
-        self._remaining = 0
-        self._name = ""
+        """Commands and scripts that the controller has sent in advance, by name."""
+        # The text that is being received.
+        self._text_name = ""
         self._pieces: list[bytes] = []
-        self._variables = self._gpus = ""
+        self._remaining = 0
+        # For the next attempt that starts.
+        self._variables = ""
+        self._gpus = ""
         self._out: list[str] = []
+        """Replies that `feed` has not returned yet."""
         machine.spool.listeners.add(self._on_change)
 
     @property
     def wake_at(self) -> float | None:
+        """When the next attempt ends, so that it must be reported; None if there is nothing to report."""
         if self.status is not None or not self._nonce:
             return None
         return self._machine.spool.next()
 
     def feed(self, data: bytes) -> bytes:
+        """Take input from the controller, and return the replies to its complete lines."""
         self._buffer += data
         *lines, self._buffer = self._buffer.split(b"\n")
-        if len(self._buffer) > _LINE:
-            self._exit(2)
+        if len(self._buffer) > _MAX_LINE_BYTES:
+            self._exit(_EXIT_INVALID)
         self._machine.advance(self._clock())
         for line in lines:
             if self.status is not None:
@@ -70,31 +91,36 @@ class SimRunner:
         return b""
 
     def _exit(self, status: int) -> None:
+        """End the channel. If it has ended before, the first status stays."""
         self._machine.spool.listeners.discard(self._on_change)
         self._buffer = b""
-        self.status = status if self.status is None else self.status
+        if self.status is None:
+            self.status = status
 
     def _handle_line(self, line: bytes) -> None:
+        """Handle one line of input: a piece of a text, a setting for the next attempt, or a request."""
         if self._remaining:
-            self._piece(line)
-            return
-        if line.startswith(b"x "):
+            self._add_piece(line)
+        elif line.startswith(b"x "):  # the environment
             self._variables = line[2:].decode("utf-8", "surrogateescape")
-            return
-        if line.startswith(b"n "):
-            self._gpus = "+".join(word.decode() for word in line.split()[4:] if word.isdigit())
-            return
-        if line == b"bye":
+        elif line.startswith(b"n "):  # the needs, which have the numbers of the GPUs from the fifth word on
+            cards = [word.decode() for word in line.split()[4:] if word.isdigit()]
+            self._gpus = "+".join(cards)
+        elif line == b"bye":
             self._exit(0)
+        else:
+            self._handle_request(line)
+
+    def _handle_request(self, line: bytes) -> None:
+        """Call the handler of a request's verb. Invalid requests, and all before `hello`, are ignored."""
+        words = line.decode("utf-8", "replace").split()
+        if len(words) < 2 or not _COUNT.fullmatch(words[0]):
             return
-        args = line.decode("utf-8", "replace").split()
-        if len(args) < 2 or not _COUNT.fullmatch(args[0]):
-            return
-        number, verb, *rest = args
+        number, verb, *args = words
         handler = _VERBS.get(verb)
         if handler is None or (verb != "hello" and not self._nonce):
             return
-        handler(self, number, rest)
+        handler(self, number, args)
         if number != "0":
             self._send(number, ".")
 
@@ -103,13 +129,14 @@ class SimRunner:
 
     def _on_change(self, attempt: SimAttempt) -> None:
         if self._nonce:
-            self._send("!", f"{attempt.key} {_state(attempt, self._clock())}")
+            self._send("!", f"{attempt.key} {_format_state(attempt, self._clock())}")
 
-    # Request handlers.
+    # Request handlers. Each gets the number of the request, and the words after its verb.
 
     def _hello(self, number: str, args: Sequence[str]) -> None:
+        """`hello NONCE`: report the boot id, the job directory, the sandbox levels and the free space."""
         if not args or not _NONCE.fullmatch(args[0]):
-            self._exit(2)
+            self._exit(_EXIT_INVALID)
             return
         self._nonce = args[0]
         self._send(number, f"boot {self._machine.boot_id}")
@@ -119,91 +146,123 @@ class SimRunner:
         self._beat(number, args)
 
     def _beat(self, number: str, args: Sequence[str]) -> None:
+        """`beat`: report the free bytes for jobs."""
         volume = self._machine.profile.hardware.volumes[-1]
         self._send(number, f"free {int(volume.size * (1 - volume.used))}")
 
     def _text(self, number: str, args: Sequence[str]) -> None:
-        if len(args) != 2 or not _COUNT.fullmatch(args[1]) or len(self._texts) > _TEXTS:
-            self._exit(2)
+        """`text NAME COUNT`: begin to receive a text, whose pieces are the next COUNT lines."""
+        if len(args) != 2 or not _COUNT.fullmatch(args[1]) or len(self._texts) > _MAX_TEXTS:
+            self._exit(_EXIT_INVALID)
             return
-        self._name, self._remaining, self._pieces = args[0], max(0, int(args[1])), []
+        name, count = args
+        self._text_name = name
+        self._remaining = max(0, int(count))
+        self._pieces = []
         if not self._remaining:
-            self._texts[self._name] = b""
+            self._texts[name] = b""
 
-    def _piece(self, line: bytes) -> None:
-        if line[:1] in (b"=", b"-"):
-            self._pieces.append(line[1:] + (b"\n" if line[:1] == b"=" else b""))
+    def _add_piece(self, line: bytes) -> None:
+        """Take one piece of a text. It begins with `=` if a newline follows it in the text, and otherwise with `-`."""
+        if line.startswith(b"="):
+            self._pieces.append(line[1:] + b"\n")
             self._remaining -= 1
-        if sum(map(len, self._pieces[-64:])) > _TEXT or len(self._pieces) > 4096:
-            self._exit(2)
+        elif line.startswith(b"-"):
+            self._pieces.append(line[1:])
+            self._remaining -= 1
+
+        recent_bytes = sum(len(piece) for piece in self._pieces[-64:])  # not all pieces, to keep this cheap
+        if recent_bytes > _MAX_TEXT_BYTES or len(self._pieces) > _MAX_TEXT_PIECES:
+            self._exit(_EXIT_INVALID)
         elif not self._remaining:
-            self._texts[self._name] = b"".join(self._pieces)
+            self._texts[self._text_name] = b"".join(self._pieces)
 
     def _drop(self, number: str, args: Sequence[str]) -> None:
+        """`drop NAME...`: forget these texts."""
         for name in args:
             self._texts.pop(name, None)
 
     def _start(self, number: str, args: Sequence[str]) -> None:
+        """`start KEY ...`: start an attempt, unless it exists, and report its state."""
         if len(args) != 11 or not _KEY.fullmatch(args[0]):
             return
+        # `command`, `script` and `inputs` are names of texts, or 0. `wall` is the time limit in hundredths of a second.
         key, _, command, script, inputs, wall, _, _, _, level, _ = args
-        variables = self._variables
+        variables = dict(_VARIABLE.findall(self._variables))
         self._variables = ""
         spool = self._machine.spool
         now = self._clock()
+
         if key not in spool.attempts:
-            reason = "simulated nodes do not support inputs" if inputs != "0" else "too many stored attempts"
-            if inputs != "0" or len(spool.attempts) >= MAX_ATTEMPTS:
-                ended = f"ended exit=- cause=refused level={level} took=0 cpu=- memory=- wrote=0 why={reason}"
-                self._send(number, f"{key} {ended}")
+            if inputs != "0":
+                self._refuse(number, key, level, "simulated nodes do not support inputs")
                 return
-            text = (self._texts.get(script) or self._texts.get(command) or b"").decode("utf-8", "replace")
-            names = dict(_PAIR.findall(variables))
+            if len(spool.attempts) >= MAX_ATTEMPTS:
+                self._refuse(number, key, level, "too many stored attempts")
+                return
+            text = self._texts.get(script) or self._texts.get(command) or b""
+            outcome = predict_outcome(key, text.decode("utf-8", "replace"), variables)
             limit = int(wall) / 100 if _COUNT.fullmatch(wall) else None
-            spool.start(SimAttempt(key, predict_outcome(key, text, names), _cpus(names), level, now, limit, self._gpus))
+            spool.start(SimAttempt(key, outcome, _parse_cpus(variables), level, now, limit, self._gpus))
         self._send_state(number, key)
         spool.settle(now)  # report instant jobs right away
 
+    def _refuse(self, number: str, key: str, level: str, reason: str) -> None:
+        """Report that an attempt has ended without starting."""
+        self._send(number, f"{key} ended exit=- cause=refused level={level} took=0 cpu=- memory=- wrote=0 why={reason}")
+
     def _poll(self, number: str, args: Sequence[str]) -> None:
+        """`poll KEY...`: report the state of these attempts."""
         for key in args:
             if _KEY.fullmatch(key):
                 self._send_state(number, key)
 
     def _list(self, number: str, args: Sequence[str]) -> None:
+        """`list`: report the keys of all attempts, without their states."""
         for key in self._machine.spool.attempts:
             self._send(number, f"{key} unknown")
 
     def _end(self, number: str, args: Sequence[str]) -> None:
+        """`end GRACE KEY...`: cancel these attempts. Here they end at once, without a grace period."""
         for key in args[1:]:
             self._machine.spool.cancel(key, self._clock())
 
     def _freeze(self, number: str, args: Sequence[str]) -> None:
+        """`freeze KEY...`: suspend these attempts."""
         for key in args:
             self._machine.spool.freeze(key, True, self._clock())
 
     def _thaw(self, number: str, args: Sequence[str]) -> None:
+        """`thaw KEY...`: resume these attempts."""
         for key in args:
             self._machine.spool.freeze(key, False, self._clock())
 
     def _forget(self, number: str, args: Sequence[str]) -> None:
+        """`forget KEY...`: remove these attempts."""
         for key in args:
             self._machine.spool.forget(key)
 
     def _read(self, number: str, args: Sequence[str]) -> None:
+        """`read KEY OFFSET LIMIT`: send some of the output in base64. A negative offset counts from the end."""
         if len(args) != 3 or not all(_COUNT.fullmatch(word) for word in args[1:]):
             return
-        attempt = self._machine.spool.attempts.get(args[0])
-        offset = int(args[1])
-        limit = max(0, int(args[2]))
-        output = attempt.outcome.output if attempt is not None and attempt.state == "ended" else b""
-        piece = (output[offset:] if offset >= 0 else output[max(0, len(output) + offset) :])[:limit]
+        key, offset, limit = args
+        attempt = self._machine.spool.attempts.get(key)
+        output = b""
+        if attempt is not None and attempt.state == "ended":
+            output = attempt.outcome.output
+        rest = output[int(offset) :]
+        piece = rest[: max(0, int(limit))]
+
         self._send(number, "data")
         encoded = base64.b64encode(piece).decode("ascii")
-        self._out += [f"{encoded[at : at + 76]}\n" for at in range(0, len(encoded), 76)]
+        for start in range(0, len(encoded), _BASE64_WIDTH):
+            self._out.append(encoded[start : start + _BASE64_WIDTH] + "\n")
 
     def _send_state(self, number: str, key: str) -> None:
         attempt = self._machine.spool.attempts.get(key)
-        self._send(number, f"{key} {'unknown' if attempt is None else _state(attempt, self._clock())}")
+        state = "unknown" if attempt is None else _format_state(attempt, self._clock())
+        self._send(number, f"{key} {state}")
 
 
 _VERBS: dict[str, Callable[[SimRunner, str, Sequence[str]], None]] = {
@@ -225,22 +284,28 @@ _VERBS: dict[str, Callable[[SimRunner, str, Sequence[str]], None]] = {
 }
 
 
-def _cpus(names: dict[str, str]) -> float:
+def _parse_cpus(variables: dict[str, str]) -> float:
+    """Return how many CPUs an attempt with these variables uses, from 0 to 1,024. The default is 1."""
     try:
-        return min(1024.0, max(0.0, float(names.get("GRIDTUI_CPUS", "1"))))
+        cpus = float(variables.get("GRIDTUI_CPUS", "1"))
     except ValueError:
         return 1.0
+    return min(1024.0, max(0.0, cpus))
 
 
-def _state(attempt: SimAttempt, now: float) -> str:
+def _format_state(attempt: SimAttempt, now: float) -> str:
+    """Return an attempt's state as the protocol writes it. `took` is in hundredths of a second."""
     if attempt.state == "lost":
         return "lost the node rebooted"
-    took = max(0.0, (attempt.ended if attempt.state == "ended" else now) - attempt.began)
     if attempt.state != "ended":
-        return f"{attempt.state} took={took * 100:.0f} level={attempt.level}"
-    status = attempt.outcome.exit if attempt.cause == "exit" else 143
+        seconds = max(0.0, now - attempt.began)
+        return f"{attempt.state} took={seconds * 100:.0f} level={attempt.level}"
+
+    seconds = max(0.0, attempt.ended - attempt.began)
+    cpu_seconds = seconds * attempt.cpus * 0.95
+    status = attempt.outcome.exit if attempt.cause == "exit" else _STATUS_TERMINATED
     reason = "time limit exceeded" if attempt.cause == "wall" else ""
     return (
-        f"ended exit={status} cause={attempt.cause} level={attempt.level} took={took * 100:.0f} cpu={took * attempt.cpus * 0.95:.2f}"
-        f" memory=- wrote={len(attempt.outcome.output)} why={reason}"
+        f"ended exit={status} cause={attempt.cause} level={attempt.level} took={seconds * 100:.0f}"
+        f" cpu={cpu_seconds:.2f} memory=- wrote={len(attempt.outcome.output)} why={reason}"
     )

@@ -19,8 +19,9 @@ from .population import SimFault
 
 COMMAND = "exec /bin/sh -s gridtui-logs"
 _HISTORY = 3600
-"""Seconds."""
+"""How many seconds the logs reach back."""
 _PRIORITIES = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
+# A message is a priority and a template, in which `small` and `large` are numbers. These are for all other units.
 _OTHER = ((6, "health check passed in {small} ms"), (6, "finished task {large}"), (6, "{small} active connections"))
 _MESSAGES = {
     "nginx": (
@@ -32,7 +33,8 @@ _MESSAGES = {
         (4, "limiting requests by zone api, client: 203.0.113.{small}"),
         (
             3,
-            'upstream timed out while reading response header, client: 192.0.2.{small}, request: "GET /search?q={large}"',
+            "upstream timed out while reading response header, client: 192.0.2.{small}, "
+            'request: "GET /search?q={large}"',
         ),
     ),
     "postgres": (
@@ -48,7 +50,11 @@ _MESSAGES = {
 
 
 class SimLogShell:
-    """A `CommandHandler`."""
+    """The `CommandHandler` of the shell that reads logs.
+
+    Its input is a script, which is ignored, and lines `call MARK FUNCTION ARGUMENTS`. The output of each call ends with
+    a line `MARK STATUS`, unless the call follows a log.
+    """
 
     stderr = b""
     drops_requests = False
@@ -56,28 +62,33 @@ class SimLogShell:
     def __init__(self, machine: Machine) -> None:
         self.status: int | None = None
         self.wake_at: float | None = None
-        self._profile = profile = machine.profile
-        services = profile.hardware.services
-        self._units = [*services[:1] * 6, *services, "ssh", "cron", *["backup"] * (SimFault.UNIT in profile.faults)]
-        self._containers = {f"{name}-{at + 1}": name for at, name in enumerate(services[:3])}
+        self._profile = machine.profile
+        services = machine.profile.hardware.services
+        # Each entry's unit is drawn from this list. The first service is repeated, so that it logs the most.
+        self._units = [*services[:1] * 6, *services, "ssh", "cron"]
+        if SimFault.UNIT in machine.profile.faults:
+            self._units.append("backup")
+        self._containers = {f"{name}-{number}": name for number, name in enumerate(services[:3], start=1)}
+        """The unit whose messages each container writes."""
         self._input = b""
         self._follow: Callable[[range], Iterable[str]] | None = None
+        """While a log is followed, the function that returns its entries for a range of seconds."""
         self._next = 0
+        """The first second whose entry has not been sent."""
 
     def feed(self, data: bytes) -> bytes:
-        *rows, self._input = (self._input + data).split(b"\n")
+        """Take input, and return the answers to its calls and the new entries of a followed log."""
+        *lines, self._input = (self._input + data).split(b"\n")
         output = ""
         now = int(time.time())
-        for row in rows:
-            if row.startswith(b"call "):
-                _, mark, function, *words = shlex.split(row.decode(errors="replace"))
-                try:
-                    output += self._call(function, words, now) + ("" if self._follow else f"{mark} 0\n")
-                except LookupError as error:
-                    output += f"{mark} 1 {error}\n"
+        for line in lines:
+            if line.startswith(b"call "):
+                output += self._answer(line, now)
+
         if self._follow:
             output += "".join(self._follow(range(self._next, now)))
-            self._next, self.wake_at = max(self._next, now), now + 1
+            self._next = max(self._next, now)
+            self.wake_at = now + 1
         return output.encode()
 
     def end_input(self) -> bytes:
@@ -85,54 +96,102 @@ class SimLogShell:
         self.wake_at = None
         return b""
 
+    def _answer(self, line: bytes, now: int) -> str:
+        """Return the output of one call, and the line with its status."""
+        _, mark, function, *words = shlex.split(line.decode(errors="replace"))
+        try:
+            output = self._call(function, words, now)
+        except LookupError as error:
+            return f"{mark} 1 {error}\n"
+        if self._follow:  # the call does not end
+            return output
+        return f"{output}{mark} 0\n"
+
     def _call(self, function: str, words: list[str], now: int) -> str:
+        """Return what a function of the real script would print for these arguments. Raises LookupError if it fails."""
         if function == "hello":
             return f"0 {now} +0000 \n"
         if function == "journal_start":
             return ""
         if function == "check_journal":
-            return "".join(f"{word}\n" for word in words if not self._match([word]))
+            unknown_units = [word for word in words if not self._match([word])]
+            return "".join(f"{unit}\n" for unit in unknown_units)
         if function == "find_container":
             if self._profile.role not in ("render", "gpu") or words[0] not in self._containers:
                 raise LookupError(f"unknown container {words[0]}")
             return "docker true\n"
-        if function not in ("journal", "container"):
-            raise LookupError("simulated nodes have no log files")
-        options = dict(word.partition("=")[::2] for word in words)
-        journal = function == "journal"
-        level = options.get("--priority", "7")
-        patterns = [word.removeprefix("--unit=") for word in words if word.startswith("--unit=")]
-        units = self._match(patterns or ["*"]) if journal else {self._containers[words[-1]]}
+        if function == "journal":
+            patterns = [word.removeprefix("--unit=") for word in words if word.startswith("--unit=")]
+            return self._read_log(self._match(patterns or ["*"]), words, now, is_journal=True)
+        if function == "container":
+            unit = self._containers[words[-1]]
+            return self._read_log({unit}, words, now, is_journal=False)
+        raise LookupError("simulated nodes have no log files")
+
+    def _read_log(self, units: set[str], words: list[str], now: int, is_journal: bool) -> str:
+        """Imitate `journalctl` or `docker logs` with the options in `words`.
+
+        With `--follow`, the result is empty, and `feed` sends the entries instead.
+        """
+        options = {}
+        for word in words:
+            name, _, value = word.partition("=")
+            options[name] = value
 
         def read(seconds: range) -> Iterator[str]:
-            return self._entries(seconds, units, int(level) if level.isdigit() else _PRIORITIES.index(level), journal)
+            level = options.get("--priority", "7")
+            max_priority = int(level) if level.isdigit() else _PRIORITIES.index(level)
+            return self._entries(seconds, units, max_priority, is_journal)
 
-        now = min(now, int(options.get("--until", f"@{now}").lstrip("@")))
-        self._next = max(now - _HISTORY, int(options.get("--cursor") or options["--since"].lstrip("@")))
+        # Times are written like `@1760000000`. A cursor is a second too.
+        until = now
+        if "--until" in options:
+            until = min(now, int(options["--until"].lstrip("@")))
+        since = int(options.get("--cursor") or options["--since"].lstrip("@"))
+        self._next = max(until - _HISTORY, since)
         if "--follow" in options:
             self._follow = read
             return ""
+
         count = int(options.get("--lines") or options.get("--tail") or _HISTORY)
-        newest = list(islice(read(range(self._next, now)[::-1]), count))
-        return "".join(newest if "--reverse" in options else newest[::-1])
+        backwards = range(self._next, until)[::-1]
+        entries = list(islice(read(backwards), count))
+        if "--reverse" not in options:
+            entries.reverse()
+        return "".join(entries)
 
     def _match(self, patterns: list[str]) -> set[str]:
-        return {
-            unit for unit in self._units for pattern in patterns if fnmatchcase(unit, pattern.removesuffix(".service"))
-        }
+        """Return the units that match any of these patterns, such as `nginx.service` or `php*`."""
+        units = set()
+        for pattern in patterns:
+            name_pattern = pattern.removesuffix(".service")
+            units |= {unit for unit in self._units if fnmatchcase(unit, name_pattern)}
+        return units
 
-    def _entries(self, seconds: range, units: set[str], worst: int, journal: bool) -> Iterator[str]:
+    def _entries(self, seconds: range, units: set[str], max_priority: int, is_journal: bool) -> Iterator[str]:
+        """Yield the log lines of these units and seconds. A higher priority number means a less important message."""
         for second in seconds:
+            # This number seems random, but is always the same for one node and second. It decides everything below.
             number = zlib.crc32(f"{second} {self._profile.name}".encode())
+            if number % 3 != 0:  # one second in three has an entry
+                continue
             unit = self._units[number // 3 % len(self._units)]
             messages = _MESSAGES.get(unit, _OTHER)
             priority, template = messages[number // 997 % len(messages)]
-            if number % 3 or unit not in units or priority > worst:
+            if unit not in units or priority > max_priority:
                 continue
+
             text = template.format(small=number % 251, large=1024 + number % 8971)
-            micros = second * 10**6 + number % 10**6
-            if journal:
-                fields = {"SYSLOG_IDENTIFIER": unit, "PRIORITY": str(priority), "MESSAGE": text}
-                yield json.dumps({"__CURSOR": str(second), "__REALTIME_TIMESTAMP": str(micros), **fields}) + "\n"
+            microseconds = second * 10**6 + number % 10**6
+            if is_journal:
+                fields = {
+                    "__CURSOR": str(second),
+                    "__REALTIME_TIMESTAMP": str(microseconds),
+                    "SYSLOG_IDENTIFIER": unit,
+                    "PRIORITY": str(priority),
+                    "MESSAGE": text,
+                }
+                yield json.dumps(fields) + "\n"
             else:
-                yield f"{datetime.fromtimestamp(micros / 1e6, UTC).isoformat()} {text}\n"
+                stamp = datetime.fromtimestamp(microseconds / 1e6, UTC).isoformat()
+                yield f"{stamp} {text}\n"

@@ -1,8 +1,10 @@
 """The model of a simulated machine: load, traffic, temperature, users and counters.
 
-Activity is a sum of sine waves (periods from half a minute to a day) and short bursts, which has a closed-form integral. Counters are these
-integrals, so at any sampling rate they never decrease and their rates match the displayed activity. Load averages, temperature and pressure
-are smoothed exponentially, as in the kernel.
+Activity is a sum of sine waves (periods from half a minute to a day) and short bursts, which has a closed-form
+integral. Counters are these integrals, so at any sampling rate they never decrease and their rates match the displayed
+activity. Load averages, temperature and pressure are smoothed exponentially, as in the kernel.
+
+The random numbers are seeded, so a change to the order in which they are drawn changes every machine.
 """
 
 from __future__ import annotations
@@ -21,6 +23,10 @@ HERTZ = 100
 _TAU = 2 * math.pi
 
 NOTEBOOK = "jupyter-lab"
+"""The program that holds a GPU's memory without computing."""
+_SERVICE_USERS = {"postgres": "postgres", "nginx": "www-data", "blender": "render"}
+"""The services that do not run as root."""
+_PEOPLE = ("ada", "grace", "linus", "ken")
 
 
 class ActivityCurve:
@@ -29,7 +35,10 @@ class ActivityCurve:
     __slots__ = ("_height", "_mean", "_period", "_shift", "_waves", "_width")
 
     def __init__(self, mean: float, rng: random.Random, variation: float = 0.85) -> None:
-        """`mean` is from 0 to 1. `variation`, also from 0 to 1, is the share of the headroom that waves and bursts use."""
+        """Draw five waves and a periodic burst around `mean`, which is from 0 to 1.
+
+        `variation`, also from 0 to 1, is the share of the headroom that the waves and bursts use.
+        """
         amplitude = variation * min(mean, 1 - mean)
         shares = [rng.uniform(0.5, 1) for _ in range(5)]
         periods = (
@@ -40,15 +49,20 @@ class ActivityCurve:
             86400.0,
         )
         self._mean = mean
+        # Each wave has a size, a speed in radians a second, and a phase.
         self._waves = tuple(
             (amplitude * share / sum(shares), _TAU / period, rng.uniform(0, _TAU))
             for share, period in zip(shares, periods, strict=True)
         )
+
+        # The bursts.
         self._period = rng.uniform(100, 400)
         self._width = rng.uniform(12, 40)
         self._shift = rng.uniform(0, self._period)
-        # Leave headroom for single cores, which vary around the mean (`Machine.core_seconds`).
-        self._height = max(0.0, 1 - mean - amplitude - 0.15 * min(mean, 1 - mean)) * variation * rng.uniform(0.2, 1)
+        # Leave room for single cores, which vary around the mean (`Machine.core_seconds`).
+        room_for_cores = 0.15 * min(mean, 1 - mean)
+        headroom = max(0.0, 1 - mean - amplitude - room_for_cores)
+        self._height = headroom * variation * rng.uniform(0.2, 1)
 
     def at(self, t: float) -> tuple[float, float]:
         """Value at `t`, and its integral from 0 to `t`."""
@@ -60,22 +74,26 @@ class ActivityCurve:
             total += size / speed * (math.cos(phase) - math.cos(angle))
         if self._height:
             burst, area = self._burst(t + self._shift)
+            _, area_before_start = self._burst(self._shift)
             value += burst
-            total += area - self._burst(self._shift)[1]
+            total += area - area_before_start
         return value, total
 
     def _burst(self, t: float) -> tuple[float, float]:
-        """A raised cosine of `_width` seconds at the start of every `_period`."""
-        count, into = divmod(t, self._period)
+        """Return the value of the bursts at `t`, and their integral from 0 to `t`.
+
+        A burst is a raised cosine (a smooth hill) of `_width` seconds at the start of every `_period`.
+        """
+        past_periods, into_period = divmod(t, self._period)
         width = self._width
-        area = count * self._height * width / 2
-        if into >= width:
-            return 0.0, area + self._height * width / 2
-        angle = _TAU * into / width
-        return (
-            self._height * (1 - math.cos(angle)) / 2,
-            area + self._height * (into - width / _TAU * math.sin(angle)) / 2,
-        )
+        past_area = past_periods * self._height * width / 2
+        if into_period >= width:  # this period's burst is over
+            return 0.0, past_area + self._height * width / 2
+
+        angle = _TAU * into_period / width
+        value = self._height * (1 - math.cos(angle)) / 2
+        current_area = self._height * (into_period - width / _TAU * math.sin(angle)) / 2
+        return value, past_area + current_area
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,42 +129,56 @@ class Machine:
     """
 
     def __init__(self, profile: NodeProfile, seed: int, now: float) -> None:
-        hardware = profile.hardware
-        faults = profile.faults
-        rng = random.Random(f"machine {seed} {profile.index}")  # noqa: S311 - repeatable on purpose
-        busy = 0.97 if SimFault.LOAD in faults else min(0.8, hardware.busy * rng.uniform(0.6, 1.4))
         self.profile = profile
+        rng = random.Random(f"machine {seed} {profile.index}")  # noqa: S311 - repeatable on purpose
         self._rng = rng
-        self._cpu = ActivityCurve(busy, rng)
-        self._io = ActivityCurve(min(0.6, 0.6 * busy + 0.03), rng)
-        self._gpu = (
-            ActivityCurve(0.93 if SimFault.HOT in faults else rng.uniform(0.3, 0.75), rng) if hardware.gpus else None
-        )
-        self._wobbles = tuple((_TAU / rng.uniform(15, 90), rng.uniform(0, _TAU)) for _ in range(min(8, hardware.cpus)))
-        self._wobble_size = 0.8 * min(busy * 0.15, (1 - busy) * 0.15)
-        self._queue = 4.2 if SimFault.LOAD in faults else rng.uniform(0.85, 1.15)
+        self._choose_activity(rng)
+
         self._memory_base = rng.uniform(0.2, 0.5)
         self._memory_phase = rng.uniform(0, _TAU)
-        self._ambient = 27.0 if profile.parent else rng.uniform(21, 25)
-        self._user_count = (
-            rng.choice((0, 0, 0, 1, 1, 2))
-            if profile.role in ("gpu", "render", "storage")
-            else rng.choice((0, 0, 0, 0, 1))
-        )
-        self.network = tuple(mean * rng.uniform(0.5, 1.6) for _, mean in hardware.nics)
+        self._ambient = 27.0 if profile.parent else rng.uniform(21, 25)  # °C
+        if profile.role in ("gpu", "render", "storage"):
+            self._user_count = rng.choice((0, 0, 0, 1, 1, 2))
+        else:
+            self._user_count = rng.choice((0, 0, 0, 0, 1))
+        self.network = tuple(mean * rng.uniform(0.5, 1.6) for _, mean in profile.hardware.nics)
         """Mean traffic of each interface, bytes a second."""
-        self.disk_rate = rng.uniform(0.3, 1.6) * (4e6 if profile.role == "pi" else 5e7)
+        usual_disk_rate = 4e6 if profile.role == "pi" else 5e7
+        self.disk_rate = rng.uniform(0.3, 1.6) * usual_disk_rate
         """Bytes a second on each disk at full activity."""
-        self.clock = rng.choice((-1, 1)) * rng.uniform(40, 200) if SimFault.CLOCK in faults else 0.0
+
+        self.clock = 0.0
         """The node's clock minus the true time, seconds."""
-        self.full = SimFault.DISK in faults
-        self.spool = Spool()
-        self.latency = 0.35 if SimFault.SLOW in faults else 0.0
+        if SimFault.CLOCK in profile.faults:
+            self.clock = rng.choice((-1, 1)) * rng.uniform(40, 200)
+        self.full = SimFault.DISK in profile.faults
+        """Whether the last file system is nearly full."""
+        self.latency = 0.35 if SimFault.SLOW in profile.faults else 0.0
         """Mean reply delay in seconds."""
-        self.boot(now - rng.uniform(0.5, 200) * 86400)
+        self.spool = Spool()
+
+        days_up = rng.uniform(0.5, 200)
+        self.boot(now - days_up * 86400)
         self._last = now - 86400.0  # lets the averages settle before the first sample
-        for ago in (900, 300, 90, 30, 0):
-            self.advance(now - ago)
+        for seconds_ago in (900, 300, 90, 30, 0):
+            self.advance(now - seconds_ago)
+
+    def _choose_activity(self, rng: random.Random) -> None:
+        """Draw the curves of CPU, disk and GPU activity."""
+        hardware = self.profile.hardware
+        is_overloaded = SimFault.LOAD in self.profile.faults
+        busy = 0.97 if is_overloaded else min(0.8, hardware.busy * rng.uniform(0.6, 1.4))
+        self._cpu = ActivityCurve(busy, rng)
+        self._io = ActivityCurve(min(0.6, 0.6 * busy + 0.03), rng)
+        self._gpu: ActivityCurve | None = None
+        if hardware.gpus:
+            gpu_busy = 0.93 if SimFault.HOT in self.profile.faults else rng.uniform(0.3, 0.75)
+            self._gpu = ActivityCurve(gpu_busy, rng)
+
+        self._wobbles = tuple((_TAU / rng.uniform(15, 90), rng.uniform(0, _TAU)) for _ in range(min(8, hardware.cpus)))
+        """The speed and phase of the sine waves by which single cores differ from the mean."""
+        self._wobble_size = 0.8 * min(busy * 0.15, (1 - busy) * 0.15)
+        self._tasks_per_busy_cpu = 4.2 if is_overloaded else rng.uniform(0.85, 1.15)
 
     def boot(self, now: float) -> None:
         """Reset all counters and choose a new boot id."""
@@ -155,16 +187,33 @@ class Machine:
         self._last = now
         self.spool.reboot()
         self._job_seconds = 0.0
-        self.cpu = self.io = self.gpu = 0.0
-        self.cpu_seconds = self.io_seconds = 0.0
-        """Integrals of `cpu` and `io`: seconds at full activity since the boot."""
         self.uptime = 0.0
-        self.load1 = self.load5 = self.load15 = 0.0
+
+        # The present activity.
+        self.cpu = 0.0
+        self.io = 0.0
+        self.gpu = 0.0
         self.running = 1
         """Runnable tasks."""
-        self.cpu10 = self.cpu60 = self.cpu300 = 0.0
-        self.io10 = self.io60 = self.io300 = 0.0
-        self.heat = self.gpu_heat = 0.0
+
+        # The integrals of `cpu` and `io`: seconds at full activity since the boot.
+        self.cpu_seconds = 0.0
+        self.io_seconds = 0.0
+
+        # Load averages over 1, 5 and 15 minutes, and the averages of `cpu` and `io` over 10, 60 and 300 seconds.
+        self.load1 = 0.0
+        self.load5 = 0.0
+        self.load15 = 0.0
+        self.cpu10 = 0.0
+        self.cpu60 = 0.0
+        self.cpu300 = 0.0
+        self.io10 = 0.0
+        self.io60 = 0.0
+        self.io300 = 0.0
+
+        # `cpu` and `gpu` with the delay of a heat sink.
+        self.heat = 0.0
+        self.gpu_heat = 0.0
         self.memory = self._memory_base * 0.3
 
     def advance(self, now: float) -> None:
@@ -173,39 +222,54 @@ class Machine:
         if step <= 0:
             return
         self._last = now
-        t = self.uptime = now - self.booted
-        cpu, self.cpu_seconds = self._cpu.at(t)
-        io, self.io_seconds = self._io.at(t)
+        self.uptime = now - self.booted
+        own_cpu, self.cpu_seconds = self._cpu.at(self.uptime)
+        self.io, self.io_seconds = self._io.at(self.uptime)
+
         # Jobs use the remaining capacity, which is added to the integral.
         cpus = self.profile.hardware.cpus
         job_cpus = self.spool.settle(now)
-        share = max(0.0, min(job_cpus / cpus, 0.99 - self._wobble_size - cpu))
-        self._job_seconds += share * step
-        cpu += share
+        spare_share = 0.99 - self._wobble_size - own_cpu
+        job_share = max(0.0, min(job_cpus / cpus, spare_share))
+        self._job_seconds += job_share * step
         self.cpu_seconds += self._job_seconds
-        self.cpu = cpu
-        self.io = io
+        self.cpu = own_cpu + job_share
+
+        tasks_per_cpu = (self.cpu - job_share) * self._tasks_per_busy_cpu + 0.1 * self.io
+        runnable = cpus * tasks_per_cpu + job_cpus
+        self.running = max(1, round(runnable))
+        if self._gpu:
+            self.gpu, _ = self._gpu.at(self.uptime)
+        self._update_averages(runnable, step)
+
+        slow_wave = 0.1 * math.sin(_TAU * self.uptime / 2900 + self._memory_phase)
+        self.memory = self._memory_base + slow_wave + 0.25 * self.cpu60
+
+    def _update_averages(self, runnable: float, step: float) -> None:
+        """Move each average towards the present value, as far as it gets in `step` seconds."""
+        # The share of the distance that remains, for averages over 10, 25, 60, 300 and 900 seconds.
         fade10 = math.exp(-step / 10)
+        fade25 = math.exp(-step / 25)
         fade60 = math.exp(-step / 60)
         fade300 = math.exp(-step / 300)
-        runnable = cpus * ((cpu - share) * self._queue + 0.1 * io) + job_cpus
-        self.running = max(1, round(runnable))
+        fade900 = math.exp(-step / 900)
+
         self.load1 = runnable + (self.load1 - runnable) * fade60
         self.load5 = runnable + (self.load5 - runnable) * fade300
-        self.load15 = runnable + (self.load15 - runnable) * math.exp(-step / 900)
+        self.load15 = runnable + (self.load15 - runnable) * fade900
+
+        cpu = self.cpu
         self.cpu10 = cpu + (self.cpu10 - cpu) * fade10
         self.cpu60 = cpu + (self.cpu60 - cpu) * fade60
         self.cpu300 = cpu + (self.cpu300 - cpu) * fade300
+
+        io = self.io
         self.io10 = io + (self.io10 - io) * fade10
         self.io60 = io + (self.io60 - io) * fade60
         self.io300 = io + (self.io300 - io) * fade300
-        inertia = math.exp(-step / 25)
-        self.heat = cpu + (self.heat - cpu) * inertia
-        self.memory = self._memory_base + 0.1 * math.sin(_TAU * t / 2900 + self._memory_phase) + 0.25 * self.cpu60
-        if self._gpu:
-            gpu, _ = self._gpu.at(t)
-            self.gpu = gpu
-            self.gpu_heat = gpu + (self.gpu_heat - gpu) * inertia
+
+        self.heat = cpu + (self.heat - cpu) * fade25
+        self.gpu_heat = self.gpu + (self.gpu_heat - self.gpu) * fade25
 
     @property
     def now(self) -> float:
@@ -218,55 +282,87 @@ class Machine:
         return self._ambient + 14 + 42 * self.heat
 
     def gpu_temperature(self, index: int) -> float:
-        """°C."""
-        hot = index == 0 and SimFault.HOT in self.profile.faults
-        return self._ambient + 12 + 3 * index + (60 if hot else 42) * self.gpu_heat
+        """Return a card's temperature in °C. With the fault HOT, the first card heats up more."""
+        is_hot = index == 0 and SimFault.HOT in self.profile.faults
+        rise_at_full_load = 60 if is_hot else 42
+        return self._ambient + 12 + 3 * index + rise_at_full_load * self.gpu_heat
 
     def core_seconds(self) -> list[float]:
-        """Return busy seconds per logical CPU. Neighbours deviate in opposite directions, so the total is unaffected."""
-        t = self.uptime
-        size = self._wobble_size
-        swing = [size / speed * (math.cos(phase) - math.cos(speed * t + phase)) for speed, phase in self._wobbles[::2]]
-        busy = self.cpu_seconds
-        count = len(swing)
-        return [
-            busy + (swing[core // 2 % count] if core % 2 == 0 else -swing[core // 2 % count])
-            for core in range(self.profile.hardware.cpus)
+        """Return the busy seconds of each logical CPU since the boot.
+
+        The two CPUs of a pair deviate from the mean in opposite directions, so the total is unaffected.
+        """
+        # The integral of each pair's sine wave.
+        deviations = [
+            self._wobble_size / speed * (math.cos(phase) - math.cos(speed * self.uptime + phase))
+            for speed, phase in self._wobbles[::2]
         ]
+        seconds = []
+        for core in range(self.profile.hardware.cpus):
+            pair = core // 2
+            deviation = deviations[pair % len(deviations)]
+            if core % 2 == 0:
+                seconds.append(self.cpu_seconds + deviation)
+            else:
+                seconds.append(self.cpu_seconds - deviation)
+        return seconds
 
     def sessions(self) -> list[SimSession]:
         """List the current sessions. Users log in, type occasionally and log out."""
         sessions = []
         now = self.now
+        origin = f"10.20.0.{20 + self.profile.index % 200}"
         for index in range(self._user_count):
+            # Each user logs in anew every `stay` seconds, and types every `pause` seconds.
             stay = 5400.0 + 1700 * index
-            shift = (self._memory_phase + index) * 900
-            since = now - (now + shift) % stay
             pause = 240.0 + 60 * index
+            shift = (self._memory_phase + index) * 900  # so that they do not all do it at the same time
+            since = now - (now + shift) % stay
             active = max(since, now - (now + shift) % pause)
-            user = ("ada", "grace", "linus", "ken")[(self.profile.index + index) % 4]
-            sessions.append(SimSession(user, f"pts/{index}", f"10.20.0.{20 + self.profile.index % 200}", since, active))
+            user = _PEOPLE[(self.profile.index + index) % len(_PEOPLE)]
+            sessions.append(SimSession(user, f"pts/{index}", origin, since, active))
         return sessions
 
     def processes(self) -> list[SimProcess]:
-        """List the main processes, busiest first. Each has a fixed share of CPU time, so that usage and totals agree."""
+        """List the main processes, busiest first, and then those on the GPUs.
+
+        Each has a fixed part of the CPU time, so that its usage and its total agree.
+        """
         hardware = self.profile.hardware
-        share = 100 * self.cpu * hardware.cpus
-        seconds = self.cpu_seconds * hardware.cpus
-        rows = []
-        part = 0.62
+        total_percent = 100 * self.cpu * hardware.cpus
+        total_seconds = self.cpu_seconds * hardware.cpus
+        processes = []
+        part = 0.62  # each process takes 62 % of what the earlier ones have left
         for rank, command in enumerate((*hardware.services, "systemd-journald", "sshd", "systemd", "cron")):
-            user = {"postgres": "postgres", "nginx": "www-data", "blender": "render"}.get(command, "root")
+            user = _SERVICE_USERS.get(command, "root")
             pid = 1 if command == "systemd" else 700 + 37 * rank
             rss = int(hardware.memory * self.memory * 0.5 / (rank + 1) ** 2)
-            rows.append(SimProcess(pid, user, command, share * part, rss, seconds * part))
+            processes.append(SimProcess(pid, user, command, total_percent * part, rss, total_seconds * part))
             part *= 0.38
-        return rows + [process for index in range(len(hardware.gpus)) if (process := self.gpu_process(index))]
+
+        for index in range(len(hardware.gpus)):
+            process = self.gpu_process(index)
+            if process:
+                processes.append(process)
+        return processes
 
     def gpu_process(self, index: int) -> SimProcess | None:
-        """Return the process on a card. Of the second cards, some are free and some are held by a forgotten notebook."""
-        turn = (int(re.sub(r"\D", "", self.profile.name) or 1) - 1) % 3
-        user, command = (
-            (("", ""), ("student", NOTEBOOK), ("render", "blender"))[turn] if index else ("research", "train")
-        )
-        return SimProcess(48211 + index, user, command, 0.0, 1 << 28, 0.0) if user else None
+        """Return the process on a card, or None if the card is free.
+
+        The first card always trains a model. From node to node, the second one is in turn free, held by a forgotten
+        notebook, or rendering.
+        """
+        digits = re.sub(r"\D", "", self.profile.name)
+        turn = (int(digits or 1) - 1) % 3
+        if index == 0:
+            user = "research"
+            command = "train"
+        elif turn == 0:
+            return None
+        elif turn == 1:
+            user = "student"
+            command = NOTEBOOK
+        else:
+            user = "render"
+            command = "blender"
+        return SimProcess(48211 + index, user, command, share=0.0, rss=256 << 20, seconds=0.0)

@@ -1,13 +1,15 @@
 """Names, roles, sites, hardware and faults of the simulated nodes.
 
-The fleet depends only on node count, seed and `calm`, so runs are repeatable. The first twelve nodes are fixed, so that small demos show
-most faults. The rest follow a pattern, with random faults.
+The fleet depends only on node count, seed and `calm`, so runs are repeatable. The first twelve nodes are fixed, so that
+small demos show most faults. The rest follow a pattern, with random faults. "Boards" (the role `pi`) are small
+computers at remote sites, and each such site has a gateway (the role `gw`).
 """
 
 from __future__ import annotations
 
 import ipaddress
 import random
+from collections import Counter
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -28,7 +30,10 @@ class SimFault(StrEnum):
     CLOCK = "clock"
     """The clock is off."""
     DIES = "dies"
-    """Goes down and reboots periodically. The kernel answers ICMP for all of 127.0.0.0/8, so the failing layer is TCP."""
+    """Goes down and reboots periodically.
+
+    The kernel answers ICMP for all of 127.0.0.0/8, so the failing layer is TCP.
+    """
     OUTAGE = "outage"
     """A gateway that periodically goes down with its whole site."""
     BEHIND = "behind"
@@ -121,57 +126,147 @@ _NVME = Volume("/dev/nvme0n1p2", "/", "ext4", 220 * _GIB, 0.31, 0.06)
 
 HARDWARE: dict[str, Hardware] = {
     "web": Hardware(
-        "Intel Xeon Processor (Icelake)", "QEMU", "Standard PC (Q35 + ICH9, 2009)", "x86_64", "kvm", 4, 1, 1, 8 * _GIB, 1 * _GIB,
-        (_ROOT,), ("vda",), (("ens18", 4.0e6),), sensors=False, busy=0.28,
+        cpu_model="Intel Xeon Processor (Icelake)",
+        vendor="QEMU",
+        product="Standard PC (Q35 + ICH9, 2009)",
+        arch="x86_64",
+        virt="kvm",
+        cores=4,
+        threads=1,
+        sockets=1,
+        memory=8 * _GIB,
+        swap=1 * _GIB,
+        volumes=(_ROOT,),
+        disks=("vda",),
+        nics=(("ens18", 4.0e6),),
+        sensors=False,
+        busy=0.28,
         services=("nginx", "php-fpm8.2", "varnishd", "redis-server"),
     ),
     "db": Hardware(
-        "AMD EPYC 7313P 16-Core Processor", "Supermicro", "AS-1114S-WN10RT", "x86_64", "none", 16, 1, 1, 128 * _GIB, 8 * _GIB,
-        (_NVME, Volume("/dev/nvme1n1", "/var/lib/postgresql", "xfs", 1800 * _GIB, 0.55, 0.01)),
-        ("nvme0n1", "nvme1n1"), (("enp65s0f0", 2.2e7),), busy=0.35,
+        cpu_model="AMD EPYC 7313P 16-Core Processor",
+        vendor="Supermicro",
+        product="AS-1114S-WN10RT",
+        arch="x86_64",
+        virt="none",
+        cores=16,
+        threads=1,
+        sockets=1,
+        memory=128 * _GIB,
+        swap=8 * _GIB,
+        volumes=(_NVME, Volume("/dev/nvme1n1", "/var/lib/postgresql", "xfs", 1800 * _GIB, 0.55, 0.01)),
+        disks=("nvme0n1", "nvme1n1"),
+        nics=(("enp65s0f0", 2.2e7),),
+        busy=0.35,
         services=("postgres", "pgbouncer", "node_exporter", "wal-g"),
     ),
     "render": Hardware(
-        "AMD Ryzen 9 7950X 16-Core Processor", "ASUS", "ProArt X670E-CREATOR WIFI", "x86_64", "none", 16, 2, 1, 64 * _GIB, 0,
-        (_NVME, Volume("/dev/nvme1n1p1", "/scratch", "ext4", 930 * _GIB, 0.48, 0.03)),
-        ("nvme0n1", "nvme1n1"), (("enp6s0", 6.0e6),), busy=0.2,
-        os_version="13", os_name="Debian GNU/Linux 13 (trixie)", kernel="6.12.48+deb13-amd64",
+        cpu_model="AMD Ryzen 9 7950X 16-Core Processor",
+        vendor="ASUS",
+        product="ProArt X670E-CREATOR WIFI",
+        arch="x86_64",
+        virt="none",
+        cores=16,
+        threads=2,
+        sockets=1,
+        memory=64 * _GIB,
+        swap=0,
+        volumes=(_NVME, Volume("/dev/nvme1n1p1", "/scratch", "ext4", 930 * _GIB, 0.48, 0.03)),
+        disks=("nvme0n1", "nvme1n1"),
+        nics=(("enp6s0", 6.0e6),),
+        busy=0.2,
+        os_version="13",
+        os_name="Debian GNU/Linux 13 (trixie)",
+        kernel="6.12.48+deb13-amd64",
         services=("blender", "rsync", "python3", "deadlineworker"),
     ),
     "gpu": Hardware(
-        "AMD EPYC 9354 32-Core Processor", "Dell Inc.", "PowerEdge R7625", "x86_64", "none", 32, 1, 1, 384 * _GIB, 16 * _GIB,
-        (_NVME, Volume("/dev/nvme1n1", "/data", "xfs", 7100 * _GIB, 0.62, 0.02)),
-        ("nvme0n1", "nvme1n1"), (("ens3f0np0", 8.0e7),),
-        gpus=(GpuModel("NVIDIA L40S", 46068, 350), GpuModel("NVIDIA L40S", 46068, 350)), busy=0.3,
-        os="ubuntu", os_version="24.04", os_name="Ubuntu 24.04.1 LTS", kernel="6.8.0-49-generic",
+        cpu_model="AMD EPYC 9354 32-Core Processor",
+        vendor="Dell Inc.",
+        product="PowerEdge R7625",
+        arch="x86_64",
+        virt="none",
+        cores=32,
+        threads=1,
+        sockets=1,
+        memory=384 * _GIB,
+        swap=16 * _GIB,
+        volumes=(_NVME, Volume("/dev/nvme1n1", "/data", "xfs", 7100 * _GIB, 0.62, 0.02)),
+        disks=("nvme0n1", "nvme1n1"),
+        nics=(("ens3f0np0", 8.0e7),),
+        gpus=(GpuModel("NVIDIA L40S", 46068, 350), GpuModel("NVIDIA L40S", 46068, 350)),
+        busy=0.3,
+        os="ubuntu",
+        os_version="24.04",
+        os_name="Ubuntu 24.04.1 LTS",
+        kernel="6.8.0-49-generic",
         services=("python3", "python3", "nvidia-persiste", "containerd"),
     ),
     "storage": Hardware(
-        "Intel(R) Xeon(R) Silver 4310 CPU @ 2.10GHz", "HPE", "ProLiant DL380 Gen10 Plus", "x86_64", "none", 12, 2, 1, 96 * _GIB, 8 * _GIB,
-        (_NVME, Volume("/dev/md0", "/srv", "xfs", 65000 * _GIB, 0.66, 0.04)),
-        ("nvme0n1", "sda", "sdb", "sdc", "sdd"), (("eno1np0", 6.0e7),), busy=0.15,
+        cpu_model="Intel(R) Xeon(R) Silver 4310 CPU @ 2.10GHz",
+        vendor="HPE",
+        product="ProLiant DL380 Gen10 Plus",
+        arch="x86_64",
+        virt="none",
+        cores=12,
+        threads=2,
+        sockets=1,
+        memory=96 * _GIB,
+        swap=8 * _GIB,
+        volumes=(_NVME, Volume("/dev/md0", "/srv", "xfs", 65000 * _GIB, 0.66, 0.04)),
+        disks=("nvme0n1", "sda", "sdb", "sdc", "sdd"),
+        nics=(("eno1np0", 6.0e7),),
+        busy=0.15,
         services=("nfsd", "smbd", "borg", "mdadm"),
     ),
     "gw": Hardware(
-        "Intel(R) Celeron(R) N5105 @ 2.00GHz", "Protectli", "VP2420", "x86_64", "none", 4, 1, 1, 8 * _GIB, 0,
-        (Volume("/dev/sda2", "/", "ext4", 110 * _GIB, 0.12, 0.03),), ("sda",), (("enp1s0", 2.5e6), ("wg0", 2.0e6)), busy=0.08,
+        cpu_model="Intel(R) Celeron(R) N5105 @ 2.00GHz",
+        vendor="Protectli",
+        product="VP2420",
+        arch="x86_64",
+        virt="none",
+        cores=4,
+        threads=1,
+        sockets=1,
+        memory=8 * _GIB,
+        swap=0,
+        volumes=(Volume("/dev/sda2", "/", "ext4", 110 * _GIB, 0.12, 0.03),),
+        disks=("sda",),
+        nics=(("enp1s0", 2.5e6), ("wg0", 2.0e6)),
+        busy=0.08,
         services=("unbound", "dnsmasq", "keepalived", "chronyd"),
     ),
     "pi": Hardware(
-        "Cortex-A76", "", "Raspberry Pi 5 Model B Rev 1.0", "aarch64", "none", 4, 1, 1, 8 * _GIB, 200 << 20,
-        (Volume("/dev/mmcblk0p2", "/", "ext4", 58 * _GIB, 0.27, 0.09),), ("mmcblk0",), (("eth0", 9.0e4),),
-        pressure=False, busy=0.12, kernel="6.6.51+rpt-rpi-2712",
+        cpu_model="Cortex-A76",
+        vendor="",
+        product="Raspberry Pi 5 Model B Rev 1.0",
+        arch="aarch64",
+        virt="none",
+        cores=4,
+        threads=1,
+        sockets=1,
+        memory=8 * _GIB,
+        swap=200 << 20,
+        volumes=(Volume("/dev/mmcblk0p2", "/", "ext4", 58 * _GIB, 0.27, 0.09),),
+        disks=("mmcblk0",),
+        nics=(("eth0", 9.0e4),),
+        pressure=False,
+        busy=0.12,
+        kernel="6.6.51+rpt-rpi-2712",
         services=("python3", "mosquitto", "chronyd", "rpicam-vid"),
     ),
-}  # fmt: skip
+}
 """Hardware by role. VMs have no sensors and boards no PSI, which exercises unsupported metrics."""
 
 _FIRST = ("web", "db", "gpu", "render", "web", "gw", "pi", "render", "pi", "web", "gpu", "storage")
+"""The roles of the first nodes."""
 _PATTERN = ("web", "render", "pi", "web", "render", "db", "pi", "web", "gpu", "render")
+"""The roles of the later nodes, repeated."""
 _SITES = ("harbour", "hill", "orchard", "mill", "quarry", "ferry", "chapel", "meadow")
 _SITE_SIZE = 16
 """Boards behind one gateway."""
 
+# The faults that the nodes with these indexes always have.
 _FIXED_FAULTS: dict[int, SimFault] = {
     1: SimFault.DISK,
     2: SimFault.HOT,
@@ -191,62 +286,84 @@ _FAULT_RATE = 0.02
 _OUTAGE_FROM = 24
 """Minimum fleet size for a gateway outage."""
 
+_FIRST_ADDRESS = ipaddress.IPv4Address("127.77.0.1")
 MAX_NODES = 60_000
 """Limited by the address range 127.77.0.0/16."""
 
 
 def generate_population(count: int, seed: int = 0, calm: bool = False) -> tuple[NodeProfile, ...]:
-    """Generate `count` nodes in address order. Raises ValueError."""
+    """Generate `count` nodes in address order. With `calm`, they have no faults. Raises ValueError."""
     if not 1 <= count <= MAX_NODES:
         raise ValueError(f"invalid node count {count}: must be from 1 to {MAX_NODES}")
-    roles = _roles(count)
-    totals = {role: roles.count(role) for role in set(roles)}
+    roles = _assign_roles(count)
+    totals = Counter(roles)
     rng = random.Random(f"population {seed}")  # noqa: S311 - repeatable on purpose
-    numbers = dict.fromkeys(totals, 0)
+
+    numbers: Counter[str] = Counter()
     profiles: list[NodeProfile] = []
-    first = ipaddress.IPv4Address("127.77.0.1")
     for index, role in enumerate(roles):
         numbers[role] += 1
-        number = numbers[role]
+        number = numbers[role]  # among the nodes of this role
         site, parent = _place(role, number)
         width = max(2, len(str(totals[role])))  # equal widths let node sets fold
         name = f"gw-{site}" if role == "gw" else f"{role}{number:0{width}d}"
-        faults: set[SimFault] = set()
-        if not calm:
-            fault = _FIXED_FAULTS.get(index)
-            if fault:
-                faults.add(fault)
-            elif index >= len(_FIRST) and role not in ("gw", "pi") and rng.random() < _FAULT_RATE:
-                faults.add(rng.choice(_RANDOM_FAULTS))
-            if site == _SITES[0] and role in ("gw", "pi") and count >= _OUTAGE_FROM:
-                faults.add(SimFault.OUTAGE if role == "gw" else SimFault.BEHIND)
-        rack = f"{'abcdefgh'[(number - 1) // 20 % 8]}{(number - 1) % 20 // 4 + 1}" if parent is None else "shelf"
+        faults = set() if calm else _choose_faults(index, role, site, count, rng)
+        rack = _name_rack(number) if parent is None else "shelf"
         labels = {"site": site, "rack": rack, "role": role}
         if role == "gpu":
             labels["card"] = "l40s"
+        address = _compute_address(index)
         profiles.append(
-            NodeProfile(
-                index, name, role, site, rack, str(first + index + 2 * (index // 254)), HARDWARE[role], frozenset(faults), parent, labels
-            )
-        )  # fmt: skip
+            NodeProfile(index, name, role, site, rack, address, HARDWARE[role], frozenset(faults), parent, labels)
+        )
     return tuple(profiles)
 
 
-def _roles(count: int) -> list[str]:
-    """Assign roles, placing each gateway before its boards."""
-    roles: list[str] = []
-    boards = gateways = 0
+def _choose_faults(index: int, role: str, site: str, count: int, rng: random.Random) -> set[SimFault]:
+    """Return the faults of one node in a fleet of `count` nodes."""
+    is_remote = role in ("gw", "pi")
+    faults = set()
+    if index in _FIXED_FAULTS:
+        faults.add(_FIXED_FAULTS[index])
+    elif index >= len(_FIRST) and not is_remote and rng.random() < _FAULT_RATE:
+        faults.add(rng.choice(_RANDOM_FAULTS))
+
+    # In a fleet that is large enough, the first remote site has outages.
+    if is_remote and site == _SITES[0] and count >= _OUTAGE_FROM:
+        faults.add(SimFault.OUTAGE if role == "gw" else SimFault.BEHIND)
+    return faults
+
+
+def _name_rack(number: int) -> str:
+    """Return the rack of the node with this number, such as `b3`. A row has five racks of four nodes."""
+    row, position = divmod(number - 1, 20)
+    letter = "abcdefgh"[row % 8]
+    return f"{letter}{position // 4 + 1}"
+
+
+def _compute_address(index: int) -> str:
+    """Return the loopback address of a node. Those that end in .255 and .0 are skipped."""
+    skipped = 2 * (index // 254)
+    return str(_FIRST_ADDRESS + index + skipped)
+
+
+def _assign_roles(count: int) -> list[str]:
+    """Return the role of each node, with each gateway before its boards."""
+    roles = list(_FIRST[:count])
+    boards = roles.count("pi")
+    gateways = roles.count("gw")
     step = 0
     while len(roles) < count:
-        role = _FIRST[len(roles)] if len(roles) < len(_FIRST) else _PATTERN[step % len(_PATTERN)]
-        if role == "pi" and boards >= gateways * _SITE_SIZE:
-            roles.append("gw")
+        role = _PATTERN[step % len(_PATTERN)]
+        are_sites_full = boards >= gateways * _SITE_SIZE
+        if role == "pi" and are_sites_full:
+            roles.append("gw")  # the board follows in the next round
             gateways += 1
             continue
-        step += len(roles) >= len(_FIRST)
-        boards += role == "pi"
-        gateways += role == "gw"
         roles.append(role)
+        step += 1
+        if role == "pi":
+            boards += 1
     return roles
 
 
@@ -254,7 +371,15 @@ def _place(role: str, number: int) -> tuple[str, str | None]:
     """Return a node's site and gateway. Only boards and gateways are outside the site `centre`."""
     if role not in ("gw", "pi"):
         return "centre", None
-    which = number - 1 if role == "gw" else (number - 1) // _SITE_SIZE
-    again, place = divmod(which, len(_SITES))
-    site = _SITES[place] + (str(again + 1) if again else "")
-    return site, None if role == "gw" else f"gw-{site}"
+    if role == "gw":
+        return _name_site(number - 1), None
+    site = _name_site((number - 1) // _SITE_SIZE)
+    return site, f"gw-{site}"
+
+
+def _name_site(index: int) -> str:
+    """Return the name of a remote site. When the names run out, they repeat with a number: `harbour2`."""
+    repetition, position = divmod(index, len(_SITES))
+    if repetition == 0:
+        return _SITES[position]
+    return f"{_SITES[position]}{repetition + 1}"

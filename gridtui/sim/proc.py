@@ -8,66 +8,62 @@ Each file uses few format operations, because a thousand machines are sampled ev
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from .machine import HERTZ, Machine
 from .population import Volume
 
 _SECTOR = 512
+_PRESSURE_RESOURCES = ("cpu", "memory", "io")
+"""The order in which `pressure` returns its files."""
 
 
 def stat(machine: Machine) -> str:
-    """/proc/stat without its `intr` and `softirq` lines. user, nice, system, idle, iowait, irq, softirq, steal, guest, guest_nice, in ticks."""
-    t = machine.uptime
-    wait = 0.02 if machine.profile.role == "web" else 0.06
-    steal = 0.02 if machine.profile.hardware.virt == "kvm" else 0.0
-    rows = []
-    users = systems = idles = waits = softs = steals = 0
-    for core, busy in enumerate(machine.core_seconds()):
-        ticks = busy * HERTZ
-        idle = t * HERTZ - ticks
-        user = int(ticks * 0.74)
-        system = int(ticks * (0.235 - steal))
-        soft = int(ticks * 0.025)
-        stolen = int(ticks * steal)
-        waiting = int(idle * wait)
-        idle_ticks = int(idle * (1 - wait))
-        users += user
-        systems += system
-        softs += soft
-        steals += stolen
-        waits += waiting
-        idles += idle_ticks
-        rows.append("cpu%d %d 0 %d %d %d 0 %d %d 0 0" % (core, user, system, idle_ticks, waiting, soft, stolen))
+    """/proc/stat without its `intr` and `softirq` lines.
+
+    A `cpu` line has the ticks spent in user, nice, system, idle, iowait, irq, softirq, steal, guest and guest_nice.
+    """
+    wait_share = 0.02 if machine.profile.role == "web" else 0.06
+    steal_share = 0.02 if machine.profile.hardware.virt == "kvm" else 0.0
+    elapsed_ticks = machine.uptime * HERTZ
+    cores = []
+    for busy_seconds in machine.core_seconds():
+        busy_ticks = busy_seconds * HERTZ
+        free_ticks = elapsed_ticks - busy_ticks
+        user = int(busy_ticks * 0.74)
+        system = int(busy_ticks * (0.235 - steal_share))
+        idle = int(free_ticks * (1 - wait_share))
+        iowait = int(free_ticks * wait_share)
+        softirq = int(busy_ticks * 0.025)
+        steal = int(busy_ticks * steal_share)
+        cores.append((user, system, idle, iowait, softirq, steal))
+
+    totals = [sum(column) for column in zip(*cores, strict=True)]
+    rows = ["cpu  %d 0 %d %d %d 0 %d %d 0 0\n" % tuple(totals)]
+    for number, ticks in enumerate(cores):
+        rows.append("cpu%d %d 0 %d %d %d 0 %d %d 0 0\n" % (number, *ticks))
+
     cpus = machine.profile.hardware.cpus
-    return (
-        "cpu  %d 0 %d %d %d 0 %d %d 0 0\n%s\nctxt %d\nbtime %d\nprocesses %d\nprocs_running %d\nprocs_blocked %d\n"
-        % (
-            users,
-            systems,
-            idles,
-            waits,
-            softs,
-            steals,
-            "\n".join(rows),
-            t * 400 + machine.cpu_seconds * cpus * 2500,
-            machine.booted + machine.clock,
-            1200 + t * 0.4 + machine.cpu_seconds * cpus * 1.5,
-            machine.running,
-            round(machine.io * 3 - 0.6) if machine.io > 0.4 else 0,
-        )
-    )  # fmt: skip
+    context_switches = machine.uptime * 400 + machine.cpu_seconds * cpus * 2500
+    boot_time = machine.booted + machine.clock
+    forks = 1200 + machine.uptime * 0.4 + machine.cpu_seconds * cpus * 1.5
+    blocked = round(machine.io * 3 - 0.6) if machine.io > 0.4 else 0
+    rows.append("ctxt %d\nbtime %d\nprocesses %d\n" % (context_switches, boot_time, forks))
+    rows.append("procs_running %d\nprocs_blocked %d\n" % (machine.running, blocked))
+    return "".join(rows)
 
 
 def loadavg(machine: Machine) -> str:
-    """/proc/loadavg."""
-    cpus = machine.profile.hardware.cpus
+    """/proc/loadavg: three load averages, the runnable and all tasks, and the last pid."""
+    tasks = 180 + 9 * machine.profile.hardware.cpus + machine.running
+    last_pid = 2000 + int(machine.uptime * 0.4) % 4_000_000
     return "%.2f %.2f %.2f %d/%d %d\n" % (
         machine.load1,
         machine.load5,
         machine.load15,
         machine.running,
-        180 + 9 * cpus + machine.running,
-        2000 + int(machine.uptime * 0.4) % 4_000_000,
+        tasks,
+        last_pid,
     )
 
 
@@ -87,97 +83,110 @@ def meminfo(machine: Machine) -> str:
     free = max(total // 100, total - used - cached - buffers)
     swap = hardware.swap // 1024
     swapped = int(swap * max(0.0, machine.memory - 0.6) * 0.5)
+    dirty = int(machine.io * 80000)
     return (
-        "MemTotal:       %8d kB\nMemFree:        %8d kB\nMemAvailable:   %8d kB\nBuffers:        %8d kB\nCached:         %8d kB\n"
-        "SwapCached:            0 kB\nActive:         %8d kB\nInactive:       %8d kB\nSwapTotal:      %8d kB\nSwapFree:       %8d kB\n"
-        "Dirty:          %8d kB\nWriteback:             0 kB\nShmem:          %8d kB\nSReclaimable:   %8d kB\n"
-        % (
-            total,
-            free,
-            total - used,
-            buffers,
-            cached,
-            used,
-            cached,
-            swap,
-            swap - swapped,
-            int(machine.io * 80000),
-            total // 200,
-            cached // 12,
-        )
+        f"MemTotal:       {total:8d} kB\n"
+        f"MemFree:        {free:8d} kB\n"
+        f"MemAvailable:   {total - used:8d} kB\n"
+        f"Buffers:        {buffers:8d} kB\n"
+        f"Cached:         {cached:8d} kB\n"
+        "SwapCached:            0 kB\n"
+        f"Active:         {used:8d} kB\n"
+        f"Inactive:       {cached:8d} kB\n"
+        f"SwapTotal:      {swap:8d} kB\n"
+        f"SwapFree:       {swap - swapped:8d} kB\n"
+        f"Dirty:          {dirty:8d} kB\n"
+        "Writeback:             0 kB\n"
+        f"Shmem:          {total // 200:8d} kB\n"
+        f"SReclaimable:   {cached // 12:8d} kB\n"
     )
 
 
 def pressure(machine: Machine) -> tuple[str, str, str] | None:
-    """/proc/pressure/cpu, memory and io; None where the kernel has no PSI. Shares are per cent, totals microseconds."""
+    """Return /proc/pressure/cpu, memory and io; None if the kernel has no pressure stall information (PSI)."""
     if not machine.profile.hardware.pressure:
         return None
     cpu = (machine.cpu10, machine.cpu60, machine.cpu300)
     io = (machine.io10, machine.io60, machine.io300)
     cpu_percent = 85 if machine.load1 > machine.profile.hardware.cpus else 18
     idle = (0, 0, 0)
-    return (
-        _stall_line("some", cpu_percent, cpu, 0.18 * machine.cpu_seconds) + _stall_line("full", 0, idle, 0),
-        _stall_line("some", 1, (0, 0.02, 0.01), 4e-5 * machine.uptime)
-        + _stall_line("full", 0, idle, 1e-5 * machine.uptime),
-        _stall_line("some", 22, io, 0.22 * machine.io_seconds)
-        + _stall_line("full", 13.2, io, 0.132 * machine.io_seconds),
-    )
+
+    # `some` is the time in which at least one task was stalled, and `full` the time in which all were.
+    cpu_some = _stall_line("some", cpu_percent, cpu, 0.18 * machine.cpu_seconds)
+    cpu_full = _stall_line("full", 0, idle, 0)
+    memory_some = _stall_line("some", 1, (0, 0.02, 0.01), 4e-5 * machine.uptime)
+    memory_full = _stall_line("full", 0, idle, 1e-5 * machine.uptime)
+    io_some = _stall_line("some", 22, io, 0.22 * machine.io_seconds)
+    io_full = _stall_line("full", 13.2, io, 0.132 * machine.io_seconds)
+    return cpu_some + cpu_full, memory_some + memory_full, io_some + io_full
 
 
 def _stall_line(kind: str, scale: float, averages: tuple[float, float, float], seconds: float) -> str:
+    """Return one line of a pressure file. `scale` turns the averages into per cent; the total is in microseconds."""
     avg10, avg60, avg300 = averages
     line = "%s avg10=%.2f avg60=%.2f avg300=%.2f total=%d\n"
     return line % (kind, scale * avg10, scale * avg60, scale * avg300, seconds * 1e6)
 
 
 def diskstats(machine: Machine) -> str:
-    """/proc/diskstats: whole disks and one partition each, 17 figures a line (Documentation/admin-guide/iostats.rst)."""
+    """/proc/diskstats: each disk and one partition of it (Documentation/admin-guide/iostats.rst)."""
     rows = []
     for index, name in enumerate(machine.profile.hardware.disks):
-        major, minor = (
-            (259, index) if name.startswith("nvme") else (179, 0) if name.startswith("mmc") else (8, 16 * index)
-        )
-        done = machine.io_seconds * machine.disk_rate * (0.25 if index == 0 else 1.0)
-        read = int(done * 0.4)
-        written = int(done * 0.6)
+        share = 0.25 if index == 0 else 1.0  # the system disk has less to do
+        transferred = machine.io_seconds * machine.disk_rate * share
+        read = int(transferred * 0.4)
+        written = int(transferred * 0.6)
         figures = (
-            read // 32768,
-            read // 400000,
+            read // 32768,  # reads
+            read // 400000,  # merged reads
             read // _SECTOR,
-            read // 80000,
-            written // 65536,
-            written // 200000,
+            read // 80000,  # milliseconds of reading
+            written // 65536,  # writes
+            written // 200000,  # merged writes
             written // _SECTOR,
-            written // 40000,
-            round(machine.io * 2),
-            machine.io_seconds * 700,
-            machine.io_seconds * 900,
+            written // 40000,  # milliseconds of writing
+            round(machine.io * 2),  # requests in progress
+            machine.io_seconds * 700,  # busy milliseconds
+            machine.io_seconds * 900,  # the same, weighted by the number of requests
         )
+
+        major, minor = _get_device_numbers(name, index)
+        partition = f"{name}p1" if name[-1].isdigit() else f"{name}1"
         row = "%4d %7d %s %d %d %d %d %d %d %d %d %d %d %d 0 0 0 0 0 0\n"
         rows.append(row % (major, minor, name, *figures))
-        rows.append(row % (major, minor + 1, name + ("p1" if name[-1].isdigit() else "1"), *figures))
+        rows.append(row % (major, minor + 1, partition, *figures))
     return "".join(rows)
+
+
+def _get_device_numbers(disk: str, index: int) -> tuple[int, int]:
+    """Return the major and minor number of a machine's disk."""
+    if disk.startswith("nvme"):
+        return 259, index
+    if disk.startswith("mmc"):
+        return 179, 0
+    return 8, 16 * index
 
 
 def net_dev(machine: Machine) -> str:
     """/proc/net/dev: loopback and the interfaces of the hardware."""
     rows = [
         "Inter-|   Receive                                                |  Transmit\n"
-        " face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed\n"
+        " face |bytes    packets errs drop fifo frame compressed multicast"
+        "|bytes    packets errs drop fifo colls carrier compressed\n"
     ]
+    # The name; received bytes, packets, dropped and multicast packets; sent bytes and packets.
     row = "%6s: %d %d 0 %d 0 0 0 %d %d %d 0 0 0 0 0 0\n"
     local = int(2000 * machine.uptime)
     rows.append(row % ("lo", local, local // 300, 0, 0, local, local // 300))
+
     # Traffic is half steady and half activity: bytes are the integral of both.
     worked = 0.3 * machine.uptime + 0.7 / 0.3 * (0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds)
     for (name, _), mean in zip(machine.profile.hardware.nics, machine.network, strict=True):
         received = int(worked * mean)
         sent = int(worked * mean * 1.7)
-        rows.append(
-            row
-            % (name, received, received // 900, received // 40_000_000_000, received // 2_000_000, sent, sent // 1100)
-        )
+        dropped = received // 40_000_000_000
+        multicast = received // 2_000_000
+        rows.append(row % (name, received, received // 900, dropped, multicast, sent, sent // 1100))
     return "".join(rows)
 
 
@@ -185,7 +194,8 @@ def usage(machine: Machine, volume: Volume) -> float:
     """The share of `volume` in use now, from 0 to 1."""
     if machine.full and volume is machine.profile.hardware.volumes[-1]:
         return 0.962 + 0.004 * machine.io60
-    return min(0.88, volume.used * (0.8 + 0.4 * (machine.profile.index * 37 % 100) / 100) + 0.02 * machine.io300)
+    node_factor = 0.8 + 0.4 * (machine.profile.index * 37 % 100) / 100  # from 0.8 to 1.2, so that nodes differ
+    return min(0.88, volume.used * node_factor + 0.02 * machine.io300)
 
 
 def boot_id(machine: Machine) -> str:
@@ -196,12 +206,12 @@ def boot_id(machine: Machine) -> str:
 def overhead(machine: Machine, blocks: int) -> str:
     """/proc/PID/stat of a probe loop after `blocks` replies of about 1.5 ms CPU each."""
     return "4711 (sh) S 4700 4711 4711 0 -1 4194304 412 %d 0 0 %d %d %d %d 20 0 1 0 %d 2654208 224 0\n" % (
-        90 * blocks,
+        90 * blocks,  # page faults of its children
+        blocks * 0.02,  # its own ticks, in user mode and in the kernel
         blocks * 0.02,
-        blocks * 0.02,
-        blocks * 0.05,
+        blocks * 0.05,  # those of its children
         blocks * 0.06,
-        machine.uptime * HERTZ,
+        machine.uptime * HERTZ,  # its start time
     )
 
 
@@ -210,7 +220,13 @@ def nothing(machine: Machine) -> str:
     return ""
 
 
-_NO_PRESSURE = ("", "", "")
+def _read_pressure(resource: str, machine: Machine) -> str:
+    """The file of one resource in /proc/pressure. It is empty if the kernel has no PSI."""
+    files = pressure(machine)
+    if files is None:
+        return ""
+    return files[_PRESSURE_RESOURCES.index(resource)]
+
 
 FILES: dict[str, Callable[[Machine], str]] = {
     "/proc/sys/kernel/random/boot_id": boot_id,
@@ -220,8 +236,8 @@ FILES: dict[str, Callable[[Machine], str]] = {
     "/proc/meminfo": meminfo,
     "/proc/diskstats": diskstats,
     "/proc/net/dev": net_dev,
-    "/proc/pressure/cpu": lambda machine: (pressure(machine) or _NO_PRESSURE)[0],
-    "/proc/pressure/memory": lambda machine: (pressure(machine) or _NO_PRESSURE)[1],
-    "/proc/pressure/io": lambda machine: (pressure(machine) or _NO_PRESSURE)[2],
+    "/proc/pressure/cpu": partial(_read_pressure, "cpu"),
+    "/proc/pressure/memory": partial(_read_pressure, "memory"),
+    "/proc/pressure/io": partial(_read_pressure, "io"),
 }
 """Content by path. Other files do not exist."""

@@ -1,13 +1,14 @@
 """Run the simulator as a child process. Imports nothing heavy.
 
-A separate process keeps the simulation out of the controller's event loop and CPU measurements. It exits when its standard input closes, so
-it cannot outlive its parent.
+A separate process keeps the simulation out of the controller's event loop and CPU measurements. It exits when its
+standard input closes, so it cannot outlive its parent.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -21,6 +22,7 @@ from ..model import clean
 READY = b"ready\n"
 """Printed when all nodes listen and all files are written."""
 _GRACE = 5.0
+"""Seconds to wait for the simulator's exit before each signal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,14 +48,19 @@ async def start_process(
 ) -> AsyncIterator[SimProcessInfo]:
     """Run `python -m gridtui.sim` in `folder` for the duration of the context, which is entered when it is ready.
 
-    `cycle` is the rebooting node's seconds up and down. If startup fails or exceeds `timeout` seconds, the process is terminated and
-    GridtuiError is raised.
+    `cycle` is the rebooting node's seconds up and down. If startup fails or exceeds `timeout` seconds, the process is
+    terminated and GridtuiError is raised.
     """
     args = [sys.executable, *python_options(), "-m", "gridtui.sim"]
     args += ["--nodes", str(nodes), "--folder", str(folder), "--seed", str(seed)]
-    args += ["--calm"] * calm + ["--with-local"] * with_local
+    if calm:
+        args.append("--calm")
+    if with_local:
+        args.append("--with-local")
     if cycle:
-        args += ["--cycle", f"{cycle[0]:g}:{cycle[1]:g}"]
+        up, down = cycle
+        args += ["--cycle", f"{up:g}:{down:g}"]
+
     # A new session keeps Ctrl-C away from the simulator; the parent terminates it.
     process = await asyncio.create_subprocess_exec(
         *args,
@@ -64,21 +71,15 @@ async def start_process(
         env={**os.environ, "PYTHONUNBUFFERED": "1"},
     )
     stderr = _StreamTail()
-    assert process.stdout
     assert process.stderr
     reader = asyncio.ensure_future(stderr.follow(process.stderr))
     try:
-        try:
-            line = await asyncio.wait_for(process.stdout.readline(), timeout)
-        except TimeoutError:
-            line = b""
-            reason = f"not ready within {timeout:g} s"
-        else:
-            reason = f"unexpected output {clean(line.strip(), 80)!r}"
+        line, reason = await _read_first_line(process, timeout)
         if line != READY:
             status = await _terminate(process)
             await reader
-            if not line and status not in (0, -15):
+            has_failed_by_itself = not line and status not in (0, -signal.SIGTERM)
+            if has_failed_by_itself:
                 reason = stderr.last or f"exited with status {status}"
             raise GridtuiError(
                 f"cannot start the simulated nodes: {reason}",
@@ -91,8 +92,19 @@ async def start_process(
         await reader
 
 
+async def _read_first_line(process: asyncio.subprocess.Process, timeout: float) -> tuple[bytes, str]:
+    """Return the simulator's first line, which is empty after a timeout, and what to report if it is not `READY`."""
+    assert process.stdout
+    try:
+        line = await asyncio.wait_for(process.stdout.readline(), timeout)
+    except TimeoutError:
+        return b"", f"not ready within {timeout:g} s"
+    shown = clean(line.strip(), 80)
+    return line, f"unexpected output {shown!r}"
+
+
 async def _terminate(process: asyncio.subprocess.Process) -> int:
-    """Close standard input, then escalate to SIGTERM and SIGKILL."""
+    """End the simulator, and return its exit status. Close its input first, then send SIGTERM, then SIGKILL."""
     assert process.stdin
     process.stdin.close()
     for finish in (process.terminate, process.kill):
@@ -119,5 +131,6 @@ class _StreamTail:
 
     @property
     def last(self) -> str:
+        """The last line that is not blank, or ""."""
         lines = [line for line in self._data.splitlines() if line.strip()]
         return clean(lines[-1], 300) if lines else ""

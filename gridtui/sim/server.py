@@ -1,7 +1,7 @@
 """The SSH servers of simulated nodes, including outages. Replies come from `commands`.
 
-Each node has its own address (127.77.x.y), socket and host key; a shared key would hide bugs in host key checks. Client input is never
-executed, forwarded or opened: there is no shell, SFTP, agent or tunnel.
+Each node has its own address (127.77.x.y), socket and host key; a shared key would hide bugs in host key checks. Client
+input is never executed, forwarded or opened: there is no shell, SFTP, agent or tunnel.
 """
 
 from __future__ import annotations
@@ -30,22 +30,28 @@ from .population import NodeProfile, SimFault, generate_population
 
 CYCLE = (40.0, 20.0)
 """Seconds that the rebooting node is up and down."""
-_OUTAGE_FACTOR = 3
-"""A site stays up this many times longer, and down 1.5 times longer."""
+_OUTAGE_UP_FACTOR = 3
+_OUTAGE_DOWN_FACTOR = 1.5
+"""A site with outages stays up, and down, this many times longer than the rebooting node."""
 _BACKLOG = 128
 _PORTS_TRIED = 20
 _MARK = f"{preamble.MARK}\n".encode()
+"""The line that the client may ask for, to tell the output of a command from that of the login's startup files."""
 
 
 class SimChannel(asyncssh.SSHServerSession[bytes]):
-    """Connects one channel to a `CommandHandler`."""
+    """Connects one SSH channel to a `CommandHandler`. asyncssh calls the public methods."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._handler: CommandHandler | None = None
         self._channel: asyncssh.SSHServerChannel[bytes] | None = None
-        self._marked = self._blocked = False
-        self._free_at = 0.0
+        self._marked = False
+        """Whether the command has asked for `_MARK`."""
+        self._blocked = False
+        """Whether the client has stopped reading."""
+        self._last_reply_at = 0.0
+        """When the latest delayed reply is due, on the loop's clock."""
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, chan: asyncssh.SSHServerChannel[bytes]) -> None:
@@ -68,7 +74,7 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         self.data_received(b"", None)
 
     def data_received(self, data: bytes, datatype: asyncssh.DataType) -> None:
-        # Backpressure: while the client does not read, ticks are dropped and other requests wait.
+        # While the client does not read, requests for samples are dropped, and other requests wait.
         if self._handler is None or (self._blocked and self._handler.drops_requests):
             return
         self._answer(self._handler.feed(data), self._handler)
@@ -94,31 +100,38 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
             self._timer.cancel()
         if self._handler:
             self._handler.end_input()
-        self._channel = self._handler = None
+        self._channel = None
+        self._handler = None
 
     def _on_timer(self) -> None:
         self._timer = None
         self.data_received(b"", None)
 
     def _answer(self, answer: bytes, handler: CommandHandler) -> None:
+        """Send a handler's output, and its exit status if it has ended. A slow node sends them after a delay."""
         status = handler.status
         stderr = handler.stderr
+        self._set_timer(handler.wake_at)
+        latency = self._machine.latency
+        if not latency:
+            self._send(answer, stderr, status)
+            return
+
+        # Delay replies without reordering them.
+        loop = asyncio.get_running_loop()
+        delay = min(5 * latency, random.expovariate(1 / latency))
+        self._last_reply_at = max(self._last_reply_at, loop.time() + delay)
+        loop.call_at(self._last_reply_at, self._send, answer, stderr, status)
+
+    def _set_timer(self, wake_at: float | None) -> None:
+        """Replace the timer with one that feeds the handler at this wall-clock time, or with none."""
         if self._timer:
             self._timer.cancel()
             self._timer = None
-        wake_at = handler.wake_at
         if wake_at is not None:
             # Add 1 ms: the loop's clock and the wall clock differ slightly, and the timer must not fire early.
-            self._timer = asyncio.get_running_loop().call_later(max(0.0, wake_at - time.time()) + 0.001, self._on_timer)
-        late = self._machine.latency
-        if not late:
-            self._send(answer, stderr, status)
-            return
-        # Delay replies without reordering them.
-        loop = asyncio.get_running_loop()
-        pause = min(5 * late, random.expovariate(1 / late))
-        self._free_at = max(self._free_at, loop.time() + pause)
-        loop.call_at(self._free_at, self._send, answer, stderr, status)
+            delay = max(0.0, wake_at - time.time()) + 0.001
+            self._timer = asyncio.get_running_loop().call_later(delay, self._on_timer)
 
     def _send(self, answer: bytes, stderr: bytes, status: int | None) -> None:
         channel = self._channel
@@ -144,7 +157,8 @@ class SimConnection(asyncssh.SSHServer):
         self._host.connections.add(conn)
 
     def auth_completed(self) -> None:
-        disable_ignore_packets(self._connection)  # as OpenSSH; or a benchmark would measure the simulator
+        # OpenSSH sends none either. With them, a benchmark would measure the simulator.
+        disable_ignore_packets(self._connection)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._connection:
@@ -202,7 +216,7 @@ class Simulation:
         return tuple(host.endpoint.profile for host in self.hosts)
 
     async def cycle(self, hosts: Sequence[SimHost], alive: float, dead: float) -> None:
-        """Repeatedly take `hosts` down together and reboot them."""
+        """Reboot `hosts` together, again and again. They are up for `alive` seconds, and then down for `dead`."""
         while True:
             await asyncio.sleep(alive)
             for host in hosts:
@@ -233,8 +247,38 @@ async def serve(
     descriptors.raise_limit()
     logging.getLogger("asyncssh").setLevel(logging.CRITICAL)
     login = asyncssh.generate_private_key("ssh-ed25519", comment="gridtui simulation")
-    options = await asyncssh.SSHServerConnectionOptions.construct(
-        authorized_client_keys=asyncssh.import_authorized_keys(login.export_public_key("openssh").decode()),
+    options = await _build_server_options(login)
+
+    now = time.time()
+    sockets = _listen_all([profile.address for profile in profiles])
+    hosts: list[SimHost] = []
+    tasks: list[asyncio.Task[None]] = []
+    try:
+        for profile, sock in zip(profiles, sockets, strict=True):
+            address, port = sock.getsockname()
+            host_key = asyncssh.generate_private_key("ssh-ed25519")
+            host = SimHost(files.SimEndpoint(profile, address, port, host_key), Machine(profile, seed, now), options)
+            hosts.append(host)
+            await host.up(sock)
+        written = files.write(folder, [host.endpoint for host in hosts], login, with_local)
+        simulation = Simulation(hosts, written)
+        tasks = _start_outages(simulation, cycle)
+        yield simulation
+    finally:
+        for task in tasks:
+            task.cancel()
+        for sock in sockets[len(hosts) :]:  # those that no host has taken over
+            sock.close()
+        for host in hosts:
+            host.down()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _build_server_options(login: asyncssh.SSHKey) -> asyncssh.SSHServerConnectionOptions:
+    """Return the options that all nodes share. They accept only the key `login`."""
+    public_key = login.export_public_key("openssh").decode()
+    options: asyncssh.SSHServerConnectionOptions = await asyncssh.SSHServerConnectionOptions.construct(
+        authorized_client_keys=asyncssh.import_authorized_keys(public_key),
         server_host_keys=[asyncssh.generate_private_key("ssh-ed25519")],  # overridden by each node's own
         server_version="OpenSSH_9.2p1 gridtui-simulated",
         encryption_algs=[
@@ -252,53 +296,51 @@ async def serve(
         login_timeout=30,
         max_startups=None,  # all nodes would share one limit
     )
-    now = time.time()
-    sockets = _listen_all([profile.address for profile in profiles])
-    hosts: list[SimHost] = []
-    tasks: list[asyncio.Task[None]] = []
-    try:
-        for profile, sock in zip(profiles, sockets, strict=True):
-            address, port = sock.getsockname()
-            endpoint = files.SimEndpoint(profile, address, port, asyncssh.generate_private_key("ssh-ed25519"))
-            hosts.append(SimHost(endpoint, Machine(profile, seed, now), options))
-            await hosts[-1].up(sock)
-        simulation = Simulation(hosts, files.write(folder, [host.endpoint for host in hosts], login, with_local))
-        alive, dead = cycle
-        for faults, factor in (({SimFault.DIES}, 1.0), ({SimFault.OUTAGE, SimFault.BEHIND}, _OUTAGE_FACTOR)):
-            affected = [host for host in hosts if host.endpoint.profile.faults & faults]
-            if affected:
-                times = (alive * factor, dead * (1.5 if factor > 1 else 1))
-                tasks.append(asyncio.create_task(simulation.cycle(affected, *times)))
-        yield simulation
-    finally:
-        for task in tasks:
-            task.cancel()
-        for sock in sockets[len(hosts) :]:
-            sock.close()
-        for host in hosts:
-            host.down()
-        await asyncio.gather(*tasks, return_exceptions=True)
+    return options
+
+
+def _start_outages(simulation: Simulation, cycle: tuple[float, float]) -> list[asyncio.Task[None]]:
+    """Start the tasks that periodically take down the rebooting node, and the site with outages."""
+    up, down = cycle
+    tasks = []
+    rebooting = [host for host in simulation.hosts if SimFault.DIES in host.endpoint.profile.faults]
+    if rebooting:
+        tasks.append(asyncio.create_task(simulation.cycle(rebooting, up, down)))
+
+    site_faults = {SimFault.OUTAGE, SimFault.BEHIND}
+    site = [host for host in simulation.hosts if host.endpoint.profile.faults & site_faults]
+    if site:
+        tasks.append(asyncio.create_task(simulation.cycle(site, up * _OUTAGE_UP_FACTOR, down * _OUTAGE_DOWN_FACTOR)))
+    return tasks
 
 
 def _listen_all(addresses: Sequence[str]) -> list[socket.socket]:
-    """Bind all addresses to one free port. If only 127.0.0.1 exists, use one port per node."""
-    for attempt in range(_PORTS_TRIED):
-        sockets: list[socket.socket] = []
-        port = 0
+    """Bind all addresses to one free port. If only 127.0.0.1 exists, use one port per node. Raises OSError."""
+    tries_left = _PORTS_TRIED
+    while True:
+        tries_left -= 1
         try:
-            for address in addresses:
-                sockets.append(_bind(address, port))
-                port = sockets[0].getsockname()[1]
+            return _bind_to_same_port(addresses)
         except OSError as error:
-            for sock in sockets:
-                sock.close()
             if error.errno == errno.EADDRNOTAVAIL:
                 return [_bind("127.0.0.1", 0) for _ in addresses]
-            if error.errno != errno.EADDRINUSE or attempt == _PORTS_TRIED - 1:
+            if error.errno != errno.EADDRINUSE or not tries_left:
                 raise
-        else:
-            return sockets
-    raise AssertionError("unreachable")
+
+
+def _bind_to_same_port(addresses: Sequence[str]) -> list[socket.socket]:
+    """Bind the first address to a free port, and the others to that port. On OSError, all sockets are closed."""
+    sockets: list[socket.socket] = []
+    port = 0
+    try:
+        for address in addresses:
+            sockets.append(_bind(address, port))
+            _, port = sockets[0].getsockname()
+    except OSError:
+        for sock in sockets:
+            sock.close()
+        raise
+    return sockets
 
 
 def _bind(address: str, port: int) -> socket.socket:

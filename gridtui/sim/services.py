@@ -13,6 +13,7 @@ from ..ssh import portable
 from .machine import Machine
 from .population import SimFault
 
+# The units that every node has, with their descriptions.
 _COMMON = {
     "ssh.service": "OpenBSD Secure Shell server",
     "cron.service": "Regular background program processing daemon",
@@ -35,10 +36,15 @@ _DAEMONS = {
 }
 """The description and command line of each program that has a unit."""
 _ARGUMENTS = re.compile(r'set -- ([\w.@: -]+) "\$@"')
+"""Finds the arguments of the script for units: `set -- restart nginx.service "$@"`."""
+_CONTAINER_CHANGE = re.compile(r"; (?:docker|podman) (start|stop|restart) -- (\S+) && ")
+"""Finds the verb and the container in a command."""
 
 
 @dataclass(slots=True)
 class SimUnit:
+    """A systemd unit. `since` is when it got its `state`, and `boot` says whether it starts at boot."""
+
     description: str
     since: float
     state: str = "active"
@@ -46,10 +52,15 @@ class SimUnit:
 
     @property
     def detail(self) -> str:
-        return {"active": "running", "inactive": "dead"}.get(self.state, self.state)
+        """The unit's sub-state, as systemd calls it."""
+        if self.state == "active":
+            return "running"
+        if self.state == "inactive":
+            return "dead"
+        return self.state
 
     def apply(self, verb: str, now: float) -> str:
-        """Return the output and exit status of `systemctl VERB`."""
+        """Imitate `systemctl VERB`, and return its output, followed by its exit status as the last line."""
         if verb == "reload" and self.state != "active":
             return "Unit cannot be reloaded because it is inactive.\n1"
         if verb in ("enable", "disable"):
@@ -67,14 +78,24 @@ _units: WeakKeyDictionary[Machine, dict[str, SimUnit]] = WeakKeyDictionary()
 
 
 def get_units(machine: Machine) -> dict[str, SimUnit]:
+    """Return a machine's units by name. They are created at the first call."""
     if machine not in _units:
-        own = {f"{name}.service": _DAEMONS[name][0] for name in machine.profile.hardware.services if name in _DAEMONS}
-        _units[machine] = {name: SimUnit(text, machine.booted) for name, text in (_COMMON | own).items()}
-        _units[machine]["backup.service"].state = "failed" if SimFault.UNIT in machine.profile.faults else "inactive"
+        _units[machine] = _create_units(machine)
     return _units[machine]
 
 
+def _create_units(machine: Machine) -> dict[str, SimUnit]:
+    units = {name: SimUnit(description, machine.booted) for name, description in _COMMON.items()}
+    for program in machine.profile.hardware.services:
+        if program in _DAEMONS:
+            description, _ = _DAEMONS[program]
+            units[f"{program}.service"] = SimUnit(description, machine.booted)
+    units["backup.service"].state = "failed" if SimFault.UNIT in machine.profile.faults else "inactive"
+    return units
+
+
 _stopped: WeakKeyDictionary[Machine, set[str]] = WeakKeyDictionary()
+"""The names of each machine's stopped containers."""
 
 
 def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
@@ -83,52 +104,79 @@ def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
     profile = machine.profile
     for engine in {"docker", "podman"}.intersection(programs):
         reply += f"@{nonce} {engine} own 0\n"
-        for at, program in enumerate(profile.hardware.services[:3]):
-            name = f"{program}-{at + 1}"
-            id = f"{zlib.crc32(f'{profile.name} {at}'.encode()):012x}"
-            status = "Exited (0) 1 minute ago" if name in _stopped.get(machine, ()) else f"Up {5 + at} days"
-            reply += f"{id}\t{name}\tregistry.example/{program}:2.{at}\t{status}\t\n= {id} false unless-stopped\n"
+        for index, program in enumerate(profile.hardware.services[:3]):
+            name = f"{program}-{index + 1}"
+            checksum = zlib.crc32(f"{profile.name} {index}".encode())
+            id = f"{checksum:012x}"
+            is_stopped = name in _stopped.get(machine, ())
+            status = "Exited (0) 1 minute ago" if is_stopped else f"Up {5 + index} days"
+            reply += f"{id}\t{name}\tregistry.example/{program}:2.{index}\t{status}\t\n= {id} false unless-stopped\n"
     return f"{reply}@{nonce} end\n"
 
 
 def change_container(command: str, machine: Machine) -> bool:
-    """Return whether the command starts or stops a container."""
-    if match := re.search(r"; (?:docker|podman) (start|stop|restart) -- (\S+) && ", command):
-        stopped = _stopped.setdefault(machine, set())
-        (stopped.add if match[1] == "stop" else stopped.discard)(match[2])
-    return bool(match)
+    """If the command starts or stops a container, do that and return True. Return False for other commands."""
+    match = _CONTAINER_CHANGE.search(command)
+    if not match:
+        return False
+    verb, container = match.groups()
+    stopped = _stopped.setdefault(machine, set())
+    if verb == "stop":
+        stopped.add(container)
+    else:
+        stopped.discard(container)
+    return True
 
 
 def command_line(program: str) -> str:
-    return _DAEMONS[program][1] if program in _DAEMONS else f"/usr/bin/{program}"
+    """Return the command line that a process of this program shows."""
+    if program not in _DAEMONS:
+        return f"/usr/bin/{program}"
+    _, line = _DAEMONS[program]
+    return line
 
 
 def simulate_systemctl(command: str, units: dict[str, SimUnit], now: float) -> str | None:
-    """Simulate `probes.services.SCRIPT`. Return None for other commands."""
+    """Imitate `probes.services.SCRIPT`, which lists, shows or changes units. Return None for other commands."""
     match = _ARGUMENTS.search(command)
-    if not match or command != f"exec {portable(SCRIPT, *match[1].split())}":
+    if not match:
         return None
-    verb, _, name = match[1].partition(" ")
+    arguments = match[1]
+    if command != "exec " + portable(SCRIPT, *arguments.split()):
+        return None
+
+    verb, _, name = arguments.partition(" ")
+    unit = units.get(name)
     if verb == "list":
-        parts = [
-            "\n".join(f"{name} loaded {unit.state} {unit.detail} {unit.description}" for name, unit in units.items()),
-            "\n".join(f"{name} {unit.boot}" for name, unit in units.items()),
-        ]
+        sections = _list_units(units)
+    elif verb == "show":
+        sections = [_show(name, unit, now)]
     else:
-        unit = units.get(name)
-        parts = [_show(name, unit, now)]
-        if verb != "show":
-            parts += [unit.apply(verb, now) if unit else f"Unit {name} not found.\n5", _show(name, unit, now)]
-    return "\n@\n".join(parts) + "\n@end\n"
+        before = _show(name, unit, now)
+        result = unit.apply(verb, now) if unit else f"Unit {name} not found.\n5"
+        after = _show(name, unit, now)
+        sections = [before, result, after]
+    return "\n@\n".join(sections) + "\n@end\n"
+
+
+def _list_units(units: dict[str, SimUnit]) -> list[str]:
+    """Imitate `systemctl list-units` and `systemctl list-unit-files`, and return both outputs."""
+    states = [f"{name} loaded {unit.state} {unit.detail} {unit.description}" for name, unit in units.items()]
+    files = [f"{name} {unit.boot}" for name, unit in units.items()]
+    return ["\n".join(states), "\n".join(files)]
 
 
 def _show(name: str, unit: SimUnit | None, now: float) -> str:
+    """Imitate `systemctl show`. `unit` is None if there is no unit of this name."""
     if unit is None:
         return f"Id={name}\nLoadState=not-found\nActiveState=inactive"
-    seed = zlib.crc32(f"{name} {unit.since}".encode())
-    usage = f"\nMainPID={700 + seed % 30000}\nMemoryCurrent={seed >> 4}" if unit.state == "active" else ""
+    usage = ""
+    if unit.state == "active":
+        seed = zlib.crc32(f"{name} {unit.since}".encode())  # other numbers after each restart
+        usage = f"\nMainPID={700 + seed % 30000}\nMemoryCurrent={seed >> 4}"
+    since = time.strftime("%F %T UTC", time.gmtime(unit.since))
     return (
         f"Id={name}\nDescription={unit.description}\nActiveState={unit.state}\nSubState={unit.detail}\n"
         f"UnitFileState={unit.boot}\nResult=exit-code\nExecMainStatus=4\nNow={now:.0f}\nUid=0\n"
-        f"StateChangeTimestamp={time.strftime('%F %T UTC', time.gmtime(unit.since))}{usage}"
+        f"StateChangeTimestamp={since}{usage}"
     )

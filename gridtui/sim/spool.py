@@ -1,7 +1,7 @@
-"""The state of a simulated machine's jobs.
+"""The state of a simulated machine's jobs. An "attempt" is one run of a job, and the "spool" holds the attempts.
 
-Outcomes are predicted from the command text: `sleep 3` takes three seconds, `exit 4` exits with 4, `echo` prints and `true` is instant.
-Other commands take 2 to 20 seconds, fixed per attempt.
+Outcomes are predicted from the command text: `sleep 3` takes three seconds, `exit 4` exits with 4, `echo` prints and
+`true` is instant. Other commands take 2 to 20 seconds, fixed per attempt.
 """
 
 from __future__ import annotations
@@ -13,18 +13,26 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 MAX_ATTEMPTS = 4096
-"""Per machine."""
+"""The most attempts that one machine stores."""
 MAX_SECONDS = 86400.0
+_MAX_OUTPUT_BYTES = 65536
 
 _SLEEP = re.compile(r"(?:^|[\s;&|(])sleep +([0-9]{1,6}(?:\.[0-9]{1,6})?)(?=$|[\s;&|)])")
+"""Finds the seconds of a command such as `sleep 2.5`."""
 _EXIT = re.compile(r"(?:^|[\s;&|(])(?:exit +([0-9]{1,3})|(false))(?=$|[\s;&|)])")
+"""Finds `exit 4`, with the status in the first group, or `false`, in the second group."""
 _NAME = re.compile(r"\$(?:\{(\w{1,64})\}|(\w{1,64}))")
+"""Matches `${NAME}` and `$NAME`."""
 _SPLIT = re.compile(r"[;\n]|&&|\|\|")
+"""Matches what separates two commands."""
 _QUICK = frozenset({"true", ":", "false", "echo", "sleep", "exit", "cd", "hostname", "set", "export"})
+"""The programs that do no simulated work."""
 
 
 @dataclass(frozen=True, slots=True)
 class SimOutcome:
+    """What a command does if nothing stops it: how long it takes, its exit status and its output."""
+
     seconds: float
     exit: int
     output: bytes
@@ -40,11 +48,13 @@ class SimAttempt:
     level: str
     began: float
     wall: float | None = None
+    """The time limit in seconds."""
     gpus: str = ""
-    """As in a claim: `0+2`."""
+    """The numbers of the reserved cards, written like `0+2`."""
     state: str = "running"
     """running, frozen, ended or lost."""
     cause: str = ""
+    """Why it has ended: exit, wall (its time limit) or cancelled."""
     since: float = 0.0
     """Time of the last start or resume."""
     spent: float = 0.0
@@ -54,34 +64,57 @@ class SimAttempt:
     @property
     def due(self) -> float:
         """The expected end time."""
-        whole = self.outcome.seconds if self.wall is None else min(self.outcome.seconds, self.wall)
-        return self.since + max(0.0, whole - self.spent)
+        duration = self.outcome.seconds
+        if self.wall is not None:
+            duration = min(duration, self.wall)
+        return self.since + max(0.0, duration - self.spent)
 
 
 def predict_outcome(key: str, text: str, names: Mapping[str, str]) -> SimOutcome:
-    """Predict a command's outcome. `names` holds the array element's variables."""
-    plain = _NAME.sub(lambda match: names.get(match[1] or match[2], match[0]), text)
-    lines = [line.strip() for line in _SPLIT.split(plain)]
+    """Predict the outcome of the shell command `text`, for the attempt `key`. `names` holds its variables."""
+
+    def expand(reference: re.Match[str]) -> str:
+        name = reference[1] or reference[2]
+        return names.get(name, reference[0])  # an unknown variable stays as it is
+
+    expanded = _NAME.sub(expand, text)
+    lines = [line.strip() for line in _SPLIT.split(expanded)]
     commands = [line for line in lines if line and not line.startswith(("export ", "#"))]
-    args = {command.split()[0] for command in commands}
-    seconds = sum(map(float, _SLEEP.findall(plain)))
-    if args - _QUICK and not seconds:
-        digest = hashlib.sha256(f"{key}\n{text}".encode()).digest()
-        seconds = 2.0 + 18.0 * int.from_bytes(digest[:4], "big") / 2**32
-    status = 0
-    if match := _EXIT.search(plain):
-        status = 1 if match[2] else min(255, int(match[1]))
-    replies = [_echoed(command) for command in commands if command.startswith("echo")]
-    if args - _QUICK:
-        replies.insert(0, f"simulated: {commands[0][:200]}\n")
-    return SimOutcome(min(seconds, MAX_SECONDS), status, "".join(replies).encode("utf-8", "surrogateescape")[:65536])
+    does_work = any(command.split()[0] not in _QUICK for command in commands)
+
+    seconds = sum(map(float, _SLEEP.findall(expanded)))
+    if does_work and not seconds:
+        seconds = _choose_duration(key, text)
+
+    output = f"simulated: {commands[0][:200]}\n" if does_work else ""
+    for command in commands:
+        if command.startswith("echo"):
+            output += _imitate_echo(command)
+    data = output.encode("utf-8", "surrogateescape")[:_MAX_OUTPUT_BYTES]
+    return SimOutcome(min(seconds, MAX_SECONDS), _predict_status(expanded), data)
 
 
-def _echoed(command: str) -> str:
+def _choose_duration(key: str, text: str) -> float:
+    """Return from 2 to 20 seconds, always the same for one attempt and command."""
+    digest = hashlib.sha256(f"{key}\n{text}".encode()).digest()
+    return 2.0 + 18.0 * int.from_bytes(digest[:4], "big") / 2**32
+
+
+def _predict_status(text: str) -> int:
+    """Return the status of the first `exit N` or `false` in a shell command, or 0 if it has none."""
+    match = _EXIT.search(text)
+    if not match:
+        return 0
+    exit_status, false = match.groups()
+    return 1 if false else min(255, int(exit_status))
+
+
+def _imitate_echo(command: str) -> str:
+    """Return what an `echo` command prints. With unbalanced quotes, that is its text as it stands."""
     try:
         return " ".join(shlex.split(command)[1:]) + "\n"
     except ValueError:
-        return command[4:].strip() + "\n"
+        return command.removeprefix("echo").strip() + "\n"
 
 
 @dataclass(slots=True, eq=False)
@@ -96,24 +129,32 @@ class Spool:
 
     def start(self, attempt: SimAttempt) -> None:
         attempt.since = attempt.began
-        self.attempts[attempt.key] = self.running[attempt.key] = attempt
+        self.attempts[attempt.key] = attempt
+        self.running[attempt.key] = attempt
+
+    def has_unfinished(self) -> bool:
+        """Whether some attempt has not ended. One that was lost in a reboot counts until it is forgotten."""
+        return any(not attempt.ended for attempt in self.attempts.values())
 
     def settle(self, now: float) -> float:
         """Finish due attempts and return the CPUs still in use."""
         cpus = 0.0
-        for attempt in [*self.running.values()]:
-            if attempt.state == "running" and attempt.due <= now:
-                late = attempt.wall is not None and attempt.wall < attempt.outcome.seconds
-                self._end(attempt, "wall" if late else "exit", attempt.due)
-            elif attempt.state == "running":
+        for attempt in list(self.running.values()):
+            if attempt.state != "running":
+                continue
+            if attempt.due <= now:
+                exceeds_limit = attempt.wall is not None and attempt.wall < attempt.outcome.seconds
+                self._end(attempt, "wall" if exceeds_limit else "exit", attempt.due)
+            else:
                 cpus += attempt.cpus
         return cpus
 
     def next(self) -> float | None:
-        """Return the time at which the next attempt ends."""
+        """Return the time at which the next attempt ends, or None if none is running."""
         return min((attempt.due for attempt in self.running.values() if attempt.state == "running"), default=None)
 
     def cancel(self, key: str, now: float) -> None:
+        """End an attempt now, if it is running or frozen."""
         attempt = self.running.get(key)
         if attempt:
             self._pause(attempt, now)
@@ -122,8 +163,12 @@ class Spool:
     def freeze(self, key: str, frozen: bool, now: float) -> None:
         """Suspend or resume an attempt."""
         attempt = self.running.get(key)
-        if attempt is None or (attempt.state == "frozen") is frozen:
+        if attempt is None:
             return
+        was_frozen = attempt.state == "frozen"
+        if was_frozen == frozen:
+            return
+
         if frozen:
             self._pause(attempt, now)
         attempt.since = now
@@ -142,6 +187,7 @@ class Spool:
         self.running.clear()
 
     def _pause(self, attempt: SimAttempt, now: float) -> None:
+        """Add the time since the attempt's last start or resume to the time that it has run."""
         if attempt.state == "running":
             attempt.spent += max(0.0, now - attempt.since)
 

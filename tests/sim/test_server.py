@@ -113,8 +113,11 @@ async def test_the_rebooting_node_returns_with_a_new_boot_id(tmp_path: Path) -> 
         host = next(host for host in running.hosts if "dies" in host.endpoint.profile.faults)
         steady = running.hosts[0]
         connect = {
-            "username": "sim", "client_keys": [str(tmp_path / "id_ed25519")], "known_hosts": str(tmp_path / "known_hosts"), "config": None,
-        }  # fmt: skip
+            "username": "sim",
+            "client_keys": [str(tmp_path / "id_ed25519")],
+            "known_hosts": str(tmp_path / "known_hosts"),
+            "config": None,
+        }
 
         async def logged_in(command: str) -> tuple[asyncssh.SSHClientConnection, int | None]:
             """Retries if the node goes down before the command exits."""
