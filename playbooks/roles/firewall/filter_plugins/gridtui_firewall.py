@@ -1,4 +1,11 @@
-"""Decide who may log in to a node, and describe the change. Runs on the controller, with the standard library only."""
+"""Decide who may log in to a node through its firewall, and describe the change.
+
+Runs on the controller, the machine that runs the playbook, with the standard library only.
+
+`settings` are the role's variables, without the prefix `firewall_`. `node` is the output of `firewall.sh look`, as text
+by section. "This login" is the SSH connection that runs the playbook. The "grid" is the nodes of the inventory.
+A run adds to what a node already allows, and removes only what the setting `remove` names.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +29,22 @@ from ipaddress import (
 from typing import Any
 
 Network = IPv4Network | IPv6Network
-Links = list[tuple[str, IPv4Interface | IPv6Interface]]
+Address = IPv4Interface | IPv6Interface
+"""An address together with its network, such as 192.0.2.1/24."""
+Links = list[tuple[str, Address]]
+"""A machine's addresses, each with the name of its interface."""
 Access = dict[str, set[str]]
 """Who reaches sshd: the networks in `controllers`, `grid` and `rules`, and the names in `interfaces`."""
 
 ANYWHERE = {"0.0.0.0/0", "::/0"}
 INTERFACE = r"[A-Za-z0-9_.-]{1,15}[*]?"
+"""The name of an interface, such as `eth1` or `br-*`."""
 HOST = r"(?![0-9.]+$)[\w.-]+"
+"""A host name, but not an IPv4 address."""
+NAMED_SET = r"set (controllers|grid)[46] \{[^{}]*\{([^{}]*)\}"
+"""The kind and the elements in a text such as `set grid4 { type ipv4_addr; elements = { 192.0.2.1, 192.0.2.2 }`."""
+ACCEPT_RULE = r"^\t*(?:ip6? saddr (\{[^{}]*\}|\S+) )?(?:tcp dport ([-{}0-9, ]+) )?(?:counter )?accept\b"
+"""The sources and ports in a rule such as `ip saddr 192.0.2.0/24 tcp dport { 22, 80 } accept`. Each is optional."""
 
 
 class InvalidFirewall(Exception):
@@ -36,6 +52,7 @@ class InvalidFirewall(Exception):
 
 
 def parse_network(text: str) -> Network | None:
+    """Return the network for an address or a network, or None for any other text. A zone such as `%eth0` is ignored."""
     try:
         return ip_network(text.partition("%")[0], strict=False)
     except ValueError:
@@ -43,46 +60,60 @@ def parse_network(text: str) -> Network | None:
 
 
 def format_network(network: Network) -> str:
+    """Return the network as text. A single address has no prefix length."""
     return str(network[0] if network.num_addresses == 1 else network)
 
 
 def split_list(value: str | Iterable[object]) -> list[str]:
-    """Accept `a,b` for a list, because `-e name=a,b` gives a string."""
+    """Return a list setting as a list of texts. It may be written `a,b`, because `-e name=a,b` gives a string."""
     return value.replace(",", " ").split() if isinstance(value, str) else [str(item) for item in value]
 
 
+def is_port(text: str) -> bool:
+    return text.isdecimal() and 0 < int(text) < 65536
+
+
 def resolve_names(items: Iterable[str]) -> dict[str, list[str]]:
-    """The addresses of the items that are host names; none for an unknown name."""
+    """Return the addresses of those items that are host names. An unknown name gets an empty list."""
     addresses: dict[str, list[str]] = {item: [] for item in items if re.fullmatch(HOST, item)}
     for name in addresses:
         with suppress(OSError, UnicodeError):
-            addresses[name] = sorted({str(answer[4][0]) for answer in socket.getaddrinfo(name, None)})
+            answers = socket.getaddrinfo(name, None)
+            addresses[name] = sorted({str(socket_address[0]) for *_, socket_address in answers})
     return addresses
 
 
 def parse_networks(items: Iterable[str]) -> set[str]:
-    """Normalise addresses, networks and nft's ranges, and skip everything else."""
+    """Return the addresses, networks and ranges (`FIRST-LAST`) among the items as normalised networks, in text."""
     networks: list[Network | None] = []
     for item in items:
         first, _, last = item.partition("-")
         with suppress(ValueError, TypeError):
-            networks += summarize_address_range(ip_address(first), ip_address(last)) if last else [parse_network(item)]
+            if last:
+                networks += summarize_address_range(ip_address(first), ip_address(last))
+            else:
+                networks.append(parse_network(item))
     return {format_network(network) for network in networks if network}
 
 
-def uncovered(items: set[str], others: set[str]) -> set[str]:
-    """The items that allow something that `others` together do not."""
-    networks: list[Any] = [network for network in map(parse_network, others) if network]
-    merged = [one for version in (4, 6) for one in collapse_addresses(n for n in networks if n.version == version)]
-    return {
-        item
-        for item in items - others
-        if not ((network := parse_network(item)) and any(network[0] in one and network[-1] in one for one in merged))
-    }
+def find_uncovered(items: set[str], others: set[str]) -> set[str]:
+    """Return the items that allow something that `others` together do not. Both hold networks or interface names."""
+    other_networks: list[Any] = [network for network in map(parse_network, others) if network]
+    merged = []
+    for version in (4, 6):
+        merged += collapse_addresses(network for network in other_networks if network.version == version)
+
+    uncovered = set()
+    for item in items - others:
+        network = parse_network(item)
+        is_covered = network and any(network[0] in larger and network[-1] in larger for larger in merged)
+        if not is_covered:
+            uncovered.add(item)
+    return uncovered
 
 
 def parse_links(text: str) -> Links:
-    """Read the output of `ip -o address`."""
+    """Return the interfaces and addresses in the output of `ip -o address`."""
     links = []
     for name, address in re.findall(rf"^\d+: ({INTERFACE}) +inet6? (\S+)", text, re.M):
         with suppress(ValueError):
@@ -91,173 +122,320 @@ def parse_links(text: str) -> Links:
 
 
 def read_local_links() -> Links:
+    """Return the controller's own interfaces and addresses, or none if the program `ip` fails."""
     for program in ("ip", "/sbin/ip"):
         with suppress(OSError, subprocess.SubprocessError):
             return parse_links(subprocess.check_output([program, "-o", "address"], text=True, timeout=10))
     return []
 
 
-def detect_admin_networks(client: str, node: Links, controller: Links) -> set[str]:
-    """The administrators' networks, given the address that the node sees this login come from."""
+def list_nearby_addresses(client: str, node: Links, controller: Links) -> list[Address]:
+    """Return the addresses of both machines on the link that this login comes from, in IPv4 and IPv6.
+
+    `client` is the address that the node sees this login come from. The result always has a network with it.
+    """
     source = ip_address(client)
-    if source.is_loopback:  # a tunnel that ends on the node
-        return {client}
     # Every interface has the same link-local network, so that network identifies no link.
-    shared = {name for name, at in node if source in at.network and not at.is_link_local}
-    own = {name for name, at in controller if at.ip == source}
-    nearby = [at for name, at in node if name in shared and not at.is_link_local]
-    nearby += [at for name, at in controller if name in own and (shared or not at.is_link_local)]
+    routable = [(name, address) for name, address in node if not address.is_link_local]
+    shared_interfaces = {name for name, address in routable if source in address.network}
+    nearby = [address for name, address in routable if name in shared_interfaces]
+
+    # The controller's link-local addresses count only if the node is on the same link.
+    sending_interfaces = {name for name, address in controller if address.ip == source}
+    for name, address in controller:
+        if name in sending_interfaces and (shared_interfaces or not address.is_link_local):
+            nearby.append(address)
+
     if source.is_global and not nearby:  # NAT: over IPv6 the controller has its own address
-        nearby = [at for _, at in controller if at.version == 6 and at.is_global]
-    nearby = [at for at in nearby if source in at.network or 6 in (at.version, source.version)]
-    if not any(source in at.network for at in nearby):
+        nearby = [address for _, address in controller if address.version == 6 and address.is_global]
+    if source.version == 4:  # other IPv4 networks on the link are not ours
+        nearby = [address for address in nearby if address.version == 6 or source in address.network]
+    if not any(source in address.network for address in nearby):
         nearby.append(ip_interface(client))
-    networks = set()
-    for at in nearby:
-        if at.is_link_local:
-            networks.add(str(at.ip))
-        elif at.network.num_addresses > 1 or (at.version == 4 and at.is_global):
-            networks.add(str(at.network))  # do not trust the neighbours of a single public address
-        else:
-            networks.add(f"{at.ip}/{24 if at.version == 4 else 64}")
-    return parse_networks(networks)
+    return nearby
+
+
+def choose_trusted_network(address: Address) -> str:
+    """Return the network that may log in, given one of the administrators' addresses."""
+    if address.is_link_local:
+        return str(address.ip)
+    # Do not trust the neighbours of a single public IPv4 address.
+    is_public_ipv4 = address.version == 4 and address.is_global
+    if address.network.num_addresses > 1 or is_public_ipv4:
+        return str(address.network)
+    usual_prefix_length = 24 if address.version == 4 else 64
+    return f"{address.ip}/{usual_prefix_length}"
+
+
+def detect_admin_networks(client: str, node: Links, controller: Links) -> set[str]:
+    """Return the administrators' networks, given the address that the node sees this login come from."""
+    if ip_address(client).is_loopback:  # a tunnel that ends on the node
+        return {client}
+    nearby = list_nearby_addresses(client, node, controller)
+    return parse_networks(choose_trusted_network(address) for address in nearby)
 
 
 def parse_ssh_ports(ruleset: str) -> list[int]:
+    """Return the ports that our rules treat as sshd's. The rule is like `tcp dport { 22 } ct state new jump ssh`."""
     match = re.search(r"tcp dport ([{}0-9, ]+) ct state \w+ jump ssh", ruleset)
     return sorted(map(int, re.findall(r"\d{1,5}", match[1]))) if match else []
 
 
 def includes_port(text: str, ports: list[int]) -> bool:
-    ranges = re.findall(r"(\d{1,5})(?:-(\d{1,5}))?", text)
-    return any(int(first) <= port <= int(last or first) for first, last in ranges for port in ports)
+    """Return whether a text such as `{ 22, 8000-8010 }` includes one of the ports."""
+    for first, last in re.findall(r"(\d{1,5})(?:-(\d{1,5}))?", text):
+        if any(int(first) <= port <= int(last or first) for port in ports):
+            return True
+    return False
 
 
 def parse_access(ruleset: str, ports: list[int]) -> Access:
-    """Who reaches the ports according to our rules file, or to `nft list table`."""
+    """Return who reaches the ports, according to our rules file or to the output of `nft list table`."""
     access: Access = {"controllers": set(), "grid": set(), "rules": set()}
-    for name, elements in re.findall(r"set (controllers|grid)[46] \{[^{}]*\{([^{}]*)\}", ruleset):
-        access[name] |= parse_networks(split_list(elements))
-    chain = ruleset.partition("chain input {")[2].partition("\n\t}")[0]
-    access["interfaces"] = set(re.findall(rf'^\s*iifname "({INTERFACE})" accept$', chain, re.M)) - {"lo"}
-    rule = r"^\t*(?:ip6? saddr (\{[^{}]*\}|\S+) )?(?:tcp dport ([-{}0-9, ]+) )?(?:counter )?accept\b"
-    for sources, opened in re.findall(rule, chain, re.M):
-        if not opened or includes_port(opened, ports):
-            access["rules"] |= parse_networks(split_list(sources.strip("{}"))) if sources else ANYWHERE
+    for kind, elements in re.findall(NAMED_SET, ruleset):
+        access[kind] |= parse_networks(split_list(elements))
+
+    after_chain_start = ruleset.partition("chain input {")[2]
+    chain = after_chain_start.partition("\n\t}")[0]
+    open_interfaces = re.findall(rf'^\s*iifname "({INTERFACE})" accept$', chain, re.M)
+    access["interfaces"] = set(open_interfaces) - {"lo"}
+
+    for sources, opened_ports in re.findall(ACCEPT_RULE, chain, re.M):
+        if opened_ports and not includes_port(opened_ports, ports):
+            continue
+        if sources:
+            access["rules"] |= parse_networks(split_list(sources.strip("{}")))
+        else:
+            access["rules"] |= ANYWHERE
     return access
 
 
-def describe_access(access: Access, ports: list[int], mesh: bool) -> str:
+def describe_access(access: Access, ports: list[int], has_mesh: bool) -> str:
+    """Return who may log in, such as `192.0.2.0/24, 3 grid addresses, the mesh (port 22)`."""
+    port_list = ", ".join(map(str, ports))
     sources = access["controllers"] | access["rules"]
-    words = sorted(sources) + [f"interface {name}" for name in sorted(access["interfaces"])]
-    count = len(access["grid"])
-    if count:
-        words.append(f"{count} grid address{'es' if count > 1 else ''}")
-    if mesh:
-        words.append("the mesh")
-    return f"{'any address' if sources >= ANYWHERE else ', '.join(words)} (port {', '.join(map(str, ports))})"
+    if sources >= ANYWHERE:
+        return f"any address (port {port_list})"
+
+    parts = sorted(sources) + [f"interface {name}" for name in sorted(access["interfaces"])]
+    grid_size = len(access["grid"])
+    if grid_size == 1:
+        parts.append("1 grid address")
+    elif grid_size > 1:
+        parts.append(f"{grid_size} grid addresses")
+    if has_mesh:
+        parts.append("the mesh")
+    return ", ".join(parts) + f" (port {port_list})"
 
 
-def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
-    """Raise InvalidFirewall for invalid settings and for a node that cannot load the rules."""
+def validate_settings(settings: Mapping[str, Any]) -> None:
+    """Raise InvalidFirewall for the first invalid value in the settings."""
 
-    def require(valid: object, name: str, value: object, example: str) -> None:
-        if not valid:
+    def require(is_valid: object, name: str, value: object, example: str) -> None:
+        if not is_valid:
             raise InvalidFirewall(f"invalid value `{value}` in firewall_{name}; try {example}")
 
     require(re.fullmatch(r"[a-z][a-z0-9_]{0,30}", settings["table"]), "table", settings["table"], "gridtui")
     for port in split_list(settings["ssh_ports"]):
-        require(port.isdecimal() and 0 < int(port) < 65536, "ssh_ports", port, "22")
+        require(is_port(port), "ssh_ports", port, "22")
+
     for name in ("services", "grid_ports"):
-        for item in settings[name]:
-            require(re.fullmatch(r"\d{1,5}(-\d{1,5})?", str(item["port"])), name, item["port"], "22 or 8000-8010")
-            for source in item.get("from", []):
+        for service in settings[name]:
+            port = service["port"]
+            require(re.fullmatch(r"\d{1,5}(-\d{1,5})?", str(port)), name, port, "22 or 8000-8010")
+            for source in service.get("from", []):
                 require(parse_network(source) and "%" not in source, name, source, "from: [192.0.2.0/24]")
+
     for name in ("interfaces", "guests"):
         for item in split_list(settings[name]):
             require(re.fullmatch(INTERFACE, item), name, item, "eth1 or br-*")
+
     for name in ("controllers", "grid", "remove"):
         for item in split_list(settings[name]):
-            named = re.fullmatch(HOST, item.removesuffix("*") if name == "remove" else item)
-            require(named or parse_network(item), name, item, "192.0.2.1, 192.0.2.0/24 or 2001:db8::/64")
+            # `remove` can also name an interface, such as `br-*`.
+            is_name = re.fullmatch(HOST, item.removesuffix("*") if name == "remove" else item)
+            require(is_name or parse_network(item), name, item, "192.0.2.1, 192.0.2.0/24 or 2001:db8::/64")
+
+
+def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
+    """Raise InvalidFirewall for invalid settings and for a node that cannot load the rules."""
+    validate_settings(settings)
     if node["others"] and not settings["beside"]:
-        other = re.sub(r"[^\w -]", "?", node["others"].splitlines()[0][:100])
-        raise InvalidFirewall(f"{other} is active here: disable it, or use both with the variable firewall_beside=true")
+        first_firewall = node["others"].splitlines()[0]
+        name = re.sub(r"[^\w -]", "?", first_firewall[:100])
+        raise InvalidFirewall(f"{name} is active here: disable it, or use both with the variable firewall_beside=true")
     if "unknown" in node["ports"] and not split_list(settings["ssh_ports"]):
         raise InvalidFirewall(
             "cannot find sshd's ports: sshd -T did not print listenaddress; fix: -e firewall_ssh_ports=PORT"
         )
-    if old := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):
-        raise InvalidFirewall(f"nft {old[0]} is too old: 0.9.0 is needed")
+    if old_version := re.match(r"0\.[0-8]\b[.0-9]*", node["version"]):
+        raise InvalidFirewall(f"nft {old_version[0]} is too old: 0.9.0 is needed")
 
 
-def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[str, Any]:
-    """Add what the settings allow to what the node already allows. Raises InvalidFirewall."""
-    controllers = split_list(settings["controllers"])
-    grid = split_list(settings["grid"]) + list(settings["hosts"])
-    names = {**settings["resolved"], **resolve_names(set(controllers + grid) - set(settings["resolved"]))}
-    login = node["login"].removeprefix("::ffff:").split()
-    listening = [*split_list(settings["ssh_ports"]), *node["ports"].split(), *login[3:4]]
-    ports = sorted({int(port) for port in listening if port.isdecimal() and 0 < int(port) < 65536}) or [22]
+def split_login(node: Mapping[str, str]) -> list[str]:
+    """Return the client's address and port, and the node's address and port, of this login. Empty if unknown."""
+    return node["login"].removeprefix("::ffff:").split()
 
+
+def find_client(node: Mapping[str, str]) -> str:
+    """Return the address that the node sees this login come from, or "" if it is unknown."""
+    for network in parse_networks(split_login(node)[:1]):
+        if "/" not in network:
+            return network
+    return ""
+
+
+def choose_ssh_ports(settings: Mapping[str, Any], node: Mapping[str, str]) -> list[int]:
+    """Return the ports to open for SSH: those of the settings, of sshd and of this login, or else 22."""
+    login_port = split_login(node)[3:4]
+    candidates = [*split_list(settings["ssh_ports"]), *node["ports"].split(), *login_port]
+    return sorted({int(port) for port in candidates if is_port(port)}) or [22]
+
+
+def list_grid_members(settings: Mapping[str, Any]) -> list[str]:
+    """Return the names, addresses and networks of the grid: those of the setting, and the inventory's hosts."""
+    return split_list(settings["grid"]) + list(settings["hosts"])
+
+
+def replace_names(items: list[str], resolved: Mapping[str, list[str]]) -> list[str]:
+    """Return the items, with each host name replaced by its addresses."""
+    addresses = []
+    for item in items:
+        addresses += resolved.get(item, [item])
+    return addresses
+
+
+def find_wanted_access(settings: Mapping[str, Any], ports: list[int], resolved: Mapping[str, list[str]]) -> Access:
+    """Return who reaches the SSH ports by the settings alone. `resolved` has the addresses of host names."""
     wanted = parse_access("\n".join(["chain input {", *settings["rules"]]), ports)
     wanted["interfaces"] |= set(split_list(settings["interfaces"]))
-    for kind, items in (("controllers", controllers), ("grid", grid)):
-        wanted[kind] = parse_networks(address for item in items for address in names.get(item, [item]))
+    wanted["controllers"] = parse_networks(replace_names(split_list(settings["controllers"]), resolved))
+    wanted["grid"] = parse_networks(replace_names(list_grid_members(settings), resolved))
     for service in settings["services"]:
         if service.get("proto", "tcp") == "tcp" and includes_port(str(service["port"]), ports):
             wanted["rules"] |= parse_networks(service.get("from") or ANYWHERE)
-    notes = [f"cannot resolve {name} in firewall_controllers" for name in controllers if names.get(name) == []]
-    client = next((one for one in parse_networks(login[:1]) if "/" not in one), "")
+    return wanted
+
+
+def parse_ssh_access(ruleset: str) -> Access:
+    """Return who reaches the ports that these rules treat as sshd's."""
+    return parse_access(ruleset, parse_ssh_ports(ruleset))
+
+
+def find_current_access(node: Mapping[str, str]) -> Access:
+    """Return who may log in now, by the node's rules file or by its loaded table."""
+    saved = parse_ssh_access(node["file"])
+    loaded = parse_ssh_access(node["table"])
+    # The kernel merges adjacent entries, so the loaded table contributes only what the file lacks.
+    return {kind: saved[kind] | find_uncovered(loaded[kind], saved[kind]) for kind in saved}
+
+
+def find_access_to_keep(current: Access, wanted: Access) -> Access:
+    """Return the current access as the new rules would keep it.
+
+    Earlier rules are not kept as such. Sources that only they have allowed become controllers.
+    """
+    lost_sources = find_uncovered(current["rules"], wanted["rules"])
+    return {**current, "rules": set(), "controllers": current["controllers"] | lost_sources}
+
+
+def parse_removals(settings: Mapping[str, Any]) -> set[str]:
+    """Return what the setting `remove` names: normalised networks, names of interfaces, or the word `all`."""
+    removals = set()
+    for item in split_list(settings["remove"]):
+        network = parse_network(item)
+        removals.add(format_network(network) if network else item)
+    return removals
+
+
+def explain_access(wanted: Access, kept: Access, after: Access, removals: set[str], client: str) -> list[str]:
+    """Return notes on what is removed, what stays although the settings lack it, and whether this login is allowed.
+
+    `after` is the planned access: `wanted`, and that part of `kept` which is not in `removals`.
+    """
+    allowed = set().union(*after.values())
+    removed = []
+    unwanted = set()
+    for kind in after:
+        removed += kept[kind] - after[kind]
+        unwanted |= find_uncovered(after[kind], wanted[kind])
+    still_allowed = removals - find_uncovered(removals, allowed)
+
+    notes = []
+    if removed:
+        notes.append("removed: " + ", ".join(sorted(removed)))
+    if still_allowed:
+        networks = ", ".join(sorted(still_allowed))
+        notes.append(f"still allowed by the settings, this login or a larger network: {networks}")
+    if unwanted:
+        variable = shlex.quote("firewall_remove=" + ",".join(sorted(unwanted)))
+        notes.append(f"kept from earlier rules; to remove: -e {variable}")
+    if client and find_uncovered({client}, allowed):
+        notes.append(f"warning: this login comes from {client}, which is not listed")
+    return notes
+
+
+def describe_loaded_access(node: Mapping[str, str], current: Access) -> str:
+    """Return who may log in by the loaded table. Where it can, it names the entries as `current` has them."""
+    table = node["table"]
+    if not table:
+        return "any address (no gridtui rules loaded)"
+
+    access: Access = {}
+    for kind, loaded in parse_ssh_access(table).items():
+        # The kernel merges adjacent entries, which the administrator would not recognise.
+        in_effect = current[kind] - find_uncovered(current[kind], loaded)
+        access[kind] = in_effect | find_uncovered(loaded, in_effect)
+    has_mesh = bool(node["mesh"]) and "@mesh" in table
+    return describe_access(access, parse_ssh_ports(table), has_mesh)
+
+
+def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[str, Any]:
+    """Add what the settings allow to what the node already allows. Raises InvalidFirewall if nobody could log in.
+
+    The result has the lists of an Access, the SSH `ports`, the host `names`, and `notes` and a `summary` for the user.
+    """
+    controllers = split_list(settings["controllers"])
+    unresolved = set(controllers + list_grid_members(settings)) - set(settings["resolved"])
+    resolved = {**settings["resolved"], **resolve_names(unresolved)}
+    notes = [f"cannot resolve {name} in firewall_controllers" for name in controllers if resolved.get(name) == []]
+
+    ports = choose_ssh_ports(settings, node)
+    wanted = find_wanted_access(settings, ports, resolved)
+    client = find_client(node)
     if client and not controllers:
         wanted["controllers"] = detect_admin_networks(client, parse_links(node["links"]), read_local_links())
         if client in wanted["controllers"]:
             notes.append(f"the network of {client} is unknown; if this address can change, set firewall_controllers")
 
-    saved, live = (parse_access(node[part], parse_ssh_ports(node[part])) for part in ("file", "table"))
-    # The kernel merges adjacent entries, so the loaded table contributes only what the file lacks.
-    before = {kind: saved[kind] | uncovered(live[kind], saved[kind]) for kind in saved}
-    kept = {**before, "rules": set()}
-    kept["controllers"] = before["controllers"] | uncovered(before["rules"], wanted["rules"])
-    remove = {format_network(n) if (n := parse_network(item)) else item for item in split_list(settings["remove"])}
-    after = {kind: wanted[kind] | (set() if "all" in remove else kept[kind] - remove) for kind in wanted}
+    current = find_current_access(node)
+    kept = find_access_to_keep(current, wanted)
+    removals = parse_removals(settings)
+    after = wanted if "all" in removals else {kind: wanted[kind] | (kept[kind] - removals) for kind in wanted}
     if not (after["controllers"] or after["rules"] or settings["rules"]):
         reason = notes[0] if notes else "cannot find the address of this login"
         raise InvalidFirewall(f"{reason}; fix: -e firewall_controllers=NETWORK")
 
-    allowed = set().union(*after.values())
-    removed = sorted(item for kind in kept for item in kept[kind] - after[kind])
-    if removed:
-        notes.append(f"removed: {', '.join(removed)}")
-    remaining = sorted(remove - uncovered(remove, allowed))
-    if remaining:
-        notes.append(f"still allowed by the settings, this login or a larger network: {', '.join(remaining)}")
-    extra = sorted({item for kind in after for item in uncovered(after[kind], wanted[kind])})
-    if extra:
-        notes.append(f"kept from earlier rules; to remove: -e {shlex.quote('firewall_remove=' + ','.join(extra))}")
-    if client and uncovered({client}, allowed):
-        notes.append(f"warning: this login comes from {client}, which is not listed")
+    notes += explain_access(wanted, kept, after, removals, client)
     if settings["filter_published"] and "published ports" not in node["file"]:
         notes.append("published container ports are filtered too; open them with firewall_services")
 
-    mesh = bool(node["mesh"])
-    old = "any address (no gridtui rules loaded)"
-    if node["table"]:
-        loaded = {kind: before[kind] - uncovered(before[kind], live[kind]) for kind in live}
-        loaded = {kind: loaded[kind] | uncovered(live[kind], loaded[kind]) for kind in live}
-        old = describe_access(loaded, parse_ssh_ports(node["table"]), mesh and "@mesh" in node["table"])
-    new = describe_access(after, ports, mesh) + (", subject to firewall_rules" if settings["rules"] else "")
+    old_summary = describe_loaded_access(node, current)
+    new_summary = describe_access(after, ports, has_mesh=bool(node["mesh"]))
+    if settings["rules"]:
+        new_summary += ", subject to firewall_rules"
     return {
         **{kind: sorted(items) for kind, items in after.items()},
         "ports": ports,
-        "names": sorted(names),
+        "names": sorted(resolved),
         "notes": notes,
-        "summary": [f"SSH before: {old}", f"SSH after: {new}"],
+        "summary": [f"SSH before: {old_summary}", f"SSH after: {new_summary}"],
     }
 
 
 def plan_firewall(output: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Turn the output of `firewall.sh look` and the role's variables into a plan, or into an `error`."""
+    # Each section begins with a line `== NAME`. After the first part, names and texts alternate.
     parts = re.split(r"^== (\w+)$", output, flags=re.M)
     node = {name: text.strip() for name, text in zip(parts[1::2], parts[2::2], strict=True)}
     try:
@@ -270,5 +448,7 @@ def plan_firewall(output: str, settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class FilterModule:
+    """The filters that Ansible loads from this file."""
+
     def filters(self) -> dict[str, object]:
         return {"gridtui_firewall_plan": plan_firewall, "gridtui_firewall_resolve": resolve_names}

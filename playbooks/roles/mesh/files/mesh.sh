@@ -1,4 +1,5 @@
-# The mesh of WireGuard on one node, written by the playbook mesh. POSIX sh.
+# Sets up one node of the mesh, an encrypted network (WireGuard) between the nodes. Written by the playbook mesh.
+# Its tasks and the units gridtui-mesh and gridtui-mesh-go run this POSIX script as root, with one of these commands:
 #
 #   key ROTATE CHECK   create a key if needed (ROTATE 1: the next key), and print the public data
 #   adopt              switch to the next key
@@ -7,7 +8,18 @@
 #   down               remove it
 #   state              print files, units and the live configuration; the output changes only with drift
 #   remove CHECK       remove the mesh and every copy of its keys, and print what was removed
-#   tell               read peers from standard input, in the format of the file `peers`, in place of those of the same names
+#   tell               read peers from standard input, in the format of the file `peers`, and replace those of the
+#                      same names
+#
+# CHECK is 1 for a dry run, or 0. A "peer" is another node of the mesh. A "relay" forwards packets between peers that
+# cannot reach each other. "Drift" is a change that someone has made by hand since the last run.
+#
+# The files in $FOLDER:
+#   private.key   this node's key; it is created on the node, and never leaves it
+#   private.new   the next key, during a rotation
+#   peers         WireGuard's configuration, without the key
+#   settings      sets INTERFACE, ADDRESSES, MTU and RELAY (1 on a relay)
+#   mesh          this script
 set -u
 umask 077
 LC_ALL=C
@@ -15,172 +27,379 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin
 # An endpoint that does not resolve must not delay the others for minutes.
 WG_ENDPOINT_RESOLUTION_RETRIES=3
 export LC_ALL PATH WG_ENDPOINT_RESOLUTION_RETRIES
-folder=/etc/gridtui/mesh
-units=/etc/systemd/system
-applied=/run/gridtui-mesh-applied
+FOLDER=/etc/gridtui/mesh
+UNITS=/etc/systemd/system
+# Holds what describe_live_state printed after the interface was last configured.
+APPLIED=/run/gridtui-mesh-applied
+IPV6_FORWARDING=/proc/sys/net/ipv6/conf/all/forwarding
+# Exists if IPv6 forwarding was off until this script turned it on.
+FORWARDING_MARK=/run/gridtui-mesh-forwards
 
-INTERFACE='' ADDRESSES='' MTU=1420 RELAY=0
-# shellcheck source=/dev/null # written by the playbook, on the node
-[ ! -f $folder/settings ] || . $folder/settings
+INTERFACE=''
+ADDRESSES=''
+MTU=1420
+RELAY=0
+if [ -f $FOLDER/settings ]; then
+    # shellcheck source=/dev/null # written by the playbook, on the node
+    . $FOLDER/settings
+fi
 
-has() { command -v "$1" >/dev/null 2>&1; }
+# Succeeds if the program is installed.
+has_program() {
+    command -v "$1" >/dev/null 2>&1
+}
 
+# Prints an error, and exits.
 die() {
     echo "mesh: $*" >&2
     exit 1
 }
 
-sum() { if [ -f "$1" ]; then echo "$(sha256sum <"$1" | cut -d' ' -f1) $(stat -c '0%a %u:%g' "$1")"; fi; }
-
-# Everything that `configure` sets up, except endpoints: WireGuard updates those itself.
-live() {
-    stat -c '%a %u:%g' $folder $folder/private.key
-    wg pubkey <$folder/private.key
-    for field in public-key listen-port allowed-ips persistent-keepalive; do wg show "$INTERFACE" $field | sort; done
-    ip -o address show dev "$INTERFACE" scope global | awk '{ print $4 }' | sort
-    ip -o link show dev "$INTERFACE" up | grep -o 'mtu [0-9]*'
-    [ "$RELAY" = 1 ] || return 0
-    nft -s -n list table inet gridtui-mesh
-    cat "/proc/sys/net/ipv4/conf/$INTERFACE/forwarding" /proc/sys/net/ipv6/conf/all/forwarding
-} 2>/dev/null
-
-state() { key 0 1 | grep -v '^|'; }
-
-update_firewall() { [ ! -f /etc/gridtui/firewall.sh ] || sh /etc/gridtui/firewall.sh mesh || :; }
-
-# -- keys: created on the node and read only by wg
-
-key() {
-    [ -d /run/systemd/system ] || die "this node has no systemd, which the mesh needs"
-    if [ -d /sys/module/wireguard ] || modprobe -n -q wireguard 2>/dev/null; then echo kernel=1; fi
-    name=private.key
-    [ "$1" = 0 ] || name=private.new
-    # In check mode before the first run, there is neither wg nor a key.
-    if has wg && [ "$2" = 0 ] && { [ "$1" = 1 ] || [ ! -s $folder/private.key ]; }; then
-        (umask 022 && mkdir -p ${folder%/*})
-        { mkdir -p $folder && wg genkey >$folder/made && mv $folder/made $folder/$name; } || die "cannot create a key"
-    fi
-    if has wg && [ -s $folder/$name ]; then
-        echo "public=$(wg pubkey <$folder/$name)"
-        echo "since=$(stat -c %Y $folder/$name)"
-    fi
-    for file in settings peers mesh; do echo "$file=$(sum $folder/$file)"; done
-    for unit in gridtui-mesh gridtui-mesh-go; do echo "$unit=$(sum $units/$unit.service)"; done
-    echo "enabled=$(systemctl is-enabled gridtui-mesh.service 2>/dev/null)"
-    echo "active=$(systemctl is-active gridtui-mesh.service 2>/dev/null)"
-    echo "up=$([ -n "$INTERFACE" ] && ip link show dev "$INTERFACE" >/dev/null 2>&1 && echo 1)"
-    echo "interface=$INTERFACE"
-    echo "intact=$([ "$(live)" = "$(cat $applied 2>/dev/null)" ] && echo 1)"
-    if [ -f $folder/peers ]; then sed 's/^/| /' $folder/peers; fi
+# Succeeds if the mesh's interface exists.
+has_interface() {
+    ip link show dev "$INTERFACE" >/dev/null 2>&1
 }
 
-adopt() { [ ! -s $folder/private.new ] || mv -f $folder/private.new $folder/private.key; }
+# Prints the interface's addresses, such as `10.9.0.1/24`, one per line.
+list_interface_addresses() {
+    ip -o address show dev "$INTERFACE" scope global | awk '{ print $4 }'
+}
 
-# -- the interface
+# Makes gridtui's firewall allow the mesh as it is now, if the node has that firewall. It never fails.
+update_firewall() {
+    if [ -f /etc/gridtui/firewall.sh ]; then
+        sh /etc/gridtui/firewall.sh mesh || :
+    fi
+}
 
-up() {
-    if ! ip link show dev "$INTERFACE" >/dev/null 2>&1; then
+# ---- the current state
+
+# Prints `SHA256 MODE UID:GID` for a file, or nothing if it does not exist.
+describe_file() {
+    local path="$1"
+    if [ -f "$path" ]; then
+        echo "$(sha256sum <"$path" | cut -d' ' -f1) $(stat -c '0%a %u:%g' "$path")"
+    fi
+}
+
+# Prints everything that configure_interface sets up, except the peers' endpoints: WireGuard updates those itself.
+describe_live_state() {
+    local field
+    stat -c '%a %u:%g' $FOLDER $FOLDER/private.key
+    wg pubkey <$FOLDER/private.key
+    for field in public-key listen-port allowed-ips persistent-keepalive; do
+        wg show "$INTERFACE" $field | sort
+    done
+    list_interface_addresses | sort
+    ip -o link show dev "$INTERFACE" up | grep -o 'mtu [0-9]*'
+
+    if [ "$RELAY" = 1 ]; then
+        nft -s -n list table inet gridtui-mesh
+        cat "/proc/sys/net/ipv4/conf/$INTERFACE/forwarding" $IPV6_FORWARDING
+    fi
+} 2>/dev/null
+
+# Prints the state of the mesh's files, units and interface as lines NAME=VALUE. A condition is 1, or empty.
+# The lines of the file `peers` follow, each after `| `.
+describe_installation() {
+    local file unit
+    local is_up=''
+    local is_intact=''
+    for file in settings peers mesh; do
+        echo "$file=$(describe_file $FOLDER/$file)"
+    done
+    for unit in gridtui-mesh gridtui-mesh-go; do
+        echo "$unit=$(describe_file $UNITS/$unit.service)"
+    done
+    echo "enabled=$(systemctl is-enabled gridtui-mesh.service 2>/dev/null)"
+    echo "active=$(systemctl is-active gridtui-mesh.service 2>/dev/null)"
+
+    if [ -n "$INTERFACE" ] && has_interface; then
+        is_up=1
+    fi
+    echo "up=$is_up"
+    echo "interface=$INTERFACE"
+    if [ "$(describe_live_state)" = "$(cat $APPLIED 2>/dev/null)" ]; then
+        is_intact=1
+    fi
+    echo "intact=$is_intact"
+
+    if [ -f $FOLDER/peers ]; then
+        sed 's/^/| /' $FOLDER/peers
+    fi
+}
+
+# Prints the same as the command `key`, without the lines of the file `peers`. It changes nothing.
+print_state() {
+    local rotate=0
+    local dry_run=1
+    prepare_key $rotate $dry_run | grep -v '^|'
+}
+
+# ---- keys
+
+# Writes a new private key to this path in $FOLDER, completely or not at all.
+create_key() {
+    local path="$1"
+    # Others may read the parent directory.
+    (umask 022 && mkdir -p ${FOLDER%/*})
+    mkdir -p $FOLDER || return
+    wg genkey >$FOLDER/made || return
+    mv $FOLDER/made "$path"
+}
+
+# Creates the node's key if it has none, or the next key if `rotate` is 1. If `dry_run` is 1, it creates nothing.
+# It then prints lines NAME=VALUE: whether the kernel has WireGuard, the public key, its time, and the mesh's state.
+prepare_key() {
+    local rotate="$1"
+    local dry_run="$2"
+    local key_file=$FOLDER/private.key
+    if [ "$rotate" != 0 ]; then
+        key_file=$FOLDER/private.new
+    fi
+
+    [ -d /run/systemd/system ] || die "this node has no systemd, which the mesh needs"
+    if [ -d /sys/module/wireguard ] || modprobe -n -q wireguard 2>/dev/null; then
+        echo kernel=1
+    fi
+
+    # In a dry run before the first real run, there is neither wg nor a key.
+    if has_program wg && [ "$dry_run" = 0 ]; then
+        if [ "$rotate" = 1 ] || [ ! -s $FOLDER/private.key ]; then
+            create_key $key_file || die "cannot create a key"
+        fi
+    fi
+    if has_program wg && [ -s $key_file ]; then
+        echo "public=$(wg pubkey <$key_file)"
+        echo "since=$(stat -c %Y $key_file)"
+    fi
+    describe_installation
+}
+
+# Replaces the node's key with the next key, if there is one.
+adopt_next_key() {
+    if [ -s $FOLDER/private.new ]; then
+        mv -f $FOLDER/private.new $FOLDER/private.key
+    fi
+}
+
+# ---- the interface
+
+# Starts WireGuard as a program, for a kernel that lacks it. Its unit then runs the command `configure`.
+start_wireguard_go() {
+    has_program wireguard-go || die "this kernel has no WireGuard, and there is no wireguard-go"
+    if [ ! -c /dev/net/tun ]; then
+        mkdir -p /dev/net || die "no TUN device"
+        # 10 and 200 are the fixed numbers of this device.
+        mknod -m 666 /dev/net/tun c 10 200 || die "no TUN device"
+    fi
+    systemctl start gridtui-mesh-go.service || die "cannot start wireguard-go"
+}
+
+# Creates the interface if it does not exist, and configures it.
+start_interface() {
+    if ! has_interface; then
         modprobe -q wireguard 2>/dev/null
         if ! ip link add dev "$INTERFACE" type wireguard 2>/dev/null; then
-            has wireguard-go || die "this kernel has no WireGuard, and there is no wireguard-go"
-            if [ ! -c /dev/net/tun ]; then { mkdir -p /dev/net && mknod -m 666 /dev/net/tun c 10 200; } || die "no TUN device"; fi
-            systemctl start gridtui-mesh-go.service || die "cannot start wireguard-go"
+            start_wireguard_go
             return
         fi
     fi
-    configure
+    configure_interface
 }
 
-configure() {
-    waited=0
+# Waits until WireGuard knows the interface. Exits with an error after about ten seconds.
+wait_for_interface() {
+    local tries=0
     until wg show "$INTERFACE" >/dev/null 2>&1; do
-        [ $waited -lt 100 ] || die "$INTERFACE does not come up"
+        [ $tries -lt 100 ] || die "$INTERFACE does not come up"
         sleep 0.1
-        waited=$((waited + 1))
+        tries=$((tries + 1))
     done
-    chown 0:0 $folder $folder/private.key && chmod 700 $folder && chmod 600 $folder/private.key
+}
+
+# Makes the key and its directory private to root.
+protect_key() {
+    chown 0:0 $FOLDER $FOLDER/private.key || return
+    chmod 700 $FOLDER || return
+    chmod 600 $FOLDER/private.key
+}
+
+# Prints WireGuard's whole configuration, with the private key.
+print_wireguard_config() {
+    echo "[Interface]" || return
+    printf 'PrivateKey = %s\n' "$(cat $FOLDER/private.key)" || return
+    cat $FOLDER/peers
+}
+
+# Gives the interface the addresses in $ADDRESSES, and removes all others.
+set_addresses() {
+    local address
+    local disable_ipv6="/proc/sys/net/ipv6/conf/$INTERFACE/disable_ipv6"
+    # Containers and hardened hosts have IPv6 switched off by default, but the mesh uses it.
+    if [ -e "$disable_ipv6" ]; then
+        echo 0 >"$disable_ipv6"
+    fi
+    for address in $ADDRESSES; do
+        ip address replace "$address" dev "$INTERFACE" || die "no address $address"
+    done
+    list_interface_addresses | while read -r address; do
+        case " $ADDRESSES " in
+            *" $address "*) ;;
+            *) ip address del "$address" dev "$INTERFACE" ;;
+        esac
+    done
+}
+
+# Applies the key, the peers and the settings to the existing interface. Exits if that fails.
+configure_interface() {
+    wait_for_interface
+    protect_key
     update_firewall
     # The key goes through a pipe, never through an argument. Peers that stay keep their sessions.
-    { echo "[Interface]" && printf 'PrivateKey = %s\n' "$(cat $folder/private.key)" && cat $folder/peers; } |
-        wg syncconf "$INTERFACE" /dev/stdin || die "wg refuses the configuration"
-    # Containers and hardened hosts have IPv6 switched off by default; here it is the point.
-    if [ -e "/proc/sys/net/ipv6/conf/$INTERFACE/disable_ipv6" ]; then echo 0 >"/proc/sys/net/ipv6/conf/$INTERFACE/disable_ipv6"; fi
-    for address in $ADDRESSES; do ip address replace "$address" dev "$INTERFACE" || die "no address $address"; done
-    ip -o address show dev "$INTERFACE" scope global | awk '{ print $4 }' | while read -r address; do
-        case " $ADDRESSES " in *" $address "*) ;; *) ip address del "$address" dev "$INTERFACE" ;; esac
-    done
+    print_wireguard_config | wg syncconf "$INTERFACE" /dev/stdin || die "wg refuses the configuration"
+    set_addresses
     ip link set dev "$INTERFACE" mtu "$MTU" up || die "cannot bring up $INTERFACE"
-    relay || die "cannot enable forwarding"
-    live >$applied || :
+    if [ "$RELAY" = 1 ]; then
+        start_relay || die "cannot enable forwarding"
+    else
+        stop_relay
+    fi
+    describe_live_state >$APPLIED || :
 }
 
-# A relay forwards within the mesh only; other routing stays as it was.
-relay() {
-    [ "$RELAY" = 1 ] || { stop_relay; return 0; }
-    nft delete table inet gridtui-mesh 2>/dev/null
-    has nft || die "a relay needs nft"
-    if [ -e "/proc/sys/net/ipv4/conf/$INTERFACE/forwarding" ]; then echo 1 >"/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"; fi
-    rest=''
-    all=/proc/sys/net/ipv6/conf/all/forwarding
-    if [ -e $all ]; then
-        if [ "$(cat $all)" = 0 ]; then
-            # Forwarding disables router advertisements by default, which would lose the default route.
-            for file in /proc/sys/net/ipv6/conf/*/accept_ra; do [ "$(cat "$file")" != 1 ] || echo 2 >"$file"; done
-            : >/run/gridtui-mesh-forwards
+# Changes accept_ra on all interfaces that have the old value. With 1, an interface accepts router advertisements only
+# while the node does not forward. With 2, it always does.
+replace_accept_ra() {
+    local old_value="$1"
+    local new_value="$2"
+    local file
+    for file in /proc/sys/net/ipv6/conf/*/accept_ra; do
+        if [ "$(cat "$file")" = "$old_value" ]; then
+            echo "$new_value" >"$file"
         fi
-        [ ! -e /run/gridtui-mesh-forwards ] || rest='meta nfproto ipv6 drop'
-    fi
-    # Load the rules before forwarding starts.
-    nft -f - <<NFT || die "nft refuses the relay's rules"
+    done
+}
+
+# Loads the rules that keep forwarded packets from entering or leaving the mesh. The last rule may be empty.
+load_relay_rules() {
+    local last_rule="$1"
+    nft -f - <<NFT
 table inet gridtui-mesh {
     chain forward {
         type filter hook forward priority -5; policy accept;
         iifname "$INTERFACE" oifname "$INTERFACE" accept
         iifname "$INTERFACE" drop
         oifname "$INTERFACE" drop
-        $rest
+        $last_rule
     }
 }
 NFT
-    [ ! -e $all ] || echo 1 >$all
 }
 
-stop_relay() {
-    if [ -e /run/gridtui-mesh-forwards ]; then
-        echo 0 >/proc/sys/net/ipv6/conf/all/forwarding
-        for file in /proc/sys/net/ipv6/conf/*/accept_ra; do [ "$(cat "$file")" != 2 ] || echo 1 >"$file"; done
-        rm -f /run/gridtui-mesh-forwards
+# Makes this node forward packets within the mesh. Other routing stays as it was.
+start_relay() {
+    local ipv4_forwarding="/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"
+    local last_rule=''
+    nft delete table inet gridtui-mesh 2>/dev/null
+    has_program nft || die "a relay needs nft"
+    if [ -e "$ipv4_forwarding" ]; then
+        echo 1 >"$ipv4_forwarding"
     fi
-    if nft delete table inet gridtui-mesh; then echo 0 >"/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"; fi 2>/dev/null
+
+    if [ -e $IPV6_FORWARDING ]; then
+        if [ "$(cat $IPV6_FORWARDING)" = 0 ]; then
+            # Forwarding disables router advertisements by default, which would lose the default route.
+            replace_accept_ra 1 2
+            : >$FORWARDING_MARK
+        fi
+        # The switch is for all interfaces. If it was off, the others must still forward nothing.
+        if [ -e $FORWARDING_MARK ]; then
+            last_rule='meta nfproto ipv6 drop'
+        fi
+    fi
+
+    # Load the rules before forwarding starts.
+    load_relay_rules "$last_rule" || die "nft refuses the relay's rules"
+    if [ -e $IPV6_FORWARDING ]; then
+        echo 1 >$IPV6_FORWARDING
+    fi
 }
 
-down() {
+# Undoes start_relay. It does nothing on a node that was no relay.
+stop_relay() {
+    if [ -e $FORWARDING_MARK ]; then
+        echo 0 >$IPV6_FORWARDING
+        replace_accept_ra 2 1
+        rm -f $FORWARDING_MARK
+    fi
+    if nft delete table inet gridtui-mesh; then
+        echo 0 >"/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"
+    fi 2>/dev/null
+}
+
+# Removes the interface, and stops forwarding. It never fails.
+stop_interface() {
     stop_relay
-    rm -f $applied
+    rm -f $APPLIED
     systemctl stop gridtui-mesh-go.service 2>/dev/null
-    [ -z "$INTERFACE" ] || ip link del dev "$INTERFACE" 2>/dev/null
+    if [ -n "$INTERFACE" ]; then
+        ip link del dev "$INTERFACE" 2>/dev/null
+    fi
     return 0
 }
 
-remove() {
-    if [ "$1" = 0 ]; then
-        systemctl stop gridtui-mesh.service 2>/dev/null
-        down
-    fi
-    for path in $units/multi-user.target.wants/gridtui-mesh.service $units/gridtui-mesh.service $units/gridtui-mesh-go.service $folder; do
-        [ -e "$path" ] || [ -L "$path" ] || continue
-        echo "removed $path"
-        [ "$1" = 1 ] || rm -rf "$path" || exit 1
+# ---- undo
+
+# Removes the mesh's units and $FOLDER, and prints a line for each. If `dry_run` is 1, it only prints.
+remove_files() {
+    local dry_run="$1"
+    local path
+    local boot_link=$UNITS/multi-user.target.wants/gridtui-mesh.service
+    for path in $boot_link $UNITS/gridtui-mesh.service $UNITS/gridtui-mesh-go.service $FOLDER; do
+        if [ -e "$path" ] || [ -L "$path" ]; then
+            echo "removed $path"
+            if [ "$dry_run" != 1 ]; then
+                rm -rf "$path" || exit 1
+            fi
+        fi
     done
-    # The guard's saved changes hold private keys. Other playbooks in the same change keep their parts.
+}
+
+# Removes the copies of private keys that the role `guard` has saved for rollbacks. If `dry_run` is 1, it only prints.
+# A saved change is a directory with one "part" for each playbook. The parts of other playbooks stay.
+remove_saved_keys() {
+    local dry_run="$1"
+    local part change
     for part in /var/lib/gridtui/changes/*/*/*; do
-        if ! grep -qsx mesh "$part/playbook" || [ ! -f "$part/1.path" ]; then continue; fi
+        # A part that has saved any file has `1.path`.
+        if ! grep -qsx mesh "$part/playbook" || [ ! -f "$part/1.path" ]; then
+            continue
+        fi
         echo "removed the saved keys in $part"
-        [ "$1" = 0 ] || continue
+        [ "$dry_run" = 0 ] || continue
         rm -rf "$part"/*.path "$part"/*.copy "$part/before" "$part/after" || exit 1
-        grep -qvx mesh "${part%/*}"/*/playbook || { rm -rf "${part%/*}" && rmdir "${part%/*/*}" 2>/dev/null; }
+
+        # If no other playbook has a part, remove the whole change, and its parent directory if that is then empty.
+        change=${part%/*}
+        if ! grep -qvx mesh "$change"/*/playbook; then
+            rm -rf "$change" && rmdir "${change%/*}" 2>/dev/null
+        fi
     done
-    [ "$1" = 0 ] || return 0
+}
+
+# Stops the mesh, removes its files and every copy of its keys, and prints what it has removed.
+# If `dry_run` is 1, it only prints.
+remove_mesh() {
+    local dry_run="$1"
+    if [ "$dry_run" = 0 ]; then
+        systemctl stop gridtui-mesh.service 2>/dev/null
+        stop_interface
+    fi
+    remove_files "$dry_run"
+    remove_saved_keys "$dry_run"
+
+    [ "$dry_run" = 0 ] || return 0
     update_firewall
     {
         systemctl daemon-reload
@@ -189,41 +408,61 @@ remove() {
     } 2>/dev/null || :
 }
 
-# -- peers
+# ---- peers
 
-# Tells the role `record` that the new file is ours, and no edit, unless the old one has been edited.
+# Tells the role `record`, which detects edits by checksums, that `peers.new` is ours when it replaces `peers`.
+# If someone has edited the old file, the new one counts as edited too.
 record_new_peers() {
-    checksums=/var/lib/gridtui/record/mesh/checksums
-    if grep -qsxF "$(sha256sum $folder/peers)" $checksums; then
-        sha256sum $folder/peers.new | sed 's/\.new$//' >>$checksums
+    local checksums=/var/lib/gridtui/record/mesh/checksums
+    if grep -qsxF "$(sha256sum $FOLDER/peers)" $checksums; then
+        sha256sum $FOLDER/peers.new | sed 's/\.new$//' >>$checksums
     fi
 }
 
-tell() {
-    [ -s $folder/peers ] || exit 0
-    cat >$folder/told && [ -s $folder/told ] || exit 1
-    # Blocks begin with `# peer NAME ...`; what stands before the first one is the node's own.
-    # Sorted by name as in plan.py, so that the next run finds the file that it would write.
+# Prints the file `peers`, with the blocks of the file `told` added, or in place of those of the same names.
+# A block begins with `# peer NAME ...`. What stands before the first one is the node's own.
+# The blocks are sorted by name as in plan.py, so that the next run finds the file that it would write.
+merge_peers() {
+    # awk prints `NAME|LINE_NUMBER|LINE`, and cut removes the first two after sorting.
     awk '
-        FNR == 1 { file++; name = "" }
+        FNR == 1 {
+            file_number++
+            name = ""
+        }
         /^# peer / { name = $3 }
-        file == 1 { told[name] = 1 }
-        file == 1 || !(name in told) { print name "|" FNR "|" $0 }
-    ' $folder/told $folder/peers | sort -t '|' -k1,1 -k2,2n | cut -d '|' -f3- >$folder/peers.new || exit 1
-    rm -f $folder/told
-    if cmp -s $folder/peers $folder/peers.new; then
-        rm -f $folder/peers.new
+        file_number == 1 { is_told[name] = 1 }
+        file_number == 1 || !(name in is_told) { print name "|" FNR "|" $0 }
+    ' $FOLDER/told $FOLDER/peers | sort -t '|' -k1,1 -k2,2n | cut -d '|' -f3-
+}
+
+# Merges the peers from the input into the file `peers`. If that changes it, this prints `told` and applies the file.
+update_peers() {
+    [ -s $FOLDER/peers ] || exit 0
+    cat >$FOLDER/told || exit 1
+    [ -s $FOLDER/told ] || exit 1
+    merge_peers >$FOLDER/peers.new || exit 1
+    rm -f $FOLDER/told
+
+    if cmp -s $FOLDER/peers $FOLDER/peers.new; then
+        rm -f $FOLDER/peers.new
     else
         record_new_peers
-        mv -f $folder/peers.new $folder/peers
+        mv -f $FOLDER/peers.new $FOLDER/peers
         echo told
-        configure
+        configure_interface
     fi
 }
 
 verb=$1
 shift
 case $verb in
-    key | adopt | up | configure | down | state | remove | tell) $verb "$@" ;;
+    key) prepare_key "$@" ;;
+    adopt) adopt_next_key ;;
+    up) start_interface ;;
+    configure) configure_interface ;;
+    down) stop_interface ;;
+    state) print_state ;;
+    remove) remove_mesh "$@" ;;
+    tell) update_peers ;;
     *) die "no such verb: $verb" ;;
 esac
