@@ -1,57 +1,113 @@
 # shellcheck shell=sh
-# The node's side of the role gossip. `activate` and `leave` print what they have changed.
+# The node's side of the role gossip, which runs an agent of Serf on each node. The agents ("members") find and watch
+# each other. The role's tasks run this script as root, with one of these commands:
+#
+#   check                         fail if the agent cannot be set up here
+#   inspect ADDRESS ANSIBLE_HOST  print the agent's address and its configuration; ADDRESS may be empty
+#   activate start|restart        run the agent, and wait until it has joined the others
+#   leave                         stop the agent
+#
+# `activate` and `leave` print what they have changed.
 
 CONFIG=/etc/serf/gridtui.json
 PATH=$PATH:/usr/sbin:/sbin
 
+# Prints an error, and exits.
 fail() {
     echo "$1" >&2
     exit 1
 }
 
-addresses() { ip -o addr show "$@" scope global 2>/dev/null | awk '{ sub("/.*", "", $4); print $4 }'; }
+# Prints the node's global addresses, without their prefix lengths. With `dev NAME`, only those of that interface.
+list_addresses() {
+    ip -o addr show "$@" scope global 2>/dev/null | awk '{ sub("/.*", "", $4); print $4 }'
+}
 
-# The mesh's address, else the one that the inventory names, else the first one: the node may be behind NAT.
-choose_address() { # ansible_host
-    own=$(addresses)
-    for candidate in $(addresses dev gridtui0) $(getent ahosts "$1" | awk '{ print $1 }') $own; do
-        if printf '%s\n' "$own" | grep -qxF "$candidate"; then
+# Prints the address for the agent: that in gridtui's WireGuard mesh, else the one that the inventory names, else the
+# first one. It must be one of the node's own, and the inventory's is not if the node is behind NAT.
+choose_address() {
+    local ansible_host="$1"
+    local own_addresses mesh_addresses inventory_addresses candidate
+    own_addresses=$(list_addresses)
+    mesh_addresses=$(list_addresses dev gridtui0)
+    inventory_addresses=$(getent ahosts "$ansible_host" | awk '{ print $1 }')
+    for candidate in $mesh_addresses $inventory_addresses $own_addresses; do
+        if printf '%s\n' "$own_addresses" | grep -qxF "$candidate"; then
             echo "$candidate"
             return
         fi
     done
 }
 
-case $1 in
-    check)
-        [ -d /run/systemd/system ] || fail 'cannot run Serf without systemd'
-        [ "$(addresses)" ] || fail 'cannot find an address of this node; fix: install iproute2'
-        [ -e $CONFIG ] || ! systemctl is-active --quiet serf.service || fail 'a Serf agent is already running; gridtui -i serf:NODE works with it'
-        ;;
-    inspect) # prints the address in one line, then the configuration
-        address=${2:-$(choose_address "$3")}
-        case $address in *:*) address=[$address] ;; esac
-        printf '%s:7946\n%s\n' "$address" "$(cat $CONFIG 2>/dev/null || echo '{}')"
-        ;;
-    activate)
-        systemctl is-active --quiet serf.service || echo started
-        [ "$2" = start ] || systemctl daemon-reload
-        systemctl enable --quiet serf.service && systemctl "$2" serf.service || exit
-        # Alone only if there is no other member to join.
-        wanted=2
-        ! grep -q '"retry_join": \[\]' $CONFIG || wanted=1
-        tries=0
-        until [ "$(serf members -status=alive 2>/dev/null | grep -c alive)" -ge $wanted ]; do
-            tries=$((tries + 1))
-            [ $tries -lt 120 ] || fail "cannot join the other members; check the key and port 7946: $(journalctl -u serf -n 2 -o cat | tr '\n' ' ')"
-            sleep 0.5
-        done
-        ;;
-    leave)
-        if [ -e $CONFIG ] && systemctl is-active --quiet serf.service; then systemctl stop serf.service && echo left; fi
-        # The package may stay. Without our configuration, the next boot would start it unencrypted and on all addresses.
-        if grep -qsx serf /var/lib/gridtui/record/gossip/packages && systemctl is-enabled --quiet serf.service; then
-            systemctl disable --quiet serf.service && echo disabled
+# Exits with an error if the agent cannot be set up on this node.
+check_node() {
+    [ -d /run/systemd/system ] || fail 'cannot run Serf without systemd'
+    [ "$(list_addresses)" ] || fail 'cannot find an address of this node; fix: install iproute2'
+    if [ ! -e $CONFIG ] && systemctl is-active --quiet serf.service; then
+        fail 'a Serf agent is already running; gridtui -i serf:NODE works with it'
+    fi
+}
+
+# Prints the agent's address and port in one line, and then its current configuration, or `{}`.
+# If the given address is empty, it chooses one.
+print_address_and_config() {
+    local address="$1"
+    local ansible_host="$2"
+    if [ -z "$address" ]; then
+        address=$(choose_address "$ansible_host")
+    fi
+    case $address in
+        *:*) address="[$address]" ;; # IPv6
+    esac
+    printf '%s:7946\n%s\n' "$address" "$(cat $CONFIG 2>/dev/null || echo '{}')"
+}
+
+# Waits until the agent sees another member, or only itself if there is none to join. Exits after about a minute.
+wait_until_joined() {
+    local wanted_members=2
+    local tries=0
+    local log
+    if grep -q '"retry_join": \[\]' $CONFIG; then
+        wanted_members=1
+    fi
+    until [ "$(serf members -status=alive 2>/dev/null | grep -c alive)" -ge $wanted_members ]; do
+        tries=$((tries + 1))
+        if [ $tries -ge 120 ]; then
+            log=$(journalctl -u serf -n 2 -o cat | tr '\n' ' ')
+            fail "cannot join the other members; check the key and port 7946: $log"
         fi
-        ;;
+        sleep 0.5
+    done
+}
+
+# Enables and runs the agent. The action is `start`, or `restart` if its files have changed.
+activate_agent() {
+    local action="$1"
+    if ! systemctl is-active --quiet serf.service; then
+        echo started
+    fi
+    if [ "$action" != start ]; then
+        systemctl daemon-reload
+    fi
+    systemctl enable --quiet serf.service || exit
+    systemctl "$action" serf.service || exit
+    wait_until_joined
+}
+
+# Stops the agent if it is ours, and disables it if the role has installed its package.
+stop_agent() {
+    if [ -e $CONFIG ] && systemctl is-active --quiet serf.service; then
+        systemctl stop serf.service && echo left
+    fi
+    # The package may stay. Without our configuration, the next boot would start it unencrypted and on all addresses.
+    if grep -qsx serf /var/lib/gridtui/record/gossip/packages && systemctl is-enabled --quiet serf.service; then
+        systemctl disable --quiet serf.service && echo disabled
+    fi
+}
+
+case $1 in
+    check) check_node ;;
+    inspect) print_address_and_config "$2" "$3" ;;
+    activate) activate_agent "$2" ;;
+    leave) stop_agent ;;
 esac

@@ -1,32 +1,65 @@
 # shellcheck disable=SC2034,SC2154 # appended to owner.sh
-# Write the owner's state as a ClassAd, which the startd reads.
+# Tells HTCondor whether the node's owner needs the node. It writes a "ClassAd", a file with lines `NAME = VALUE`, which
+# HTCondor's daemon startd reads. The service gridtui-condor-owner runs `publish`.
+#
+# templates/owner.j2 puts owner.sh in front of this text. That calls `refuse` and `read_clock`, and defines:
+#   check_opt_out KIND   calls `refuse` if a file `no-KIND` forbids this kind of jobs
+#   read_activity        sets idle_seconds, other_load and on_battery; it keeps its state in the directory $run
 
-refuse() { closed=$1; }
+# Sets `closed` to the reason why jobs may not run.
+refuse() {
+    closed=$1
+}
 
+# Sets `now` to the time since boot, in centiseconds. It counts only whole seconds.
 read_clock() {
-    read -r now _ </proc/uptime
-    now=$((${now%.*} * 100))
+    local uptime
+    read -r uptime _ </proc/uptime
+    now=$((${uptime%.*} * 100))
 }
 
-# The text of a user's file is not shown: it could be a link to a secret.
-opted_out() { # attribute, jobs or idle-jobs
+# Prints a line of the ClassAd, whose value says why the owner forbids this kind of jobs: `jobs` or `idle-jobs`.
+# The value is empty if they may run. $home is the home directory of the login that runs gridtui's jobs.
+print_opt_out() {
+    local attribute="$1"
+    local kind="$2"
     closed=''
-    check_opt_out "$2"
-    [ -n "$closed" ] || [ ! -e "$home/.config/gridtui/no-$2" ] || closed="its owner allows no $2"
-    [ -z "$closed" ] || closed=$(printf %.200s "$closed" | tr -c '[:alnum:] ()/:.,!?-' ' ')
-    echo "$1 = \"$closed\""
+    check_opt_out "$kind"
+    # The text of a user's file is not shown: it could be a link to a secret.
+    if [ -z "$closed" ] && [ -e "$home/.config/gridtui/no-$kind" ]; then
+        closed="its owner allows no $kind"
+    fi
+    if [ -n "$closed" ]; then
+        # At most 200 characters, and only such that are harmless between quotes.
+        closed=$(printf %.200s "$closed" | tr -c '[:alnum:] ()/:.,!?-' ' ')
+    fi
+    echo "$attribute = \"$closed\""
 }
 
-publish() { # the job login
-    run=/run/gridtui-condor HOME='' home=''
+# Prints the whole ClassAd, with the results of the last read_activity.
+print_class_ad() {
+    printf 'Gridtui%s = %s\n' \
+        Sampled "$(date +%s)" \
+        OwnerIdle "$idle_seconds" \
+        OwnerLoad "$other_load" \
+        OnBattery "$on_battery"
+    print_opt_out GridtuiClosed jobs
+    print_opt_out GridtuiIdleClosed idle-jobs
+}
+
+# Replaces the ClassAd every five seconds, for ever.
+publish() {
+    local job_login="$1"
+    run=/run/gridtui-condor
+    HOME='' # so that check_opt_out reads no user's file
+    home=''
     while :; do
-        [ -n "$home" ] || home=$(getent passwd -- "$1" | cut -d: -f6)
+        # The account may not be known yet at boot.
+        if [ -z "$home" ]; then
+            home=$(getent passwd -- "$job_login" | cut -d: -f6)
+        fi
         read_activity
-        {
-            printf 'Gridtui%s = %s\n' Sampled "$(date +%s)" OwnerIdle "$idle_seconds" OwnerLoad "$other_load" OnBattery "$on_battery"
-            opted_out GridtuiClosed jobs
-            opted_out GridtuiIdleClosed idle-jobs
-        } >$run/new && mv $run/new $run/ad
+        print_class_ad >$run/new && mv $run/new $run/ad
         sleep 5
     done
 }

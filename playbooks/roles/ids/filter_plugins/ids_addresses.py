@@ -1,4 +1,7 @@
-"""Address filters of the role ids. They run on the controller; what nodes report is untrusted."""
+"""Filters for addresses, for the role ids (intrusion detection). They run on the machine that runs the playbook.
+
+Nodes can share the addresses that they have banned after failed logins. What a node reports is not trusted.
+"""
 
 import contextlib
 import ipaddress
@@ -7,18 +10,23 @@ from concurrent.futures import ThreadPoolExecutor
 
 MOST_BANS_PER_NODE = 200
 MOST_BANS = 2000
+PARALLEL_LOOKUPS = 16
 
 
 def parse_networks(words):
-    """Yield those of the words that are addresses or networks."""
+    """Yield a network for each word that is an address or a network. A zone such as `%eth0` is ignored."""
     for word in words:
         with contextlib.suppress(ValueError):
             yield ipaddress.ip_network(str(word).partition("%")[0], strict=False)
 
 
 def networks(words):
-    """Return the addresses and networks among the words, normalised and sorted."""
-    return sorted({str(one[0] if one.num_addresses == 1 else one) for one in parse_networks(words)})
+    """Return the addresses and networks among the words as text, normalised and sorted."""
+    texts = set()
+    for network in parse_networks(words):
+        is_single_address = network.num_addresses == 1
+        texts.add(str(network[0] if is_single_address else network))
+    return sorted(texts)
 
 
 def names(words):
@@ -26,37 +34,56 @@ def names(words):
     return sorted({word for word in words if not networks([word])})
 
 
+def look_up(name):
+    """Return the addresses of a host name, or none if it is unknown."""
+    try:
+        return [socket_address[0] for *_, socket_address in socket.getaddrinfo(name, None)]
+    except (OSError, UnicodeError):
+        return []
+
+
 def resolve(words):
     """Like `networks`, with the addresses of host names too. Unknown names are dropped."""
+    all_words = list(words)
+    with ThreadPoolExecutor(PARALLEL_LOOKUPS) as pool:
+        for addresses in pool.map(look_up, names(words)):
+            all_words += addresses
+    return networks(all_words)
 
-    def look_up(name):
-        try:
-            return [answer[4][0] for answer in socket.getaddrinfo(name, None)]
-        except (OSError, UnicodeError):
-            return []
 
-    with ThreadPoolExecutor(16) as pool:
-        return networks([*words, *(address for found in pool.map(look_up, names(words)) for address in found)])
+def is_ordinary(address):
+    """Return whether the address can be that of another machine, and has no special meaning."""
+    return not (
+        address.is_loopback
+        or address.is_unspecified
+        or address.is_multicast
+        or address.is_link_local
+        or address.is_reserved
+    )
 
 
 def bannable(reports, exempt):
-    """Return the single, ordinary addresses in the nodes' reports (a list of words each) that are not exempt."""
+    """Return the addresses that all nodes should ban, as sorted text.
+
+    Each report is the list of addresses that one node has banned. Only single, ordinary addresses count, and only
+    those outside the `exempt` addresses and networks.
+    """
     protected = set(parse_networks(exempt))
-    addresses = {
-        getattr(reported[0], "ipv4_mapped", None) or reported[0]
-        for report in reports
-        for reported in parse_networks(report[-MOST_BANS_PER_NODE:])
-        if reported.num_addresses == 1
-    }
-    return sorted(
-        str(address)
-        for address in addresses
-        if not (address.is_loopback or address.is_unspecified or address.is_multicast or address.is_link_local)
-        and not address.is_reserved
-        and not any(address in network for network in protected)
-    )[:MOST_BANS]
+    reported = set()
+    for report in reports:
+        for network in parse_networks(report[-MOST_BANS_PER_NODE:]):
+            if network.num_addresses == 1:
+                address = network[0]
+                # ::ffff:192.0.2.1 is 192.0.2.1.
+                reported.add(getattr(address, "ipv4_mapped", None) or address)
+
+    ordinary = [address for address in reported if is_ordinary(address)]
+    bans = [str(address) for address in ordinary if not any(address in network for network in protected)]
+    return sorted(bans)[:MOST_BANS]
 
 
 class FilterModule:
+    """The filters that Ansible loads from this file."""
+
     def filters(self):
         return {"ids_networks": networks, "ids_names": names, "ids_resolve": resolve, "ids_bannable": bannable}

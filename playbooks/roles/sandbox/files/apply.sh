@@ -1,79 +1,153 @@
-# Activates the written files, subordinate ids and lingering: apply USER RECORD ACTION...; undo USER RECORD CHECK
-# RECORD is the directory that stores the state for `undo`. Prints one line per change.
+# Puts the changes of the role sandbox into effect, or undoes them. The role's tasks run it as root:
+#
+#   apply USER RECORD ACTION...   do the actions that look.sh has printed, after the role has written its files
+#   undo USER RECORD CHECK        undo them; CHECK is 1 for a dry run, or 0
+#
+# USER is the login that runs jobs. RECORD is the directory in which `apply` stores what `undo` needs. They are the
+# global variables $user and $record. The script prints one line per change.
+#
+# "Subordinate ids" are further uids and gids that a user's containers may use (subuid(5)). With "lingering", systemd
+# keeps the user's service manager running while the user is not logged in.
 set -eu
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 
-# The first id above all ranges in /etc/subuid and /etc/subgid.
-free() {
-    first=$(sed -n 's/^SUB_UID_MIN[[:space:]]*//p' /etc/login.defs 2>/dev/null)
-    cat /etc/subuid /etc/subgid 2>/dev/null | awk -F: -v free="${first:-100000}" '$2 + $3 > free { free = $2 + $3 } END { print free }'
+# Prints the first id above all ranges in /etc/subuid and /etc/subgid, whose lines are `USER:FIRST:COUNT`.
+find_first_free_id() {
+    local lowest_allowed
+    lowest_allowed=$(sed -n 's/^SUB_UID_MIN[[:space:]]*//p' /etc/login.defs 2>/dev/null)
+    cat /etc/subuid /etc/subgid 2>/dev/null | awk -F: -v free="${lowest_allowed:-100000}" '
+        $2 + $3 > free { free = $2 + $3 }
+        END { print free }'
 }
 
-ranges() {
-    start=$(free)
+# Gives the user this many subordinate uids and gids, unless the user has some already.
+add_subordinate_ids() {
+    local count="$1"
+    local first range kind
+    first=$(find_first_free_id)
     for kind in uid gid; do
         touch "/etc/sub$kind"
-        grep -qE "^($user|$(id -u "$user")):" "/etc/sub$kind" && continue
-        usermod "--add-sub${kind}s" "$start-$((start + $1 - 1))" "$user"
-        echo "$kind $start-$((start + $1 - 1))" >>"$record/ranges"
-        echo "gave $user the subordinate ${kind}s from $start"
+        if grep -qE "^($user|$(id -u "$user")):" "/etc/sub$kind"; then
+            continue
+        fi
+        range="$first-$((first + count - 1))"
+        usermod "--add-sub${kind}s" "$range" "$user"
+        echo "$kind $range" >>"$record/ranges"
+        echo "gave $user the subordinate ${kind}s from $first"
     done
 }
 
-linger() {
+# Turns on lingering for the user.
+enable_lingering() {
     loginctl enable-linger "$user"
     echo "$user" >"$record/linger"
     echo "enabled lingering for $user"
 }
 
-sysctl_now() {
-    sed -n 's/^\([a-z_.]*\) = .*/\1/p' /etc/sysctl.d/90-gridtui.conf | while read -r switch; do
-        grep -qs "^$switch " "$record/sysctl" || echo "$switch = $(sysctl -n "$switch")" >>"$record/sysctl"
+# Loads our kernel settings. Before that, it records the current value of each one that is not yet recorded.
+load_kernel_settings() {
+    local name
+    sed -n 's/^\([a-z_.]*\) = .*/\1/p' /etc/sysctl.d/90-gridtui.conf | while read -r name; do
+        if ! grep -qs "^$name " "$record/sysctl"; then
+            echo "$name = $(sysctl -n "$name")" >>"$record/sysctl"
+        fi
     done
     sysctl -q -p /etc/sysctl.d/90-gridtui.conf
 }
 
-undo() {
-    # Rootless podman leaves an idle process behind that holds its namespaces. Running containers (conmon) need it.
-    if [ "$check" = 0 ] && [ -d "$record" ] && id "$user" >/dev/null 2>&1 && ! pgrep -u "$user" -x 'conmon|podman' >/dev/null; then
-        pkill -KILL -u "$user" -x 'catatonit|podman pause' || :
-    fi
-    if [ -s "$record/ranges" ] && id "$user" >/dev/null 2>&1; then
-        echo "removed the subordinate ids of $user"
-        [ "$check" = 1 ] || while read -r kind range; do usermod "--del-sub${kind}s" "$range" "$user"; done <"$record/ranges"
-    fi
-    if [ -s "$record/linger" ] && id "$user" >/dev/null 2>&1; then
-        echo "disabled lingering for $user"
-        [ "$check" = 1 ] || loginctl disable-linger "$user"
-    fi
-    for file in /etc/systemd/system/user-*.slice.d/90-gridtui.conf /etc/systemd/system/user@*.service.d/90-gridtui.conf; do
-        grep -qs '^# Made by gridtui (playbook sandbox)' "$file" || continue
-        echo "removed $file"
-        [ "$check" = 0 ] || continue
-        rm -f "$file"
-        rmdir "${file%/*}" 2>/dev/null || :
-    done
-    if [ -s "$record/sysctl" ] && [ "$check" = 0 ]; then sysctl -q -p "$record/sysctl"; fi
-    # This fails for a profile that was never loaded.
-    if [ -e /etc/apparmor.d/gridtui-bwrap ] && [ "$check" = 0 ]; then apparmor_parser -R /etc/apparmor.d/gridtui-bwrap || :; fi
-    [ "$check" = 1 ] || rm -f "$record/ranges" "$record/linger" "$record/sysctl"
+# ---- undo
+
+# Succeeds if the undo must make its changes, and not only print them.
+is_real_run() {
+    [ "$check" = 0 ]
 }
 
-verb=$1 user=$2 record=$3
+# Succeeds if the user's account exists.
+user_exists() {
+    id "$user" >/dev/null 2>&1
+}
+
+# Ends the idle process that rootless podman leaves behind to hold its namespaces.
+# It stays while containers run (each has a process `conmon`), because they need it.
+end_idle_podman() {
+    if ! pgrep -u "$user" -x 'conmon|podman' >/dev/null; then
+        pkill -KILL -u "$user" -x 'catatonit|podman pause' || :
+    fi
+}
+
+# Takes away the ranges of ids that add_subordinate_ids has recorded.
+remove_subordinate_ids() {
+    local kind range
+    while read -r kind range; do
+        usermod "--del-sub${kind}s" "$range" "$user"
+    done <"$record/ranges"
+}
+
+# Removes the role's drop-ins for the slices and the service managers of all users, and prints a line for each.
+remove_drop_ins() {
+    local units=/etc/systemd/system
+    local file
+    for file in "$units"/user-*.slice.d/90-gridtui.conf "$units"/user@*.service.d/90-gridtui.conf; do
+        grep -qs '^# Made by gridtui (playbook sandbox)' "$file" || continue
+        echo "removed $file"
+        if is_real_run; then
+            rm -f "$file"
+            rmdir "${file%/*}" 2>/dev/null || : # its directory, if that is now empty
+        fi
+    done
+}
+
+# Undoes all that `apply` has recorded, and prints what it changes.
+undo_changes() {
+    if is_real_run && [ -d "$record" ] && user_exists; then
+        end_idle_podman
+    fi
+    if [ -s "$record/ranges" ] && user_exists; then
+        echo "removed the subordinate ids of $user"
+        if is_real_run; then
+            remove_subordinate_ids
+        fi
+    fi
+    if [ -s "$record/linger" ] && user_exists; then
+        echo "disabled lingering for $user"
+        if is_real_run; then
+            loginctl disable-linger "$user"
+        fi
+    fi
+    remove_drop_ins
+
+    is_real_run || return 0
+    if [ -s "$record/sysctl" ]; then
+        sysctl -q -p "$record/sysctl"
+    fi
+    if [ -e /etc/apparmor.d/gridtui-bwrap ]; then
+        # Unloading fails for a profile that was never loaded.
+        apparmor_parser -R /etc/apparmor.d/gridtui-bwrap || :
+    fi
+    rm -f "$record/ranges" "$record/linger" "$record/sysctl"
+}
+
+verb=$1
+user=$2
+record=$3
 shift 3
 if [ "$verb" = undo ]; then
     check=$1
-    undo
+    undo_changes
     exit
 fi
-for verb; do
-    case $verb in
-        reload) [ -n "${reloaded-}" ] || systemctl daemon-reload && reloaded=1 ;;
-        ranges*) ranges "${verb#ranges }" ;;
-        linger) linger ;;
-        sysctl) sysctl_now ;;
+for action in "$@"; do
+    case $action in
+        reload)
+            if [ -z "${has_reloaded-}" ]; then
+                systemctl daemon-reload && has_reloaded=1
+            fi
+            ;;
+        ranges*) add_subordinate_ids "${action#ranges }" ;; # the action is `ranges COUNT`
+        linger) enable_lingering ;;
+        sysctl) load_kernel_settings ;;
         apparmor) apparmor_parser -r /etc/apparmor.d/gridtui-bwrap ;;
     esac
 done

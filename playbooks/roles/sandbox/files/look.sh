@@ -1,77 +1,179 @@
-# Prints the changes that sandboxes need on this node. Read-only: look USER CPU MEMORY TASKS WEIGHT RANGE
+# Prints the changes that sandboxes for jobs need on this node, and makes none. The role sandbox runs it as root:
 #
-# CPU, MEMORY, TASKS: per cent of the machine. WEIGHT: cgroup weight (100 is the default). RANGE: subordinate ids.
-# Lines: `file PATH` (its content follows, up to `end`), `remove PATH`, `todo ACTION` for apply.sh, `note TEXT`, and `missing` for an unknown user.
+#   look USER CPU MEMORY TASKS WEIGHT RANGE
+#
+#   USER                 the login that runs jobs
+#   CPU, MEMORY, TASKS   its limits, in per cent of the machine
+#   WEIGHT               its cgroup weight; 100 is the default
+#   RANGE                how many subordinate ids it gets: further uids and gids for its containers (subuid(5))
+#
+# The output has these lines:
+#   file PATH     this file is wanted; its content follows, up to a line `end`
+#   remove PATH   this file is not wanted
+#   todo ACTION   an action for apply.sh
+#   note TEXT     a message for the administrator
+#   missing       the user does not exist
+#
+# The end of the script sets $uid, the user's uid, and $temp, a temporary file.
 set -u
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
-user=$1 cpu=$2 memory=$3 tasks=$4 weight=$5 range=$6
+user=$1
+cpu=$2
+memory=$3
+tasks=$4
+weight=$5
+range=$6
+HEADER='# Made by gridtui (playbook sandbox):'
+SYSCTL_FILE=/etc/sysctl.d/90-gridtui.conf
+PROFILE_FILE=/etc/apparmor.d/gridtui-bwrap
+APPARMOR_SWITCH=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
 
-note() { printf 'note %s\n' "$(printf %s "$*" | tr -c ' -~' '?')"; }
-add_action() { echo "todo $1"; }
-
-# want PATH ACTION: standard input is the file's content; ACTION activates it.
-want() {
-    content=$(cat)
-    printf '%s\n' "file $1" "$content" end
-    [ "$content" = "$(cat "$1" 2>/dev/null)" ] || add_action "$2"
+# Prints a message for the administrator. All but printable ASCII characters become `?`.
+add_note() {
+    printf 'note %s\n' "$(printf %s "$*" | tr -c ' -~' '?')"
 }
 
-limits() {
-    echo "# Made by gridtui (playbook sandbox): $cpu % of the processors, $memory % of the memory, $tasks % of the tasks."
-    [ "$1" = Unit ] || printf '[Unit]\nDescription=Work of the grid\nBefore=slices.target\n'
+# Asks apply.sh for an action.
+add_action() {
+    echo "todo $1"
+}
+
+# Asks for a file whose content is the input. If the file differs now, it also asks for the action that activates it.
+want_file() {
+    local path="$1"
+    local action="$2"
+    local content
+    content=$(cat)
+    printf '%s\n' "file $path" "$content" end
+    if [ "$content" != "$(cat "$path" 2>/dev/null)" ]; then
+        add_action "$action"
+    fi
+}
+
+# Prints the limits for a slice of systemd. The kind of file is `unit` for our own slice, or `drop-in` for another.
+print_slice_limits() {
+    local kind="$1"
+    echo "$HEADER $cpu % of the processors, $memory % of the memory, $tasks % of the tasks."
+    if [ "$kind" = unit ]; then
+        printf '[Unit]\nDescription=Work of the grid\nBefore=slices.target\n'
+    fi
     printf '[Slice]\nCPUAccounting=yes\nMemoryAccounting=yes\nTasksAccounting=yes\n'
     # In CPUQuota, 100 % is one processor.
-    printf 'CPUQuota=%d%%\nCPUWeight=%d\nIOWeight=%d\n' "$((cpu * $(getconf _NPROCESSORS_ONLN)))" "$weight" "$weight"
+    printf 'CPUQuota=%d%%\n' "$((cpu * $(getconf _NPROCESSORS_ONLN)))"
+    printf 'CPUWeight=%d\nIOWeight=%d\n' "$weight" "$weight"
     printf 'MemoryMax=%d%%\nTasksMax=%d%%\n' "$memory" "$tasks"
 }
 
-services() {
+# Asks for the files that limit the user's resources, and for lingering, which keeps the user's service manager running.
+plan_systemd() {
     if [ ! -d /run/systemd/system ]; then
-        note 'no systemd: jobs get no slice, lingering or resource limits'
+        add_note 'no systemd: jobs get no slice, lingering or resource limits'
         return
     fi
-    limits slice >"$temp"
-    want /etc/systemd/system/grid.slice reload <"$temp"
+    print_slice_limits unit >"$temp"
+    want_file /etc/systemd/system/grid.slice reload <"$temp"
+
     # The user's SSH sessions and service manager run in another slice, which gets the same limits.
-    limits Unit >"$temp"
-    want "/etc/systemd/system/user-$uid.slice.d/90-gridtui.conf" reload <"$temp"
-    printf '# Made by gridtui (playbook sandbox): rootless containers may have limits of their own.\n[Service]\nDelegate=cpu cpuset io memory pids\n' >"$temp"
-    want "/etc/systemd/system/user@$uid.service.d/90-gridtui.conf" reload <"$temp"
-    [ -e "/var/lib/systemd/linger/$user" ] || add_action linger
-    [ -w /sys/fs/cgroup ] || note 'the cgroups of this node are read-only: slice limits are configured but not enforced'
+    print_slice_limits drop-in >"$temp"
+    want_file "/etc/systemd/system/user-$uid.slice.d/90-gridtui.conf" reload <"$temp"
+
+    printf '%s\n' \
+        "$HEADER rootless containers may have limits of their own." \
+        '[Service]' \
+        'Delegate=cpu cpuset io memory pids' >"$temp"
+    want_file "/etc/systemd/system/user@$uid.service.d/90-gridtui.conf" reload <"$temp"
+
+    if [ ! -e "/var/lib/systemd/linger/$user" ]; then
+        add_action linger
+    fi
+    if [ ! -w /sys/fs/cgroup ]; then
+        add_note 'the cgroups of this node are read-only: slice limits are configured but not enforced'
+    fi
 }
 
-subordinate() {
+# Prints the first other user whose subordinate uids overlap those of our user, or nothing.
+find_overlapping_user() {
+    # A line is `USER:FIRST:COUNT`, with a name or a uid.
+    awk -F: -v user="$user" -v uid="$uid" '
+        {
+            is_ours[NR] = ($1 == user || $1 == uid)
+            owner[NR] = $1
+            first[NR] = $2
+            after_last[NR] = $2 + $3
+        }
+        END {
+            for (i = 1; i <= NR; i++) {
+                for (j = 1; j <= NR; j++) {
+                    if (is_ours[i] && !is_ours[j] && first[i] < after_last[j] && first[j] < after_last[i]) {
+                        print owner[j]
+                        exit
+                    }
+                }
+            }
+        }' /etc/subuid
+}
+
+# Asks for subordinate ids if the user lacks uids or gids, and warns if they overlap another user's.
+plan_subordinate_ids() {
+    local file
     for file in /etc/subuid /etc/subgid; do
-        grep -qE "^($user|$uid):" $file 2>/dev/null || { add_action "ranges $range" && break; }
+        if ! grep -qE "^($user|$uid):" $file 2>/dev/null; then
+            add_action "ranges $range"
+            break
+        fi
     done
     # Overlapping ranges would give two users access to each other's containers.
-    awk -F: -v user="$user" -v uid="$uid" '
-        { mine = ($1 == user || $1 == uid); n++; who[n] = mine; name[n] = $1; from[n] = $2; to[n] = $2 + $3 }
-        END { for (i = 1; i <= n; i++) for (j = 1; j <= n; j++) if (who[i] && !who[j] && from[i] < to[j] && from[j] < to[i]) { print name[j]; exit } }
-    ' /etc/subuid >"$temp" 2>/dev/null
-    [ ! -s "$temp" ] || note "the subordinate ids of $user overlap those of $(cat "$temp"); fix: edit /etc/subuid"
+    find_overlapping_user >"$temp" 2>/dev/null
+    if [ -s "$temp" ]; then
+        add_note "the subordinate ids of $user overlap those of $(cat "$temp"); fix: edit /etc/subuid"
+    fi
 }
 
-# Enable unprivileged user namespaces if the kernel disables them.
-namespaces() {
+# If a setting of the kernel is 0, this asks for the action `sysctl`, and adds a line with the wanted value to $temp.
+# It also adds the line if our file has it already, because the setting may be on only through that file.
+plan_kernel_setting() {
+    local name="$1"
+    local wanted_value="$2"
+    local file
+    file=/proc/sys/$(echo "$name" | tr . /)
+    [ -r "$file" ] || return 0
+    if [ "$(cat "$file")" = 0 ]; then
+        add_action sysctl
+        echo "$name = $wanted_value" >>"$temp"
+    elif grep -qs "^$name" $SYSCTL_FILE; then
+        echo "$name = $wanted_value" >>"$temp"
+    fi
+}
+
+# Asks for a file that enables unprivileged user namespaces, if the kernel disables them.
+plan_namespaces() {
     : >"$temp"
-    for switch in kernel.unprivileged_userns_clone user.max_user_namespaces; do
-        file=/proc/sys/$(echo $switch | tr . /)
-        [ -r "$file" ] || continue
-        [ "$(cat "$file")" != 0 ] || add_action sysctl
-        value=1
-        [ $switch = kernel.unprivileged_userns_clone ] || value=15000
-        if [ "$(cat "$file")" = 0 ] || grep -qs "^$switch" /etc/sysctl.d/90-gridtui.conf; then echo "$switch = $value" >>"$temp"; fi
-    done
-    [ ! -s "$temp" ] || { echo '# Made by gridtui (playbook sandbox): plain users may make namespaces.' && sort "$temp"; } >"$temp.2"
-    if [ -s "$temp.2" ]; then want /etc/sysctl.d/90-gridtui.conf sysctl <"$temp.2"; fi
-    # Ubuntu requires a profile for each program that creates namespaces; other AppArmor systems do not.
-    if [ -e /proc/sys/kernel/apparmor_restrict_unprivileged_userns ] && command -v apparmor_parser >/dev/null &&
-        ! grep -rlsE '/bwrap\b' /etc/apparmor.d --include='*' --exclude=gridtui-bwrap --exclude-dir=abstractions >/dev/null; then
-        cat >"$temp" <<'PROFILE'
+    plan_kernel_setting kernel.unprivileged_userns_clone 1
+    plan_kernel_setting user.max_user_namespaces 15000
+    if [ -s "$temp" ]; then
+        {
+            echo "$HEADER plain users may make namespaces."
+            sort "$temp"
+        } >"$temp.2"
+    fi
+    if [ -s "$temp.2" ]; then
+        want_file $SYSCTL_FILE sysctl <"$temp.2"
+    fi
+}
+
+# Succeeds if bubblewrap, the program for sandboxes, needs an AppArmor profile and has none but ours.
+# Ubuntu requires a profile for each program that creates namespaces. Other systems with AppArmor do not.
+needs_apparmor_profile() {
+    [ -e $APPARMOR_SWITCH ] || return 1
+    command -v apparmor_parser >/dev/null || return 1
+    ! grep -rlsE '/bwrap\b' /etc/apparmor.d --include='*' --exclude=gridtui-bwrap --exclude-dir=abstractions >/dev/null
+}
+
+# Prints our AppArmor profile for bubblewrap.
+print_apparmor_profile() {
+    cat <<'PROFILE'
 # Made by gridtui (playbook sandbox): bubblewrap may make user namespaces; nothing else is allowed or denied by it.
 abi <abi/4.0>,
 include <tunables/global>
@@ -81,21 +183,42 @@ profile gridtui-bwrap /{usr/,}bin/bwrap flags=(unconfined) {
   include if exists <local/gridtui-bwrap>
 }
 PROFILE
-        # A new kernel has the switch under AppArmor 3, too. A profile that its parser rejects would fail apparmor.service at boot.
-        if apparmor_parser --skip-kernel-load --skip-cache "$temp" >/dev/null 2>&1; then
-            want /etc/apparmor.d/gridtui-bwrap apparmor <"$temp"
-            grep -qs '^gridtui-bwrap ' /sys/kernel/security/apparmor/profiles || [ $? != 1 ] || add_action apparmor
-        else
-            echo remove /etc/apparmor.d/gridtui-bwrap
-            grep -qx 0 /proc/sys/kernel/apparmor_restrict_unprivileged_userns ||
-                note 'AppArmor before 4 cannot exempt bubblewrap; fix: sysctl kernel.apparmor_restrict_unprivileged_userns=0'
+}
+
+# Succeeds if the kernel's list of profiles can be read, and lacks ours.
+is_profile_unloaded() {
+    grep -qs '^gridtui-bwrap ' /sys/kernel/security/apparmor/profiles
+    [ $? = 1 ] # 2 would be an error
+}
+
+# Asks for the AppArmor profile, or for its removal if this node's AppArmor is too old for it.
+plan_apparmor_profile() {
+    print_apparmor_profile >"$temp"
+    # A new kernel has the switch under AppArmor 3, too.
+    # A profile that its parser rejects would make apparmor.service fail at boot.
+    if apparmor_parser --skip-kernel-load --skip-cache "$temp" >/dev/null 2>&1; then
+        want_file $PROFILE_FILE apparmor <"$temp"
+        if is_profile_unloaded; then
+            add_action apparmor
+        fi
+    else
+        echo remove $PROFILE_FILE
+        if ! grep -qx 0 $APPARMOR_SWITCH; then
+            add_note 'AppArmor before 4 cannot exempt bubblewrap;' \
+                'fix: sysctl kernel.apparmor_restrict_unprivileged_userns=0'
         fi
     fi
 }
 
-uid=$(id -u "$user" 2>/dev/null) || { echo missing && exit; }
+if ! uid=$(id -u "$user" 2>/dev/null); then
+    echo missing
+    exit
+fi
 temp=$(mktemp 2>/dev/null || mktemp -p /run) || exit 1
 trap 'rm -f "$temp" "$temp.2"' EXIT
-services
-subordinate
-namespaces
+plan_systemd
+plan_subordinate_ids
+plan_namespaces
+if needs_apparmor_profile; then
+    plan_apparmor_profile
+fi
