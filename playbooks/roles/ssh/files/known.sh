@@ -1,20 +1,42 @@
-# Print the keys that this controller trusts for a node, as lines of wanted.j2: known SSH_ARGUMENT... Connects to nothing.
+# Prints the host keys that this machine trusts for a node: known SSH_ARGUMENT...
+# The role ssh runs it on the machine that runs the playbook. It connects to nothing.
+# Each line is `known KEY`, for templates/wanted.j2. The key is the node's, or that of a certificate authority.
 set -uf
 config=$(ssh -G "$@" 2>/dev/null </dev/null) || exit 0
-option() { printf '%s\n' "$config" | grep -i "^$1 " | cut -d' ' -f2-; }
 
-entries() {
-    for file in $(option userknownhostsfile) $(option globalknownhostsfile); do
-        case $file in \~/*) file=$HOME/${file#*/} ;; esac
-        ssh-keygen -F "$1" -f "$file" 2>/dev/null
+# Prints the value that ssh would use for an option, from $config.
+read_option() {
+    local name="$1"
+    printf '%s\n' "$config" | grep -i "^$name " | cut -d' ' -f2-
+}
+
+# Prints the lines for a host name in all known_hosts files. Fails if there are none.
+list_entries() {
+    local host="$1"
+    local file
+    for file in $(read_option userknownhostsfile) $(read_option globalknownhostsfile); do
+        case $file in
+            \~/*) file=$HOME/${file#*/} ;; # expand the tilde
+        esac
+        ssh-keygen -F "$host" -f "$file" 2>/dev/null
     done | grep -v '^#'
 }
 
-name=$(option hostkeyalias)
-if [ -n "$name" ]; then
-    entries "$name"
-else
-    entries "[$(option hostname)]:$(option port)" || entries "$(option hostname)"
-fi | awk -v accepted=",$(option hostkeyalgorithms)," '
+# Prints the lines of known_hosts for the node, under the name that ssh would look for.
+list_entries_of_node() {
+    local host_alias
+    host_alias=$(read_option hostkeyalias)
+    if [ -n "$host_alias" ]; then
+        list_entries "$host_alias"
+    else
+        list_entries "[$(read_option hostname)]:$(read_option port)" || list_entries "$(read_option hostname)"
+    fi
+}
+
+# An entry is `HOST TYPE KEY`, or the same after a marker such as @cert-authority or @revoked.
+list_entries_of_node | awk -v accepted=",$(read_option hostkeyalgorithms)," '
     $1 == "@cert-authority" { print "known", $4 }
-    $1 !~ /^@/ && index(accepted, "," ($2 == "ssh-rsa" ? "rsa-sha2-512" : $2) ",") { print "known", $3 }'
+    $1 !~ /^@/ {
+        algorithm = ($2 == "ssh-rsa") ? "rsa-sha2-512" : $2
+        if (index(accepted, "," algorithm ",")) print "known", $3
+    }'

@@ -1,14 +1,30 @@
-# Signs a host key with the CA on the controller: sign CA NAME NAMES DAYS, with the public key on standard input.
-# Prints the certificate. CA is the private key file, or its `.pub` if the private key is in the agent.
+# Signs the host key on standard input, and prints the certificate: sign CA NAME NAMES DAYS
+# The role ssh runs it on the machine that runs the playbook.
+#
+#   CA      the private key file of the certificate authority, or its `.pub` if the private key is in the SSH agent
+#   NAME    the node's name, which identifies the certificate
+#   NAMES   the host names for which it is valid, separated by commas
+#   DAYS    how long it is valid
 set -eu
+ca_file=$1
+identity=$2
+host_names=$3
+days=$4
+
 umask 077
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 cat >"$folder/key.pub"
-case $1 in *.pub) set -- "$@" -U ;; *) set -- "$@" -q ;; esac
-# Backdated, because clients' clocks may be behind.
-ssh-keygen "$5" -s "$1" -h -I "$2" -n "$3" -V "-1h:+$4d" "$folder/key.pub" </dev/null >"$folder/log" 2>&1 || {
+
+case $ca_file in
+    *.pub) option=-U ;; # use the agent
+    *) option=-q ;;     # be quiet
+esac
+# Backdated by an hour, because clients' clocks may be behind.
+validity="-1h:+${days}d"
+if ! ssh-keygen "$option" -s "$ca_file" -h -I "$identity" -n "$host_names" -V "$validity" "$folder/key.pub" \
+    </dev/null >"$folder/log" 2>&1; then
     tail -n 1 "$folder/log" >&2
     exit 1
-}
+fi
 cat "$folder/key-cert.pub"

@@ -1,5 +1,16 @@
 #!/usr/bin/python
-"""Return the changes that this node's sshd needs. Runs on the node, and changes nothing."""
+"""Return the changes that this node's sshd needs. Runs on the node, and changes nothing.
+
+"Our lines" are the settings that the role adds to sshd's configuration. The "mode" says where they go:
+
+    dropin    in our own file in sshd_config.d
+    include   in that file, which a new first line of sshd_config includes, so that it precedes all other settings
+    block     between two marks at the top of sshd_config, for an sshd that does not know Include
+    alone     only for trials: our lines without any of the node's own
+
+"This login" is the SSH connection that runs the playbook. The plan must never lock it out.
+The "socket" is the systemd unit that listens in sshd's place on some systems.
+"""
 
 import fnmatch
 import glob
@@ -7,6 +18,7 @@ import grp
 import os
 import pwd
 import re
+import stat
 import tempfile
 import time
 from contextlib import suppress
@@ -41,11 +53,29 @@ RECORD = "/var/lib/gridtui/record/ssh"
 FIREWALL = "/etc/gridtui/firewall.nft"
 HEADER = "# Made by gridtui (playbook ssh)."
 BLOCK = re.compile(r"(?ms)^# begin gridtui\n(.*?)\n*^# end gridtui$\n?")
+"""Our marked lines in a file of the distribution. The group is the text between the marks."""
 UNPRINTABLE = re.compile("[^ -~]")
 ADMIN_GROUPS = ("sudo", "wheel", "admin")
-REQUIRED = """listenaddress hostkey pidfile permitrootlogin pubkeyauthentication passwordauthentication permitemptypasswords
-    x11forwarding logingracetime maxsessions maxstartups clientaliveinterval clientalivecountmax loglevel
-    kexalgorithms ciphers macs hostkeyalgorithms pubkeyaccepted(algorithms|keytypes)"""
+ADDRESS_KEYWORDS = {"port", "listenaddress"}
+SECONDS_PER_DAY = 86400
+FIRST_PERSON_UID = 1000
+NOBODY_UID = 65534
+SHADOW_EXPIRY = re.compile(r"(?m)^([^:\n]+)(?::[^:\n]*){6}:(\d+)")
+"""The name and the expiry day (field 8) in each line of /etc/shadow that has one."""
+ACCOUNT_WITH_SHELL = re.compile(r"(?m)^([^:\n]+):[^:\n]*:(\d+):(?!.*(?:nologin|false)$)")
+"""The name and the uid in each line of /etc/passwd whose shell allows a login."""
+INCLUDED_FOLDER = re.compile(r"""(?<=[\s="'])(/etc/ssh/|\./)?(?=sshd_config\.d/)""")
+"""What precedes `sshd_config.d/` in a path of an Include line: `/etc/ssh/`, `./` or nothing."""
+WANTED_LINE = re.compile(r"(?m)^[ \t]*(\S+)[ \t]*(\S*)[ \t]*(.*?)[ \t]*$")
+"""The first word, the second word and the rest of a line such as `must PermitEmptyPasswords no`."""
+CERTIFICATE = re.compile(
+    r"(?s)key: \S+ (?P<key>\S+)\s+Signing CA: \S+ (?P<ca>\S+).* to (?P<expiry>\S+)\s+"
+    r"Principals:(?P<names>.*)Critical Opt"
+)
+"""The output of `ssh-keygen -L`. The groups `key` and `ca` are fingerprints."""
+REQUIRED = """listenaddress hostkey pidfile permitrootlogin pubkeyauthentication passwordauthentication
+    permitemptypasswords x11forwarding logingracetime maxsessions maxstartups clientaliveinterval clientalivecountmax
+    loglevel kexalgorithms ciphers macs hostkeyalgorithms pubkeyaccepted(algorithms|keytypes)"""
 """Every sshd prints these keywords. Without one, the plan would take the administrator's choice for a default."""
 
 
@@ -54,17 +84,19 @@ class Refused(Exception):
 
 
 def read(path: str) -> str:
+    """Return the text of a file, or "" if it does not exist."""
     with suppress(FileNotFoundError):
         return Path(path).read_bytes().decode("utf-8", "surrogateescape")
     return ""
 
 
 def list_keywords(lines: list) -> set:
+    """Return the keywords of these lines of sshd's configuration, in lower case."""
     return {line.split()[0].lower() for line in lines}
 
 
 def find_groups_of(user: str) -> set:
-    """The names that sshd compares with AllowGroups; none for an unknown user."""
+    """Return the names of a user's groups, as sshd compares them with AllowGroups. An unknown user has none."""
     names = set()
     with suppress(KeyError):
         for gid in os.getgrouplist(user, pwd.getpwnam(user).pw_gid):
@@ -76,11 +108,22 @@ def find_groups_of(user: str) -> set:
 
 
 def is_allowed(groups: set, allowed_groups: list) -> bool:
+    """Return whether one of the groups matches one of the patterns of AllowGroups."""
     return any(fnmatch.filter(groups, pattern) for pattern in allowed_groups)
 
 
+def replace_port(address: str, port: str) -> str:
+    """Replace the port in a socket's address such as `22`, `192.0.2.1:22` or `[::]:22`. Others stay as they are."""
+    return re.sub(r"^([\[\d].*:)?\d+$", rf"\g<1>{port}", address)
+
+
+def find_option_keyword(option: str) -> str:
+    """Return the keyword of one of sshd's options in lower case: `ciphers` for `-oCiphers=aes256-ctr`."""
+    return re.sub("^-o|=.*", "", option).lower()
+
+
 def find_own_logins() -> set:
-    """All users that this login may have come from."""
+    """Return the users who may have opened this login, before it became root."""
     users = {os.environ.get("SUDO_USER"), os.environ.get("DOAS_USER")}
     with suppress(KeyError, ValueError):
         users.add(pwd.getpwuid(int(read("/proc/self/loginuid"))).pw_name)
@@ -88,17 +131,21 @@ def find_own_logins() -> set:
 
 
 def list_people() -> list:
-    """The local accounts that are not the system's, have a shell and have not expired."""
-    expiries = re.findall(r"(?m)^([^:\n]+)(?::[^:\n]*){6}:(\d+)", read("/etc/shadow"))
-    expired = {user for user, day in expiries if int(day) * 86400 <= time.time()}
-    accounts = re.findall(r"(?m)^([^:\n]+):[^:\n]*:(\d+):(?!.*(?:nologin|false)$)", read("/etc/passwd"))
-    return [user for user, uid in accounts if 1000 <= int(uid) < 65534 and user not in expired]
+    """Return the local accounts that are not the system's, have a shell and have not expired."""
+    expiries = SHADOW_EXPIRY.findall(read("/etc/shadow"))
+    expired = {user for user, day in expiries if int(day) * SECONDS_PER_DAY <= time.time()}
+    accounts = ACCOUNT_WITH_SHELL.findall(read("/etc/passwd"))
+    return [user for user, uid in accounts if FIRST_PERSON_UID <= int(uid) < NOBODY_UID and user not in expired]
 
 
 class Sshd:
-    """Asks sshd what it would do with our lines, in a copy of its configuration. Shares daemon.sh with the guard."""
+    """The node's sshd, which can be asked what it would do with our lines.
+
+    The trials use a copy of its configuration in a temporary directory.
+    """
 
     def __init__(self, module: AnsibleModule, copy: str) -> None:
+        """`copy` is an empty directory for the copy of the configuration."""
         self._module = module
         self._copy = copy
         self._units = {}
@@ -106,152 +153,212 @@ class Sshd:
             raise Refused("cannot find sshd")
         if not os.path.isfile(MAIN):
             raise Refused(f"cannot find {MAIN}")
-        units = self.run('find_units; printf "%s\\0%s\\0%s" "$service" "$socket" "$command_line"')
-        self.service, self.socket, command_line = units.split("\0")
+
+        self.service, self.socket, command_line = self.run("print_units").split("\0")
+        # The functions of daemon.sh read these variables.
         self._units = {"service": self.service, "socket": self.socket, "command_line": command_line}
-        self.policy = self.run("service_variable CRYPTO_POLICY") if "CRYPTO_POLICY" in command_line else ""
-        self.arguments = self.run('service_arguments "$1"', self.policy)
+        self.policy = self.run("read_service_variable CRYPTO_POLICY") if "CRYPTO_POLICY" in command_line else ""
+        self.arguments = self.read_arguments(self.policy)
+
         os.mkdir(f"{copy}/sshd_config.d")
-        for name in set(os.listdir(FOLDER) if os.path.isdir(FOLDER) else ()) - {NAME}:
+        dropins = set(os.listdir(FOLDER)) if os.path.isdir(FOLDER) else set()
+        for name in dropins - {NAME}:
             os.symlink(f"{FOLDER}/{name}", f"{copy}/sshd_config.d/{name}")
 
     def run(self, command: str, *arguments: str) -> str:
-        """The output of a shell command that can use the functions of daemon.sh."""
-        argv = ["sh", "-c", f"{self._module.params['daemon']}\n{command}", "plan", *arguments]
-        done = self._module.run_command(argv, environ_update=self._units, expand_user_and_vars=False, errors="replace")
-        return done[1].rstrip("\n")
+        """Run a shell command that can use the functions of daemon.sh, and return its output."""
+        functions = self._module.params["daemon"]
+        argv = ["sh", "-c", f"{functions}\n{command}", "plan", *arguments]
+        _, output, _ = self._module.run_command(
+            argv, environ_update=self._units, expand_user_and_vars=False, errors="replace"
+        )
+        return output.rstrip("\n")
+
+    def read_arguments(self, crypto_policy: str) -> str:
+        """Return the arguments with which the service would start sshd, if CRYPTO_POLICY had this value."""
+        return self.run('print_service_arguments "$1"', crypto_policy)
 
     def _write_config(self, lines: list, mode: str) -> str:
-        """Put our lines into the copy, and return the file for `sshd -f`. The mode `alone` leaves out all other lines."""
+        """Put our lines into the copy of the configuration, and return the file for `sshd -f`."""
         main = f"{self._copy}/sshd_config"
         dropin = f"{self._copy}/sshd_config.d/{NAME}"
         ours = "\n".join([*lines, ""])
-        text = {"include": f"Include {dropin}\n", "block": ours}.get(mode, "")
+
+        if mode == "include":
+            text = f"Include {dropin}\n"
+        elif mode == "block":
+            text = ours
+        else:
+            text = ""
         for line in BLOCK.sub("", read(MAIN)).split("\n"):
             if re.match(r"(?i)\s*include[\s=]", line):
-                line = re.sub(r"""(?<=[\s="'])(/etc/ssh/|\./)?(?=sshd_config\.d/)""", self._copy + "/", line)
+                line = INCLUDED_FOLDER.sub(self._copy + "/", line)  # the copy must include the copied drop-ins
             text += line + "\n"
+
         Path(main).write_bytes(text.encode("utf-8", "surrogateescape"))
         Path(dropin).write_bytes(b"" if mode == "block" else ours.encode())
         return dropin if mode == "alone" else main
 
     def find_error(self, lines: list, mode: str) -> str:
-        """Why sshd would not start; empty if it would."""
-        command = 'output=$(sshd -t -f "$1" 2>&1) || printf "%s\\n" "$output" "sshd -t failed"'
-        output = self.run(command, self._write_config(lines, mode))
-        return output.strip().split("\n")[0].replace("\r", "").replace(self._copy, os.path.dirname(MAIN))
+        """Return why sshd would not start with our lines, or "" if it would."""
+        output = self.run('print_config_error "$1"', self._write_config(lines, mode))
+        first_line = output.strip().split("\n")[0].replace("\r", "")
+        return first_line.replace(self._copy, os.path.dirname(MAIN))
 
     def read_settings(self, lines: list, mode: str, arguments: str = "") -> dict:
-        """The list of values for each keyword, in lower case; empty if sshd fails."""
+        """Return sshd's effective settings with our lines: a list of values for each keyword in lower case.
+
+        The result is empty if sshd fails.
+        """
         settings = {}
-        output = self.run('settings "$@"', self._write_config(lines, mode), arguments)
+        output = self.run('print_settings "$@"', self._write_config(lines, mode), arguments)
         for keyword, value in re.findall(r"(?m)^(\S+) (.*)", output):
             settings.setdefault(keyword, []).append(value)
         return settings
 
     def list_ports(self, addresses: list) -> list:
-        return self.run('printf "%s\\n" "$@" | ports', *addresses).split()
+        """Return the distinct TCP ports of addresses such as `[::]:22`, sorted and as text."""
+        return self.run('printf "%s\\n" "$@" | extract_ports', *addresses).split()
 
     def list_socket_addresses(self, ports: list) -> list:
-        """Without our drop-in. From Ubuntu 24.04, a generator replaces the unit's addresses with sshd's `ports`."""
+        """Return the addresses that the socket has without our drop-in.
+
+        From Ubuntu 24.04, a generator replaces the unit's addresses with the ports in sshd's settings. Pass these.
+        """
         generator = f"/etc/{GENERATOR}" if os.path.exists(f"/etc/{GENERATOR}") else f"/usr/lib/{GENERATOR}"
         generated = " ".join(ports) if os.access(generator, os.X_OK) else ""
-        return self.run('socket_addresses "$@"', f"^/run/|{SOCKET_NAME}", generated).split()
+        return self.run('list_socket_addresses "$@"', f"^/run/|{SOCKET_NAME}", generated).split()
 
     def read_group(self, name: str) -> str:
-        """Its line, as in /etc/group; empty if it does not exist."""
+        """Return a group's line, as in /etc/group, or "" if the group does not exist."""
         return self.run('getent group "$1"', name)
 
 
 class Planner:
-    """Collects our lines of sshd's configuration in `lines`, and what the tasks have to do in `plan`."""
+    """Plans one run for one node.
+
+    It collects our lines of sshd's configuration in `lines`, and what the role's tasks have to do in `plan`.
+    `before` has sshd's settings without our lines. Each method may raise Refused.
+    """
 
     def __init__(self, sshd: Sshd, keep_login_port: bool) -> None:
         self.sshd = sshd
         self.keep_login_port = keep_login_port
         self.before = sshd.read_settings([], "block", sshd.arguments)
-        self.open_ports = sshd.run("open_ports").split()
-        login_port = sshd.run("login_port")
+        self.open_ports = sshd.run("list_open_ports").split()
+        login_port = sshd.run("find_login_port")
         self.login_port = login_port if login_port in self.open_ports else ""
-        self.socket_file = sshd.socket and f"/etc/systemd/system/{sshd.socket}.d/{SOCKET_NAME}"
+        self.socket_file = f"/etc/systemd/system/{sshd.socket}.d/{SOCKET_NAME}" if sshd.socket else ""
         self.lines = []
         self.notes = []
-        self.root_login = ""
-        self.ecdsa = ""
-        self.ca = ""
-        self.known_keys = set()
+        self.root_login = ""  # our value of PermitRootLogin
+        self.ecdsa = ""  # "" keeps the ECDSA host key, "auto" drops it if that is safe, and another value drops it
+        self.ca = ""  # `TYPE KEY` of the certificate authority, if host keys get certificates
+        self.known_keys = set()  # the keys that the controller trusts for this node
         self.plan = {"files": [], "blocks": [], "certs": [], "joins": [], "obsolete": "", "pending": False, "added": ""}
 
     def plan_present(self, wanted: str, group: str, users: list) -> dict:
+        """Return the plan that applies the lines of wanted.j2, and lets the users log in through the group."""
         self.require_settings()
         self.choose_lines(wanted)
         self.drop_ecdsa()
         ports = self.choose_ports()
         self.allow_group(group, find_own_logins() | set(users))
-        mode = self.plan["mode"] = self.choose_mode()
-        if self.root_login == "no" and self.before["permitrootlogin"] != ["no"] and find_own_logins() <= {"root"}:
+        mode = self.choose_mode()
+        self.plan["mode"] = mode
+
+        bans_root = self.root_login == "no" and self.before["permitrootlogin"] != ["no"]
+        if bans_root and find_own_logins() <= {"root"}:
             raise Refused("PermitRootLogin no would lock out this login; fix: log in as another user with sudo rights")
-        if mode != "block":
-            self.want_file(DROPIN, "0600", self.lines)
-        self.want_block(MAIN, {"dropin": "", "include": f"Include {DROPIN}", "block": "\n".join(self.lines)}[mode])
+
+        self.want_lines(mode)
         self.want_socket(ports)
         self.want_policy(mode)
-        return self.finish(ports, any(self.plan[key] for key in ("files", "blocks", "certs", "joins", "obsolete")))
+        differs = any(self.plan[key] for key in ("files", "blocks", "certs", "joins", "obsolete"))
+        return self.finish(ports, differs)
+
+    def want_lines(self, mode: str) -> None:
+        """Plan to write our lines to the files that the mode uses."""
+        if mode == "block":
+            self.want_block(MAIN, "\n".join(self.lines))
+        else:
+            self.want_file(DROPIN, "0600", self.lines)
+            self.want_block(MAIN, f"Include {DROPIN}" if mode == "include" else "")
 
     def plan_absent(self, group: str) -> dict:
-        """Also reports the group's members, because a rollback must recreate the group."""
-        self.plan["members"] = self.sshd.read_group(group).rpartition(":")[2].replace(",", " ")
+        """Return the plan for an undo. It has the group's members, because a rollback must recreate the group."""
+        members = self.sshd.read_group(group).rpartition(":")[2]
+        self.plan["members"] = members.replace(",", " ")
         self.want_block(MAIN, "")
         self.want_block(SYSCONFIG, "")
         ports = self.find_ports()
-        differs = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
+
+        has_our_files = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
         # Even if someone has deleted our file, sshd may demand the group until it reloads.
-        differs = differs or (os.path.isdir(RECORD) and bool(self.sshd.read_group(group)))
+        differs = has_our_files or (os.path.isdir(RECORD) and bool(self.sshd.read_group(group)))
         if differs:
             self.require_valid([], "block", "cannot undo: sshd would not start")
             self.require_same_logins(group)
-        if differs and self.closes_login(ports):
-            fix = f"run ssh without Port in ssh_settings, set ansible_port: {''.join(ports[:1])}, then undo"
-            raise Refused(f"cannot undo: that closes port {self.login_port}, which this login uses; fix: {fix}")
+            if self.closes_login(ports):
+                new_port = ports[0] if ports else ""
+                fix = f"run ssh without Port in ssh_settings, set ansible_port: {new_port}, then undo"
+                raise Refused(f"cannot undo: that closes port {self.login_port}, which this login uses; fix: {fix}")
         return self.finish(ports, differs)
 
     def require_same_logins(self, login_group: str) -> None:
-        """AllowGroups lines add up. Without ours, one that the administrator has added since is the only one."""
+        """Raise Refused if an undo would lock out someone who can log in now.
+
+        AllowGroups lines add up. Without ours, a line that the administrator has added since is the only one.
+        """
         our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
-        ours = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
-        theirs = " ".join(self.before.get("allowgroups", ())).split()
-        if not theirs:
+        our_groups = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
+        their_groups = " ".join(self.before.get("allowgroups", ())).split()
+        if not their_groups:
             return
+
         users = list_people()
         if self.before.get("permitrootlogin") != ["no"] and read("/root/.ssh/authorized_keys").strip():
             users.append("root")
-        # The login group stays only if a rule names it. A pattern does not keep it.
-        removed = set() if login_group in theirs else {login_group}
-        lost = []
+        # The undo removes the login group, unless a rule names it. A pattern does not keep it.
+        removed_groups = set() if login_group in their_groups else {login_group}
+        locked_out = []
         for user in users:
             groups = find_groups_of(user)
-            if is_allowed(groups, ours) and not is_allowed(groups - removed, theirs):
-                lost.append(user)
-        if lost:
-            missing = " ".join(group for group in ours if group not in theirs)
-            problem = f"your own AllowGroups would then lock out {', '.join(lost)}"
+            if is_allowed(groups, our_groups) and not is_allowed(groups - removed_groups, their_groups):
+                locked_out.append(user)
+
+        if locked_out:
+            missing = " ".join(group for group in our_groups if group not in their_groups)
+            problem = "your own AllowGroups would then lock out " + ", ".join(locked_out)
             raise Refused(f"cannot undo: {problem}; fix: add `{missing}` to that line, or remove it")
 
     def finish(self, ports: list, differs: bool) -> dict:
-        problem = self.login_port and self.sshd.run("boot_problem")
-        if problem and differs:
-            raise Refused(problem)
-        listener = self.sshd.run("for unit in $socket $service; do is_active $unit && echo $unit && break; done")
-        self.plan.update(differs=differs, listener=listener, socket_file=self.socket_file)
-        self.plan.update(open=" ".join(self.open_ports), planned=" ".join(ports))
-        return dict(self.plan, notes=[UNPRINTABLE.sub("?", note) for note in (*self.notes, problem) if note])
+        """Return the complete plan. `ports` are the planned ones, and `differs` says whether anything changes.
+
+        If this login depends on an sshd that would not start at the next boot, it refuses any change.
+        """
+        boot_problem = self.sshd.run("print_boot_problem") if self.login_port else ""
+        if boot_problem and differs:
+            raise Refused(boot_problem)
+
+        self.plan.update(
+            differs=differs,
+            listener=self.sshd.run("find_listening_unit"),
+            socket_file=self.socket_file,
+            open=" ".join(self.open_ports),
+            planned=" ".join(ports),
+        )
+        notes = [UNPRINTABLE.sub("?", note) for note in (*self.notes, boot_problem) if note]
+        return dict(self.plan, notes=notes)
 
     def require_valid(self, lines: list, mode: str, refusal: str) -> None:
+        """Raise Refused, with `refusal` and sshd's error, if sshd would not start with these lines."""
         error = self.sshd.find_error(lines, mode)
         if error:
             raise Refused(f"{refusal}: {error}")
 
     def require_settings(self) -> None:
+        """Raise Refused unless sshd's own configuration is valid, and all its settings can be read."""
         self.require_valid([], "block", "sshd's configuration is already invalid, so nothing was changed")
         if not self.before:
             hint = f"see systemctl cat {self.sshd.service}"
@@ -261,28 +368,57 @@ class Planner:
                 raise Refused(f"cannot read sshd's settings, so nothing was changed: sshd -T did not print {pattern}")
 
     def choose_lines(self, wanted: str) -> None:
+        """Turn the lines of wanted.j2 into our lines. The first word of each says what it is.
+
+        must KEYWORD VALUE         a setting that overrides the node's own
+        may KEYWORD VALUE          a setting that only replaces sshd's default
+        root [VALUE]               the value of PermitRootLogin
+        pick KEYWORD A,B           algorithms, of which only those count that sshd already offers
+        known KEY                  a key that the controller trusts for this node
+        ecdsa auto|false           when to drop the ECDSA host key
+        cert TYPE KEY DAYS NAMES   the host keys need certificates from the authority with this key
+        """
         defaults = self.sshd.read_settings([], "alone")
-        for kind, keyword, value in re.findall(r"(?m)^[ \t]*(\S+)[ \t]*(\S*)[ \t]*(.*?)[ \t]*$", wanted):
-            current = self.before.get(keyword.lower())
-            if kind in ("must", "may") and self.is_supported(keyword, value):
-                if kind == "must" or current == defaults.get(keyword.lower()):
-                    self.lines.append(f"{keyword} {value}")
+        for kind, word, rest in WANTED_LINE.findall(wanted):
+            if kind in ("must", "may"):
+                is_default = self.before.get(word.lower()) == defaults.get(word.lower())
+                if self.is_supported(word, rest) and (kind == "must" or is_default):
+                    self.lines.append(f"{word} {rest}")
             elif kind == "root":
-                stricter = {"no", "forced-commands-only"}.intersection(self.before["permitrootlogin"])
-                self.root_login = keyword or (stricter.pop() if stricter else "prohibit-password")
-                self.lines.append(f"PermitRootLogin {self.root_login}")
-            elif kind == "pick" and current:
-                names = [name for name in value.split(",") if name in current[0].split(",")]
-                if names:
-                    self.lines.append(f"{keyword} {','.join(names)}")
+                self.choose_root_login(word)
+            elif kind == "pick":
+                self.pick_algorithms(word, rest.split(","))
             elif kind == "known":
-                self.known_keys.add(keyword)
+                self.known_keys.add(word)
             elif kind == "ecdsa":
-                self.ecdsa = keyword.lower()
+                self.ecdsa = word.lower()
             elif kind == "cert":
-                self.want_certificates(keyword, *value.split(None, 2))
+                ca_key, days, names = rest.split(None, 2)
+                self.want_certificates(word, ca_key, days, names)
+
+    def choose_root_login(self, wanted_value: str) -> None:
+        """Add PermitRootLogin. Without a wanted value, it is prohibit-password, or the current value if stricter."""
+        stricter = {"no", "forced-commands-only"}.intersection(self.before["permitrootlogin"])
+        if wanted_value:
+            self.root_login = wanted_value
+        elif stricter:
+            self.root_login = stricter.pop()
+        else:
+            self.root_login = "prohibit-password"
+        self.lines.append(f"PermitRootLogin {self.root_login}")
+
+    def pick_algorithms(self, keyword: str, wanted_names: list) -> None:
+        """Add a line with those of the wanted algorithms that sshd already offers, if there are any."""
+        current = self.before.get(keyword.lower())
+        if not current:
+            return
+        offered = current[0].split(",")
+        names = [name for name in wanted_names if name in offered]
+        if names:
+            self.lines.append(f"{keyword} " + ",".join(names))
 
     def is_supported(self, keyword: str, value: str) -> bool:
+        """Return whether this sshd knows the keyword. Raises Refused if the value is invalid."""
         if keyword.lower() == "match":
             raise Refused("Match is not supported: these settings precede all others")
         error = self.sshd.find_error([f"{keyword} {value}"], "alone")
@@ -291,131 +427,183 @@ class Planner:
             return False
         if error:
             raise Refused(f"invalid value for {keyword}: {value}; see man sshd_config")
-        # An old alias, needed only if this sshd still lists it.
-        return keyword.lower() != "challengeresponseauthentication" or keyword.lower() in self.before
+        if keyword.lower() == "challengeresponseauthentication":
+            # An old alias, needed only if this sshd still lists it.
+            return keyword.lower() in self.before
+        return True
 
     def choose_mode(self) -> str:
-        """The first mode in which all our lines take effect."""
+        """Return the first mode in which all our lines take effect."""
         self.require_valid(self.lines, "alone", "invalid settings")
-        alone = self.sshd.read_settings(self.lines, "alone")
-        keywords = list_keywords(self.lines) - {"port", "listenaddress"}  # these lines add up
+        wanted = self.sshd.read_settings(self.lines, "alone")
+        keywords = list_keywords(self.lines) - ADDRESS_KEYWORDS  # these lines add up, and override nothing
         lacks_include = self.sshd.find_error(["Include gridtui-none*.conf"], "alone")
-        for mode in ("block",) if lacks_include else ("dropin", "include"):
+        modes = ("block",) if lacks_include else ("dropin", "include")
+
+        for mode in modes:
             self.require_valid(self.lines, mode, "with these lines sshd would not start")
             after = self.sshd.read_settings(self.lines, mode)
             # Sets, because a file that is included twice duplicates list entries.
-            if after and all(set(alone.get(keyword, ())) == set(after.get(keyword, ())) for keyword in keywords):
-                if mode == "include" and set(glob.glob(f"{FOLDER}/*.conf")) - {DROPIN}:
+            takes_effect = all(set(wanted.get(keyword, ())) == set(after.get(keyword, ())) for keyword in keywords)
+            if after and takes_effect:
+                other_dropins = set(glob.glob(f"{FOLDER}/*.conf")) - {DROPIN}
+                if mode == "include" and other_dropins:
                     self.notes.append(f"other settings took precedence, so {MAIN} now includes {NAME} first")
                 return mode
         raise Refused("cannot override sshd's existing configuration; see sshd -T")
 
-    def want_file(self, path: str, mode: str, lines: list) -> None:
+    def want_file(self, path: str, permissions: str, lines: list) -> None:
+        """Plan to write a file of our own, unless it has these lines and permissions (in octal) and belongs to root."""
         content = "\n".join([HEADER, *lines, ""])
         if read(path) == content:
             status = os.lstat(path)
-            if (status.st_mode & 0o7777, status.st_uid, status.st_gid) == (int(mode, 8), 0, 0):
+            is_roots = status.st_uid == 0 and status.st_gid == 0
+            if is_roots and stat.S_IMODE(status.st_mode) == int(permissions, 8):
                 return
-        if not os.path.isdir(os.path.dirname(path)):
-            self.plan["files"].append({"path": os.path.dirname(path)})
-        self.plan["files"].append({"path": path, "mode": mode, "content": content})
+
+        directory = os.path.dirname(path)
+        if not os.path.isdir(directory):
+            self.plan["files"].append({"path": directory})
+        self.plan["files"].append({"path": path, "mode": permissions, "content": content})
 
     def want_block(self, path: str, text: str) -> None:
-        """Our marked lines in a file of the distribution."""
+        """Plan to replace our marked lines in a file of the distribution. An empty text removes them."""
         if "\n".join(BLOCK.findall(read(path))) != text:
             self.plan["blocks"].append({"path": path, "text": text})
 
     def sets_addresses(self) -> bool:
-        return bool(list_keywords(self.lines) & {"port", "listenaddress"})
+        """Return whether our lines have Port or ListenAddress."""
+        return bool(list_keywords(self.lines) & ADDRESS_KEYWORDS)
 
     def closes_login(self, ports: list) -> bool:
-        return self.keep_login_port and self.login_port not in ("", *ports)
+        """Return whether the port of this login must stay open, and is not among these ports."""
+        return self.keep_login_port and bool(self.login_port) and self.login_port not in ports
 
     def find_addresses(self) -> list:
+        """Return the addresses that sshd's settings have with our lines so far, such as `0.0.0.0:22`."""
         return self.sshd.read_settings(self.lines, "block", self.sshd.arguments).get("listenaddress", [])
 
     def find_ports(self) -> list:
-        """The ports with our lines so far."""
+        """Return the ports on which logins would arrive with our lines so far."""
         if self.sets_addresses():
             return self.sshd.list_ports(self.find_addresses())
         ports = self.sshd.list_ports(self.before.get("listenaddress", []))
-        return self.sshd.list_ports(self.sshd.list_socket_addresses(ports)) if self.sshd.socket else ports
+        if self.sshd.socket:
+            return self.sshd.list_ports(self.sshd.list_socket_addresses(ports))
+        return ports
 
     def choose_ports(self) -> list:
-        """A port is only closed by a login through another one: that proves that the other one can be reached."""
+        """Return the ports that will be open, and add notes about those that may surprise the administrator."""
         ports = self.find_ports()
-        login_port = self.login_port
         own_ports = {line.partition(" ")[2] for line in self.lines if line.lower().startswith("port ")}
         if self.closes_login(ports):
-            fix = f"set ansible_port: {''.join(ports[:1])} in the inventory and run ssh again"
-            self.notes.append(f"port {login_port} stays open because this login uses it; to close it, {fix}")
-            self.plan["pending"] = True
-            self.lines += [f"Port {port}" for port in (*ports, login_port) if port not in own_ports]
-            own_ports.update(ports, [login_port])
-            ports = self.find_ports()
-            if login_port not in ports:
-                reason = f"ListenAddress or sshd's command line sets another port; fix: add port {login_port} there"
-                raise Refused(f"cannot keep port {login_port}, which this login uses: {reason}")
-        if not self.sets_addresses():
-            return ports
-        self.plan["added"] = " ".join(port for port in ports if self.open_ports and port not in self.open_ports)
+            missing = [port for port in (*ports, self.login_port) if port not in own_ports]
+            own_ports.update(missing)
+            ports = self.keep_login_port_open(ports, missing)
+
+        if self.sets_addresses():
+            if self.open_ports:
+                self.plan["added"] = " ".join(port for port in ports if port not in self.open_ports)
+            self.review_ports(ports, own_ports)
+        return ports
+
+    def keep_login_port_open(self, wanted_ports: list, missing: list) -> list:
+        """Add a line for each of the missing ports, which include this login's, and return the resulting ports.
+
+        A port is only closed by a login through another one. That proves that the other one can be reached.
+        """
+        login_port = self.login_port
+        new_port = wanted_ports[0] if wanted_ports else ""
+        fix = f"set ansible_port: {new_port} in the inventory and run ssh again"
+        self.notes.append(f"port {login_port} stays open because this login uses it; to close it, {fix}")
+        self.plan["pending"] = True
+
+        self.lines += [f"Port {port}" for port in missing]
+        ports = self.find_ports()
+        if login_port not in ports:
+            reason = f"ListenAddress or sshd's command line sets another port; fix: add port {login_port} there"
+            raise Refused(f"cannot keep port {login_port}, which this login uses: {reason}")
+        return ports
+
+    def review_ports(self, ports: list, own_ports: set) -> None:
+        """Add a note for each port that our lines (`own_ports`) do not set, or that gridtui's firewall blocks."""
         rules = " ".join(re.findall(".*tcp dport.*", read(FIREWALL)))
         for port in ports:
             if own_ports and port not in own_ports:
                 reason = "another line of sshd's configuration or its command line sets it"
                 self.notes.append(f"port {port} stays open: {reason}")
-            if os.path.isfile(FIREWALL) and port != login_port and not re.search(rf"\b{port}\b", rules):
+            if os.path.isfile(FIREWALL) and port != self.login_port and not re.search(rf"\b{port}\b", rules):
                 fix = "run the playbook firewall before you use that port"
                 self.notes.append(f"the firewall has no rule for port {port}; fix: {fix}")
-        return ports
 
     def want_socket(self, ports: list) -> None:
-        """A socket ignores Port and ListenAddress, so it gets a drop-in with the same addresses."""
+        """Plan a drop-in that gives the socket sshd's addresses, because a socket ignores Port and ListenAddress.
+
+        If none is needed, a drop-in from an earlier run is obsolete.
+        """
         if not self.socket_file or not self.sets_addresses():
             self.plan["obsolete"] = self.socket_file if os.path.exists(self.socket_file) else ""
             return
+
         lines = ["[Socket]", "FreeBind=yes", "ListenStream="]
         addresses = {address.split()[0] for address in self.find_addresses()}
-        if {address.rpartition(":")[0] for address in addresses} == {"0.0.0.0", "[::]"}:  # noqa: S104 - only compared
+        hosts = {address.rpartition(":")[0] for address in addresses}
+        if hosts == {"0.0.0.0", "[::]"}:  # noqa: S104 - only compared
             # Only the ports change: a socket that is limited to some addresses stays so.
-            originals = self.sshd.list_socket_addresses([])
-            addresses = {re.sub(r"^([\[\d].*:)?\d+$", rf"\g<1>{port}", old) for old in originals for port in ports}
+            addresses = set()
+            for original in self.sshd.list_socket_addresses([]):
+                addresses.update(replace_port(original, port) for port in ports)
         else:
             lines.append("BindIPv6Only=ipv6-only")
-        self.want_file(self.socket_file, "0644", lines + [f"ListenStream={address}" for address in sorted(addresses)])
+        lines += [f"ListenStream={address}" for address in sorted(addresses)]
+        self.want_file(self.socket_file, "0644", lines)
 
     def want_policy(self, mode: str) -> None:
-        """EL8 passes the crypto policy on the command line. The options that our lines replace are taken out of it."""
+        """Plan to take the options that our lines replace out of the crypto policy, and note what still overrides them.
+
+        The crypto policy is the system's choice of algorithms. Red Hat 8 passes it on sshd's command line.
+        """
         keywords = list_keywords(self.lines)
         options = self.sshd.policy.split()
-        policy = " ".join(option for option in options if re.sub("^-o|=.*", "", option).lower() not in keywords)
-        self.want_block(SYSCONFIG, "" if policy.split() == options else f'CRYPTO_POLICY="{policy}"')
+        kept_options = [option for option in options if find_option_keyword(option) not in keywords]
+        policy = " ".join(kept_options)
+        self.want_block(SYSCONFIG, "" if kept_options == options else f'CRYPTO_POLICY="{policy}"')
+
         configured = self.sshd.read_settings(self.lines, mode)
-        final = self.sshd.read_settings(self.lines, mode, self.sshd.run('service_arguments "$1"', policy))
+        final = self.sshd.read_settings(self.lines, mode, self.sshd.read_arguments(policy))
         for keyword in sorted(keywords & final.keys()):
             if set(final[keyword]) - set(configured.get(keyword, ())):
                 reason = f"sshd's command line sets it to {final[keyword][0]}; see systemctl cat {self.sshd.service}"
                 self.notes.append(f"{keyword} is not applied: {reason}")
 
     def find_host_keys(self, algorithms: list) -> list:
-        """The type and key of each host key that can be used with the algorithms."""
+        """Return the type and the public key of each host key that can be used with the algorithms."""
         text = "\n".join(read(f"{path}.pub") for path in self.before["hostkey"])
-        keys = re.findall(r"(?m)^[ \t]*(\S+)[ \t]+(\S+)", text)
-        return [(kind, key) for kind, key in keys if ("rsa-sha2-512" if kind == "ssh-rsa" else kind) in algorithms]
+        usable = []
+        for key_type, key in re.findall(r"(?m)^[ \t]*(\S+)[ \t]+(\S+)", text):  # the first two words of each line
+            algorithm = "rsa-sha2-512" if key_type == "ssh-rsa" else key_type
+            if algorithm in algorithms:
+                usable.append((key_type, key))
+        return usable
 
     def drop_ecdsa(self) -> None:
-        """The key's files stay, so that undo restores the same key."""
-        picked = [line for line in self.lines if line.startswith("HostKeyAlgorithms ")]
-        if not self.ecdsa or not picked or "ecdsa" not in picked[0]:
+        """Take ECDSA out of our line HostKeyAlgorithms, unless the controller could then not recognise the node.
+
+        The key's files stay, so that an undo restores the same key.
+        """
+        old_lines = [line for line in self.lines if line.startswith("HostKeyAlgorithms ")]
+        if not self.ecdsa or not old_lines or "ecdsa" not in old_lines[0]:
             return
-        algorithms = [name for name in picked[0].split()[1].split(",") if "ecdsa" not in name]
+        old_algorithms = old_lines[0].split()[1].split(",")
+        algorithms = [name for name in old_algorithms if "ecdsa" not in name]
         other_keys = {key for _, key in self.find_host_keys(algorithms)}
         if not other_keys:
             self.notes.append("the ECDSA host key stays: sshd has no other usable host key")
             return
-        offered = self.sshd.run("settings $MAIN | sed -n 's/^hostkeyalgorithms //p'").split(",")
-        if any("ecdsa" in kind for kind, _ in self.find_host_keys(offered)):
-            if self.ecdsa == "auto" and not self.known_keys & {*other_keys, *self.ca.split()}:
+
+        if self.offers_ecdsa_now():
+            knows_other_key = self.known_keys & {*other_keys, *self.ca.split()}
+            if self.ecdsa == "auto" and not knows_other_key:
                 reason = "this controller's known_hosts has no other key of the node"
                 fix = "log in once with ssh -o UpdateHostKeys=yes and run ssh again"
                 self.notes.append(f"the ECDSA host key stays: {reason}; fix: {fix}")
@@ -423,10 +611,22 @@ class Planner:
                 return
             hint = "if other clients know only that key, set ssh_ecdsa_host_key: true"
             self.notes.append(f"this change turns off the ECDSA host key; {hint}")
-        self.lines = [f"HostKeyAlgorithms {','.join(algorithms)}" if line in picked else line for line in self.lines]
+
+        new_line = "HostKeyAlgorithms " + ",".join(algorithms)
+        self.lines = [new_line if line in old_lines else line for line in self.lines]
+
+    def offers_ecdsa_now(self) -> bool:
+        """Return whether sshd offers an ECDSA host key with its real configuration, including our earlier lines."""
+        algorithms = self.sshd.run("print_settings $MAIN | sed -n 's/^hostkeyalgorithms //p'").split(",")
+        return any("ecdsa" in key_type for key_type, _ in self.find_host_keys(algorithms))
 
     def want_certificates(self, ca_type: str, ca_key: str, days: str, names: str) -> None:
-        for path in (f"/etc/ssh/ssh_host_{kind}_key" for kind in ("ed25519", "ecdsa", "rsa")):
+        """Add a HostCertificate line for each host key, and plan to sign those that lack a good certificate.
+
+        A certificate must be for the comma-separated `names`, and be valid for more than `days` days.
+        """
+        for kind in ("ed25519", "ecdsa", "rsa"):
+            path = f"/etc/ssh/ssh_host_{kind}_key"
             if path not in self.before["hostkey"] or not os.path.isfile(f"{path}.pub"):
                 continue
             self.ca = f"{ca_type} {ca_key}"
@@ -436,34 +636,55 @@ class Planner:
                 self.plan["certs"].append({"file": path, "key": key})
 
     def has_certificate(self, path: str, days: int, names: list) -> bool:
-        """Whether the host key has a certificate from our CA, for just these names, that is valid for more days."""
-        text = self.sshd.run('ssh-keygen -L -f "$1-cert.pub"', path)
-        match = re.search(r"(?s)key: \S+ (\S+)\s+Signing CA: \S+ (\S+).* to (\S+)\s+Principals:(.*)Critical Opt", text)
-        if not match or sorted(match[4].split()) != sorted(names):
+        """Return whether the host key has a certificate from our CA, for just these names, that outlasts the days."""
+        certificate = CERTIFICATE.search(self.sshd.run('ssh-keygen -L -f "$1-cert.pub"', path))
+        if not certificate or sorted(certificate["names"].split()) != sorted(names):
             return False
-        keys = self.sshd.run('ssh-keygen -lf "$1.pub"; echo "$2" | ssh-keygen -lf -', path, self.ca)
-        renewal = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() + days * 86400))
-        return re.findall(r"(?m)^\d+ (\S+)", keys) == [match[1], match[2]] and match[3] > renewal
+
+        # One line `BITS FINGERPRINT ...` for the host key, and one for the CA's key.
+        listing = self.sshd.run('ssh-keygen -lf "$1.pub"; echo "$2" | ssh-keygen -lf -', path, self.ca)
+        fingerprints = re.findall(r"(?m)^\d+ (\S+)", listing)
+        needed_until = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() + days * SECONDS_PER_DAY))
+        return fingerprints == [certificate["key"], certificate["ca"]] and certificate["expiry"] > needed_until
 
     def allow_group(self, group: str, users: set) -> None:
-        """Set AllowGroups so that none of the users is locked out."""
+        """Add AllowGroups, and plan that the users join the group, so that none of them is locked out."""
         if not group:
             return
-        keywords = [keyword for keyword in self.before if re.fullmatch("(allow|deny)(users|groups)", keyword)]
-        rules = [f"{keyword} {value}" for keyword in keywords for value in self.before[keyword]]
-        if rules:
-            self.notes.append(f"logins are already restricted ({'; '.join(rules[:3])}): AllowGroups is not set")
+        restrictions = self.list_restrictions()
+        if restrictions:
+            examples = "; ".join(restrictions[:3])
+            self.notes.append(f"logins are already restricted ({examples}): AllowGroups is not set")
             return
-        allowed = [group, *(() if self.root_login == "no" else ("root",)), *filter(self.sshd.read_group, ADMIN_GROUPS)]
+
+        allowed = [group]
+        if self.root_login != "no":
+            allowed.append("root")
+        allowed += [name for name in ADMIN_GROUPS if self.sshd.read_group(name)]
         self.lines.append("AllowGroups " + " ".join(allowed))
+
         for user in sorted(users - {"root"}):  # root is allowed through its own group
             groups = find_groups_of(user)
             if groups and group not in groups:
                 self.plan["joins"].append(user)
-        if not self.sshd.read_group(group):
+        if self.sshd.read_group(group):
+            self.review_other_people(group, users)
+        else:
             self.plan["joins"].append("")  # only creates the group
-            return
-        # Somebody may have been added by hand, so nobody is removed.
+
+    def list_restrictions(self) -> list:
+        """Return the node's own settings that limit who may log in, such as `allowusers ann`."""
+        restrictions = []
+        for keyword, values in self.before.items():
+            if keyword in ("allowusers", "allowgroups", "denyusers", "denygroups"):
+                restrictions += [f"{keyword} {value}" for value in values]
+        return restrictions
+
+    def review_other_people(self, group: str, users: set) -> None:
+        """Add a note for each person who is neither one of the users nor an administrator.
+
+        Somebody may have been added to the group by hand, so nobody is removed.
+        """
         for user in list_people():
             groups = find_groups_of(user)
             if user in users or groups.intersection(ADMIN_GROUPS):
