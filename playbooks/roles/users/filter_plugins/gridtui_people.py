@@ -1,4 +1,9 @@
-"""Check the variable gridtui_users, choose the uids, and find the controller's own keys. Runs on the controller."""
+"""Check the variable gridtui_users, choose the uids, and find the controller's own keys.
+
+Runs on the controller, the machine that runs the playbook. An "entry" is one item of gridtui_users as the user has
+written it, and a "person" is that entry after it has been checked. A "leaver" is a person whose state is locked.
+Groups of the inventory can have their own lists.
+"""
 
 import base64
 import datetime
@@ -16,27 +21,38 @@ from ansible.errors import AnsibleFilterError
 FIELDS = ("name", "keys", "groups", "sudo", "expires", "uid", "shell", "password", "state")
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,31}")
 KEY = re.compile(r"(?:^| )((?:sk-)?(?:ssh|ecdsa)-[\w.@-]+) +(AAAA[A-Za-z0-9+/]+=*)(?: |$)")
+"""The type and the base64 text in a line such as `restrict ssh-ed25519 AAAAC3Nz... ann@laptop`."""
 OPTIONS = re.compile(  # sshd(8), AUTHORIZED_KEYS FILE FORMAT
     r"(?i)(?:(?:restrict|cert-authority|(?:no-)?(?:(?:agent|port|x11)-forwarding|pty|user-rc|(?:touch|verify)-required)"
     r'|(?:command|environment|expiry-time|from|permitlisten|permitopen|principals|tunnel)="(?:\\"|[^"])*")(?:,|$))*'
 )
+"""The options in front of a key, such as `restrict,from="10.*"`."""
 SUDO = {"true": "yes", "yes": "yes", "false": "no", "no": "no", "nopasswd": "nopasswd"}
 STATES = {"present": "present", "locked": "locked", "absent": "locked"}
-FIRST_UID, UIDS = 20000, 40000
+FIRST_UID = 20000
+UID_COUNT = 40000
 """The range for people without a uid: above what useradd has usually given out, and below the ranges of systemd."""
 
 
 def list_entries(value):
-    """Accept a list, or a mapping by name."""
+    """Return a variable as a list. It may be a list, a single value, or a mapping whose keys are the entries' names."""
     if isinstance(value, Mapping):
-        return [
-            dict(entry or {}, name=name) if not entry or isinstance(entry, Mapping) else entry
-            for name, entry in value.items()
-        ]
-    return [value] if isinstance(value, str) or not hasattr(value, "__iter__") else list(value)
+        entries = []
+        for name, entry in value.items():
+            if not entry:
+                entries.append({"name": name})
+            elif isinstance(entry, Mapping):
+                entries.append(dict(entry, name=name))
+            else:
+                entries.append(entry)  # invalid; parse_person says so
+        return entries
+    if isinstance(value, str) or not hasattr(value, "__iter__"):
+        return [value]
+    return list(value)
 
 
 def parse_people(value):
+    """Check the variable gridtui_users, and return its people. Raises AnsibleFilterError."""
     people = [parse_person(entry) for entry in list_entries(value)]
     for field in ("name", "uid"):
         for given, count in Counter(person[field] for person in people).items():
@@ -45,82 +61,138 @@ def parse_people(value):
     return people
 
 
+class EntryReader:
+    """Reads the fields of one entry of gridtui_users. For an invalid one, it raises AnsibleFilterError with a fix."""
+
+    def __init__(self, entry, name):
+        self.entry = entry
+        self.name = name
+
+    def build_error(self, what, fix):
+        return AnsibleFilterError(f"invalid {what} of {self.name} in gridtui_users; {fix}")
+
+    def reject_unknown_fields(self):
+        for field in self.entry.keys() - set(FIELDS):
+            suggestions = difflib.get_close_matches(str(field), FIELDS, n=1) or FIELDS
+            raise self.build_error(f"field `{field}`", "use " + ", ".join(suggestions))
+
+    def read_text(self, field, pattern, fix):
+        """Return a field that must match the pattern as text, or "" if it is not set."""
+        value = self.entry.get(field)
+        text = "" if value is None else str(value).strip()
+        if text and not re.fullmatch(pattern, text):
+            raise self.build_error(field, fix)
+        return text
+
+    def read_list(self, field, separator):
+        """Return a field as a list of texts. Each item is split where it matches the pattern `separator`."""
+        parts = []
+        for item in list_entries(self.entry.get(field) or []):
+            parts += [part.strip() for part in re.split(separator, str(item))]
+        return [part for part in parts if part]
+
+    def read_keys(self):
+        """Return the lines for authorized_keys, without comment lines and duplicates."""
+        lines = self.read_list("keys", r"[\r\n\ufeff]")  # a file from Windows may begin with a byte order mark
+        keys = [line for line in lines if not line.startswith("#")]
+        if not all(map(is_public_key, keys)):
+            raise self.build_error("key", "give the whole line of a .pub file, or \"{{ lookup('file', 'ann.pub') }}\"")
+        for key in keys:
+            options = key[: KEY.search(key).start()].strip()
+            if not OPTIONS.fullmatch(options):
+                raise self.build_error("key option", "sshd would refuse that key; see AUTHORIZED_KEYS in `man sshd`")
+        return list(dict.fromkeys(keys))
+
+    def read_groups(self):
+        groups = self.read_list("groups", r"[,\s]")
+        if not all(map(NAME.fullmatch, groups)):
+            raise self.build_error("group", "write `groups: [docker, video]`")
+        return groups
+
+    def read_expiry(self):
+        """Return the expiry date in days since 1970, or None. It is at least 1, because 0 can mean never."""
+        text = self.read_text("expires", r"\d{4}-\d\d-\d\d", "write a date such as 2027-03-31")
+        if not text:
+            return None
+        try:
+            date = datetime.date.fromisoformat(text)
+        except ValueError:
+            raise self.build_error("expires", f"{text} is no date") from None
+        return max(1, (date - datetime.date(1970, 1, 1)).days)
+
+
 def parse_person(entry):
-    if not isinstance(entry, Mapping) or not NAME.fullmatch(name := str(entry.get("name") or "")):
-        given = str(entry.get("name") if isinstance(entry, Mapping) else entry)[:40]
+    """Check one entry of gridtui_users, and return it with all fields in a fixed form. Raises AnsibleFilterError."""
+    is_mapping = isinstance(entry, Mapping)
+    name = str(entry.get("name") or "") if is_mapping else ""
+    if not NAME.fullmatch(name):
+        given = str(entry.get("name") if is_mapping else entry)[:40]
         raise AnsibleFilterError(
             f"invalid entry `{given}` in gridtui_users; it needs a login name, as in `- name: ann`"
         )
 
-    def invalid(field, fix):
-        return AnsibleFilterError(f"invalid {field} of {name} in gridtui_users; {fix}")
-
-    def read(field, pattern, fix):
-        text = "" if entry.get(field) is None else str(entry[field]).strip()
-        if text and not re.fullmatch(pattern, text):
-            raise invalid(field, fix)
-        return text
-
-    def read_list(field, separator):
-        return [
-            part.strip()
-            for item in list_entries(entry.get(field) or [])
-            for part in re.split(separator, str(item))
-            if part.strip()
-        ]
-
-    for field in entry.keys() - set(FIELDS):
-        raise invalid(
-            f"field `{field}`", "use " + ", ".join(difflib.get_close_matches(str(field), FIELDS, 1) or FIELDS)
-        )
-    keys = [line for line in read_list("keys", r"[\r\n\ufeff]") if not line.startswith("#")]
-    if not all(map(is_public_key, keys)):
-        raise invalid("key", "give the whole line of a .pub file, or \"{{ lookup('file', 'ann.pub') }}\"")
-    if not all(OPTIONS.fullmatch(key[: KEY.search(key).start()].strip()) for key in keys):
-        raise invalid("key option", "sshd would refuse that key; see AUTHORIZED_KEYS in `man sshd`")
-    groups = read_list("groups", r"[,\s]")
-    if not all(map(NAME.fullmatch, groups)):
-        raise invalid("group", "write `groups: [docker, video]`")
-    expires = read("expires", r"\d{4}-\d\d-\d\d", "write a date such as 2027-03-31")
-    try:
-        days = (datetime.date.fromisoformat(expires) - datetime.date(1970, 1, 1)).days if expires else None
-    except ValueError:
-        raise invalid("expires", f"{expires} is no date") from None
-    uid = read("uid", r"[1-9]\d{2,8}", "use a number from 1000 on")
+    reader = EntryReader(entry, name)
+    reader.reject_unknown_fields()
+    keys = reader.read_keys()
+    groups = reader.read_groups()
+    expires = reader.read_expiry()
+    uid = reader.read_text("uid", r"[1-9]\d{2,8}", "use a number from 1000 on")
+    sudo = reader.read_text("sudo", "(?i)" + "|".join(SUDO), "use true, false or nopasswd")
+    shell = reader.read_text("shell", r"/[\w./-]+", "give a path such as /bin/zsh")
+    password = reader.read_text("password", r"\$[\w$./=,+-]{20,}", "give a hash from `openssl passwd -6`")
+    state = reader.read_text("state", "|".join(STATES), "use present or locked") or "present"
     return {
         "name": name,
-        "keys": list(dict.fromkeys(keys)),
+        "keys": keys,
         "groups": groups,
-        "sudo": SUDO.get(read("sudo", "(?i)" + "|".join(SUDO), "use true, false or nopasswd").lower(), ""),
-        "expires": None if days is None else max(1, days),
+        "sudo": SUDO.get(sudo.lower(), ""),
+        "expires": expires,
         "uid": int(uid) if uid else None,
-        "shell": read("shell", r"/[\w./-]+", "give a path such as /bin/zsh"),
-        "password": read("password", r"\$[\w$./=,+-]{20,}", "give a hash from `openssl passwd -6`") or None,
-        "locked": STATES[read("state", "|".join(STATES), "use present or locked") or "present"] == "locked",
+        "shell": shell,
+        "password": password or None,
+        "locked": STATES[state] == "locked",
     }
 
 
 def is_public_key(line):
-    """A key that was cut off while it was copied does not end with its last field."""
+    """Return whether the line has a complete public key, and not one that was cut off while it was copied."""
     match = KEY.search(line)
-    if not match or len(match[2]) % 4 or not line.isprintable():
+    if not match or not line.isprintable():
         return False
-    data = base64.b64decode(match[2])
+    key_type, encoded = match.groups()
+    if len(encoded) % 4 != 0:  # base64 comes in groups of four characters
+        return False
+
+    # A key is a series of fields, each after its length in four bytes. The first is its type (RFC 4253, section 6.6).
+    data = base64.b64decode(encoded)
     fields = []
-    while len(data) >= 4 + (length := int.from_bytes(data[:4], "big")):
-        fields.append(data[4 : 4 + length])
-        data = data[4 + length :]
-    return not data and fields[:1] == [match[1].encode()] and len(fields) > 1
+    while data:
+        end = 4 + int.from_bytes(data[:4], "big")
+        if len(data) < end:
+            return False
+        fields.append(data[4:end])
+        data = data[end:]
+    return len(fields) > 1 and fields[0] == key_type.encode()
 
 
 def find_states(lists):
-    """Return the names that are locked wherever they are listed, and those that are not. A group's own list must not let a leaver stay."""
+    """Sort the names in all nodes' lists into `leavers` and `active`, and return these with the `leavers_keys`.
+
+    A leaver is locked wherever the name is listed. All nodes then lock it, so that a group's own list, which may lack
+    the name, cannot let a leaver stay.
+    """
     states = {}
     keys = {}
-    for entry in (entry for value in lists for entry in list_entries(value or []) if isinstance(entry, Mapping)):
-        states.setdefault(str(entry.get("name")), set()).add(STATES.get(str(entry.get("state")).strip()))
-        keys.setdefault(str(entry.get("name")), []).extend(list_entries(entry.get("keys") or []))
-    leavers = [name for name, own in states.items() if own == {"locked"} and NAME.fullmatch(name)]
+    for value in lists:
+        for entry in list_entries(value or []):
+            if not isinstance(entry, Mapping):
+                continue
+            name = str(entry.get("name"))
+            state = STATES.get(str(entry.get("state")).strip())
+            states.setdefault(name, set()).add(state)
+            keys.setdefault(name, []).extend(list_entries(entry.get("keys") or []))
+
+    leavers = [name for name in states if states[name] == {"locked"} and NAME.fullmatch(name)]
     return {
         "leavers": leavers,
         "active": [name for name in states if name not in leavers],
@@ -128,24 +200,41 @@ def find_states(lists):
     }
 
 
+def choose_uid(person, uid_counts):
+    """Return the person's uid: the listed one, else the one that most nodes have, else one that follows from the name.
+
+    `uid_counts` has a Counter of uids for each name that exists on some node.
+    """
+    name = person["name"]
+    if person["uid"]:
+        return person["uid"]
+    if name in uid_counts:
+        uid, _ = uid_counts[name].most_common(1)[0]
+        return uid
+    return FIRST_UID + zlib.crc32(name.encode()) % UID_COUNT
+
+
 def complete_people(people, leavers, passwds, leavers_keys=None):
-    """Add the other leavers, and `new_uid`: the given one, else the one that most nodes have, else one that follows from the name."""
-    uids = {}
+    """Return one node's people, and the leavers that its list lacks, each with two more fields.
+
+    `new_uid` is the uid that the account should have. `is_unknown` is true for a listed name that no node has.
+    `passwds` are the nodes' accounts, as texts in the format of /etc/passwd.
+    """
+    uid_counts = {}
     for name, uid in re.findall(r"^([^:\n]+):[^:]*:(\d+):", "\n".join(passwds), re.M):
-        uids.setdefault(name, Counter())[int(uid)] += 1
+        uid_counts.setdefault(name, Counter())[int(uid)] += 1
+
     listed = {person["name"] for person in people}
-    people = list(people)
+    everyone = list(people)
     for name in leavers:
         if name not in listed:
-            people.append(parse_person({"name": name, "state": "locked", "keys": (leavers_keys or {}).get(name)}))
+            keys = leavers_keys.get(name) if leavers_keys else None
+            everyone.append(parse_person({"name": name, "state": "locked", "keys": keys}))
 
-    def choose_uid(name):
-        return uids[name].most_common(1)[0][0] if name in uids else FIRST_UID + zlib.crc32(name.encode()) % UIDS
-
-    unknown = listed - uids.keys()
+    unknown = listed - uid_counts.keys()
     return [
-        dict(person, new_uid=person["uid"] or choose_uid(person["name"]), is_unknown=person["name"] in unknown)
-        for person in people
+        dict(person, new_uid=choose_uid(person, uid_counts), is_unknown=person["name"] in unknown)
+        for person in everyone
     ]
 
 
@@ -161,18 +250,26 @@ def read_output(*argv):
 def find_own_keys(options, host):
     """Return the public keys that ssh may offer to the host with these options: the agent's, and those of its files."""
     settings = read_output("ssh", "-G", *shlex.split(options), "--", host)
-    texts = [] if re.search(r"(?im)^identitiesonly yes$", settings) else [read_output("ssh-add", "-L")]
+    texts = []
+    if not re.search(r"(?im)^identitiesonly yes$", settings):
+        texts.append(read_output("ssh-add", "-L"))
+
     for name in re.findall(r"(?im)^identityfile (.+)$", settings):
         path = os.path.expanduser(name).removesuffix(".pub")
         if os.path.isfile(f"{path}.pub"):
             with open(f"{path}.pub", errors="replace") as file:
                 texts.append(file.read())
         elif os.path.isfile(path):
+            # This derives the public key, if the private one has no passphrase.
             texts.append(read_output("ssh-keygen", "-y", "-P", "", "-f", path))
-    return [match[0].strip() for line in "\n".join(texts).splitlines() if (match := KEY.search(line))]
+
+    matches = [KEY.search(line) for line in "\n".join(texts).splitlines()]
+    return [match[0].strip() for match in matches if match]
 
 
 class FilterModule:
+    """The filters that Ansible loads from this file."""
+
     def filters(self):
         return {
             "gridtui_parse_people": parse_people,

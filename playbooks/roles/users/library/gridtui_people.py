@@ -1,5 +1,14 @@
 #!/usr/bin/python
-"""Make the accounts of a node match a list. Runs on the node."""
+"""Make the accounts of a node match the list in the variable gridtui_users. Runs on the node.
+
+`wanted` is one person's entry of that list, as the role's filter plugin has checked and completed it.
+A "leaver" is a person who is listed as locked. A leaver's keys are "revoked": their lines become comments.
+The "record" says what this module has changed about an account, so that an undo can restore it.
+An "admin" is root or the login that runs the playbook. The module never takes access away from them.
+A "blob" is the base64 text of a public key, which identifies it whatever options and comment its line has.
+"Our block" is the lines between BEGIN and END in an authorized_keys file.
+`sshd` is sshd's settings for one account, as read_sshd returns them.
+"""
 
 import datetime
 import fnmatch
@@ -11,10 +20,12 @@ import os
 import pwd
 import re
 import shutil
+import stat
 import subprocess
 import tempfile
 import time
 import zlib
+from functools import partial
 
 from ansible.module_utils.basic import AnsibleModule
 
@@ -33,9 +44,19 @@ options:
 """
 
 RECORD = "/var/lib/gridtui/users.json"
-"""By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
-`locked`, `password`. `new_expiry`, `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since.
-`uid` tells it whether the name still means the same account. `inherited` has the listed keys that the account had before."""
+"""The records of all accounts, by name. A record can have these fields:
+
+created        whether this module has created the account
+uid            tells an undo whether the name still means the same account
+joined, left   the groups that this module has made the account join and leave
+keys           the lines that it has written to our block
+revoked        the blobs that were listed once, and are no longer
+inherited      the listed blobs that the account had before
+locked         whether it has locked the password
+expiry, shell, password               the earlier values
+new_expiry, new_shell, new_password   the values that it has set, which tell an undo whether someone has changed them
+                                      since; new_password is a digest of the hash
+"""
 BEGIN = "# Keys from gridtui_users"
 END = "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
@@ -47,25 +68,65 @@ DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
-# As the owner: root cannot write to a home on NFS, and must not follow the owner's links. Other nodes may write there at the same time.
-WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); new=$file.gridtui.$(uname -n)
-mkdir -p "${file%/*}" && cat >"$new" && mv -f "$new" "$file" || { rm -f "$new" 2>/dev/null; exit 1; }
-! command -v restorecon >/dev/null || restorecon "${file%/*}" "$file" || true"""
-REWRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); new=$file.gridtui.$(uname -n)
-cp -p -- "$file" "$new" && chmod u+w "$new" && cat >"$new" && chmod --reference="$file" "$new" && mv -f "$new" "$file" ||
-{ rm -f "$new" 2>/dev/null; exit 1; }
-! command -v restorecon >/dev/null || restorecon "$file" || true"""
-# sshd reads the file as its user too, and ignores it if it cannot.
+FIRST_PERSON_ID = 1000
+"""Lower uids and gids belong to the system."""
+SECONDS_PER_DAY = 86400
+MAX_NAMED_PROCESSES = 10
+
+# These scripts get the path of a file with keys as $1. They are strings, because Ansible sends only this one file.
+# They run as the file's owner: root cannot write to a home on NFS, and must not follow the owner's links.
+# The temporary file is named after the node, because other nodes may write to that home at the same time.
+WRITE_KEYS = """umask 077
+file=$(readlink -m -- "$1")
+directory=${file%/*}
+new=$file.gridtui.$(uname -n)
+if ! { mkdir -p "$directory" && cat >"$new" && mv -f "$new" "$file"; }; then
+    rm -f "$new" 2>/dev/null
+    exit 1
+fi
+if command -v restorecon >/dev/null; then
+    restorecon "$directory" "$file" || true
+fi"""
+"""Writes the input to the file, which becomes private. restorecon sets the labels that SELinux expects."""
+REWRITE_KEYS = """umask 077
+file=$(readlink -m -- "$1")
+new=$file.gridtui.$(uname -n)
+if ! {
+    cp -p -- "$file" "$new" &&
+        chmod u+w "$new" &&
+        cat >"$new" &&
+        chmod --reference="$file" "$new" &&
+        mv -f "$new" "$file"
+}; then
+    rm -f "$new" 2>/dev/null
+    exit 1
+fi
+if command -v restorecon >/dev/null; then
+    restorecon "$file" || true
+fi"""
+"""Like WRITE_KEYS, but for a file that exists and keeps its permissions."""
 READ_KEYS = '[ ! -f "$1" ] || [ ! -r "$1" ] || cat -- "$1"'
+"""Prints the file if it can be read. sshd reads the file as its user too, and ignores it if it cannot."""
+READ_KEYS_OR_FAIL = '[ ! -f "$1" ] || cat -- "$1"'
+"""Prints the file if it exists, and fails if it cannot be read."""
 FIND_WRITABLE = '[ ! -f "$1" ] || find -H "$1" "${1%/*}" -maxdepth 0 -perm -o+w'
+"""Prints the paths of the file and of its directory, each only if anyone can write to it."""
 
 
 class Problem(Exception):
-    pass
+    """Something cannot be done for one account. The text is one line for the user.
+
+    It does not stop the changes to other accounts.
+    """
 
 
 def run(*argv, text=None, account=None):
-    def become():
+    """Run a program with `text` as its input, and return its output. Raises Problem if it fails.
+
+    It runs as the given account, or else as root.
+    """
+
+    def become_account():
         os.setgroups([])
         os.setgid(account.pw_gid)
         os.setuid(account.pw_uid)
@@ -76,7 +137,7 @@ def run(*argv, text=None, account=None):
             input=(text or "").encode("utf-8", "surrogateescape"),
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            preexec_fn=become if account else None,
+            preexec_fn=become_account if account else None,
             cwd="/",
             timeout=120,
             check=False,
@@ -84,11 +145,18 @@ def run(*argv, text=None, account=None):
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Problem(f"cannot run {argv[0]}: {error}") from None
     if done.returncode:
-        raise Problem(done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"{argv[0]} failed")
+        last_error_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise Problem(last_error_line or f"{argv[0]} failed")
     return done.stdout.decode("utf-8", "surrogateescape")
 
 
+def run_script(script, argument, text=None, account=None):
+    """Like `run`, for a shell script that gets the argument as $1."""
+    return run("sh", "-c", script, "sh", argument, text=text, account=account)
+
+
 def look_up(find, key):
+    """Call a function such as pwd.getpwnam, and return its entry, or None if there is none."""
     try:
         return find(key)
     except KeyError:
@@ -96,11 +164,25 @@ def look_up(find, key):
 
 
 def add_group(name, gid):
-    if not look_up(grp.getgrnam, name):
-        run("groupadd", *([] if look_up(grp.getgrgid, gid) else ["-g", str(gid)]), name)
+    """Create a group, unless it exists. It gets this gid if that is free."""
+    if look_up(grp.getgrnam, name):
+        return
+    if look_up(grp.getgrgid, gid):
+        run("groupadd", name)
+    else:
+        run("groupadd", "-g", str(gid), name)
+
+
+def find_sudo_group():
+    """Return the name of the group whose members may use sudo on this node."""
+    for name in SUDO_GROUPS:
+        if look_up(grp.getgrnam, name):
+            return name
+    return "sudo"
 
 
 def read(path):
+    """Return the text of a file, or "" if the file or its process in /proc does not exist."""
     try:
         with open(path, errors="replace") as file:
             return file.read()
@@ -109,6 +191,7 @@ def read(path):
 
 
 def write(path, text, mode):
+    """Replace a file, completely or not at all. Missing directories are created."""
     os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
     with tempfile.NamedTemporaryFile("w", dir=os.path.dirname(path), prefix=".gridtui-", delete=False) as file:
         file.write(text)
@@ -119,43 +202,79 @@ def write(path, text, mode):
 
 
 def read_shadow(name):
-    """Return the hash and the expiry of a local account, or None."""
-    for fields in (line.split(":") for line in read("/etc/shadow").splitlines()):
+    """Return the password's hash and the expiry of a local account, or None for any other name.
+
+    The expiry is in days since 1970, or None for never. See shadow(5).
+    """
+    for line in read("/etc/shadow").splitlines():
+        fields = line.split(":")
         if fields[0] == name:
-            return fields[1], int(fields[7]) if fields[7].isdigit() else None
+            password_hash = fields[1]
+            expiry = int(fields[7]) if fields[7].isdigit() else None
+            return password_hash, expiry
     return None
 
 
 def read_sshd(name):
+    """Return sshd's settings for a login to this account: a list of words for each keyword in lower case."""
     settings = {}
-    for line in run("sshd", "-T", "-C", f"user={name},host=localhost,addr=127.0.0.1").splitlines():
-        settings.setdefault(line.split()[0].lower(), []).extend(line.split()[1:])
+    output = run("sshd", "-T", "-C", f"user={name},host=localhost,addr=127.0.0.1")
+    for line in output.splitlines():
+        words = line.split()
+        keyword = words[0].lower()
+        settings.setdefault(keyword, []).extend(words[1:])
     return settings
 
 
+def matches_any(names, patterns):
+    """Return whether one of the names matches one of the patterns of a setting such as AllowUsers.
+
+    In a pattern USER@HOST, the host is ignored.
+    """
+    for pattern in patterns:
+        name_pattern = pattern.partition("@")[0]
+        if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
+            return True
+    return False
+
+
 def list_processes(uid):
-    """Return `NAME (PID)` of each."""
-    statuses = (read(path) for path in glob.glob("/proc/[0-9]*/status"))
-    own = (text for text in statuses if re.search(rf"^Uid:\s{uid}\s", text, re.M) and "State:\tZ" not in text)
-    return ["{} ({})".format(*re.findall(r"^(?:Name|Pid):\s(.*)", text, re.M)) for text in own]
+    """Return `NAME (PID)` for each process of a user, except zombies."""
+    processes = []
+    for path in glob.glob("/proc/[0-9]*/status"):
+        status = read(path)
+        is_zombie = "State:\tZ" in status
+        if re.search(rf"^Uid:\s{uid}\s", status, re.M) and not is_zombie:
+            name_and_pid = re.findall(r"^(?:Name|Pid):\s(.*)", status, re.M)
+            processes.append("{} ({})".format(*name_and_pid))
+    return processes
 
 
 def locate_keys(account, pattern):
-    """Return the path of one of sshd's AuthorizedKeysFile, and the account that writes it (None for root)."""
+    """Return the path that a pattern of sshd's AuthorizedKeysFile gives for an account, and who writes that file.
+
+    A file in the home is written by the account itself. Any other is written by root, for which this returns None.
+    """
     home = account.pw_dir
     path = pattern
     for token, value in (("%h", home), ("%u", account.pw_name), ("%U", str(account.pw_uid))):
         path = path.replace(token, value)
     path = os.path.join(home, path)
-    return path, account if path.startswith(home.rstrip("/") + "/") else None
+    is_in_home = path.startswith(home.rstrip("/") + "/")
+    owner = account if is_in_home else None
+    return path, owner
 
 
 def format_day(days):
+    """Return the date, as YYYY-MM-DD, that is this many days after 1 January 1970."""
     return (datetime.date(1970, 1, 1) + datetime.timedelta(days)).isoformat()
 
 
 class Person:
-    """One account. Each change is written to the record before it is made."""
+    """One account on this node, and the changes that this run makes to it.
+
+    `account` is None while the account does not exist. Each change is written to the record before it is made.
+    """
 
     def __init__(self, site, name):
         self.site = site
@@ -165,81 +284,118 @@ class Person:
         self.hash, self.expiry = read_shadow(name) or ("*", None)
         self.groups = {group.gr_name for group in grp.getgrall() if name in group.gr_mem}
         self.is_admin = bool(self.account) and self.account.pw_uid in site.admins
+        # The "rule" is the file that allows sudo without a password.
         self.rule = "/etc/sudoers.d/gridtui-user-" + name.replace(".", "+")  # sudo skips names with a dot
         self.rule_text = f"# Written by the playbook users.\n{name} ALL=(ALL:ALL) NOPASSWD: ALL\n"
         self.changes = []
 
     def note(self, text):
+        """Add a message about this account for the administrator."""
         self.site.notes.append(f"{self.name}: {text}")
 
-    def change(self, text, action, **record):
+    def has_password(self):
+        """Return whether the account has a password, even a locked one. Without one, the hash has only `!` and `*`."""
+        return bool(self.hash.strip("!*"))
+
+    def change(self, description, action, **fields):
+        """Store the fields in the record, call the action, and report the change. A dry run only reports it.
+
+        If the action raises Problem, the record is restored.
+        """
         if not self.site.is_dry:
             self.site.records[self.name] = self.record
-            before = dict(self.record)
-            self.record.update(record)
+            old_record = dict(self.record)
+            self.record.update(fields)
             self.site.save()
             try:
                 action()
             except Problem:
                 self.record.clear()
-                self.record.update(before)
+                self.record.update(old_record)
                 self.site.save()
                 raise
-        self.changes.append(text)
+        self.changes.append(description)
 
-    def modify(self, text, *options, **record):
-        self.change(text, lambda: run("usermod", *options, self.name), **record)
+    def modify(self, description, *options, **fields):
+        """Like `change`, for a change that usermod makes with these options."""
+        self.change(description, lambda: run("usermod", *options, self.name), **fields)
 
     def apply(self, wanted):
-        if self.is_admin and (wanted["locked"] or wanted["expires"] or wanted["sudo"] == "no"):
+        """Make the account match its entry in the list. Raises Problem."""
+        takes_access = wanted["locked"] or wanted["expires"] or wanted["sudo"] == "no"
+        if self.is_admin and takes_access:
             raise Problem("not changed, because that would lock out the login that runs this playbook, or root")
         if self.account and not read_shadow(self.name):
             raise Problem("not changed, because it is not a local account; change it in your directory")
         if wanted["locked"]:
-            if self.account:
-                self.lock()
-                if self.name in self.site.active:
-                    self.note("stays active on other nodes, whose lists say so")
-            elif os.path.exists(self.rule):
-                self.set_rule(False)
-            elif wanted["is_unknown"]:
-                self.note("not locked, because no selected node has an account of that name")
+            self.apply_to_leaver(wanted)
             return
+
         if not self.account:
-            self.create(wanted)
+            self.create(wanted)  # a dry run still has no account after this
         if not self.is_admin:
             self.site.records[self.name] = self.record  # to notice when the name leaves the list
             if self.account:
                 self.record.setdefault("uid", self.account.pw_uid)
+
         sshd = read_sshd(self.name)
-        groups = set(wanted["groups"]) | {self.site.login_group}.intersection(sshd.get("allowgroups", ()))
-        if wanted["sudo"] == "yes":
-            groups.add(next((name for name in SUDO_GROUPS if look_up(grp.getgrnam, name)), "sudo"))
-        self.set_groups(groups, SUDO_GROUPS if wanted["sudo"] == "no" else ())
+        unwanted_groups = SUDO_GROUPS if wanted["sudo"] == "no" else ()
+        self.set_groups(self.choose_groups(wanted, sshd), unwanted_groups)
         self.set_rule(wanted["sudo"] == "nopasswd")
         other_keys = self.set_keys(wanted["keys"], sshd)
         self.unlock(wanted["expires"])
-        if wanted["shell"] and self.account and self.account.pw_shell != wanted["shell"] and not self.is_admin:
-            self.modify(
-                f"set the shell {wanted['shell']}",
-                "-s",
-                wanted["shell"],
-                shell=self.record.get("shell", self.account.pw_shell),
-                new_shell=wanted["shell"],
-            )
-        if wanted["password"] and not self.hash.strip("!*"):  # people change their own
-            self.change(
-                "set the first password",
-                lambda: run("chpasswd", "-e", text=f"{self.name}:{wanted['password']}\n"),
-                password=self.hash,
-                new_password=digest(wanted["password"]),
-            )
-            self.hash = wanted["password"]
+        if wanted["shell"]:
+            self.set_shell(wanted["shell"])
+        if wanted["password"]:
+            self.set_first_password(wanted["password"])
         self.review(wanted, sshd, other_keys)
 
+    def apply_to_leaver(self, wanted):
+        """Lock the account. If there is none, remove only its sudo rule."""
+        if self.account:
+            self.lock()
+            if self.name in self.site.active:
+                self.note("stays active on other nodes, whose lists say so")
+        elif os.path.exists(self.rule):
+            self.set_rule(False)
+        elif wanted["is_unknown"]:
+            self.note("not locked, because no selected node has an account of that name")
+
+    def choose_groups(self, wanted, sshd):
+        """Return the groups that the account needs: the listed ones, and those for logging in and for sudo."""
+        groups = set(wanted["groups"])
+        if self.site.login_group in sshd.get("allowgroups", ()):
+            groups.add(self.site.login_group)
+        if wanted["sudo"] == "yes":
+            groups.add(find_sudo_group())
+        return groups
+
+    def set_shell(self, shell):
+        """Change the account's shell. An admin's stays."""
+        if not self.account or self.account.pw_shell == shell or self.is_admin:
+            return
+        original_shell = self.record.get("shell", self.account.pw_shell)
+        self.modify(f"set the shell {shell}", "-s", shell, shell=original_shell, new_shell=shell)
+
+    def set_first_password(self, password_hash):
+        """Set the password only if the account has none, because people change their own."""
+        if self.has_password():
+            return
+        self.change(
+            "set the first password",
+            lambda: run("chpasswd", "-e", text=f"{self.name}:{password_hash}\n"),
+            password=self.hash,
+            new_password=digest(password_hash),
+        )
+        self.hash = password_hash
+
     def create(self, wanted):
+        """Create the account, with a home and a group of the same name. Raises Problem if that would be unsafe."""
         uid = wanted["new_uid"]
-        shell = wanted["shell"] or ("/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
+        shell = wanted["shell"]
+        if not shell:
+            shell = "/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh"
+
         owner = look_up(pwd.getpwuid, uid)
         if owner:
             raise Problem(
@@ -247,54 +403,74 @@ class Person:
             )
         if not os.path.exists(shell):
             raise Problem(f"not created, because {shell} is not installed")
+        group = look_up(grp.getgrnam, self.name)
+        if group and (group.gr_gid < FIRST_PERSON_ID or group.gr_mem):
+            raise Problem("not created, because it would get the rights of the group of that name")
+        self.require_usable_home(uid)
 
-        def add():
+        def add_account():
             add_group(self.name, uid)
             # With the default `!`, an sshd without PAM would also refuse keys.
             run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
             self.account = pwd.getpwnam(self.name)
 
-        group = look_up(grp.getgrnam, self.name)
+        self.change(f"create with the uid {uid}", add_account, created=True, uid=uid)
+
+    def require_usable_home(self, uid):
+        """Raise Problem unless the new account's home belongs to its uid, or can be created."""
         home = f"/home/{self.name}"
-        if group and (group.gr_gid < 1000 or group.gr_mem):
-            raise Problem("not created, because it would get the rights of the group of that name")
-        is_locked = os.path.isdir("/home") and not os.access("/home", os.W_OK)
-        if is_locked and os.access("/home", os.R_OK):
+        is_read_only = os.path.isdir("/home") and not os.access("/home", os.W_OK)
+        if is_read_only and os.access("/home", os.R_OK):
             os.listdir("/home")  # else an NFS client remembers for a minute that the home was missing
-        if os.path.exists(home) and os.stat(home).st_uid != uid:
-            fix = f"chown -R {uid} {home}" + " or set that uid" * bool(os.stat(home).st_uid)
-            raise Problem(f"not created, because {home} belongs to the uid {os.stat(home).st_uid}; fix: {fix}")
-        if is_locked and not os.path.exists(home):
-            raise Problem(
-                f"not created, because root cannot write to /home; fix: create {home} on the file server, for the uid {uid}"
-            )
-        self.change(f"create with the uid {uid}", add, created=True, uid=uid)
+
+        if os.path.exists(home):
+            owner_uid = os.stat(home).st_uid
+            if owner_uid != uid:
+                fix = f"chown -R {uid} {home}"
+                if owner_uid != 0:
+                    fix += " or set that uid"
+                raise Problem(f"not created, because {home} belongs to the uid {owner_uid}; fix: {fix}")
+        elif is_read_only:
+            fix = f"create {home} on the file server, for the uid {uid}"
+            raise Problem(f"not created, because root cannot write to /home; fix: {fix}")
 
     def set_groups(self, wanted, unwanted=()):
+        """Join the wanted groups. Leave the unwanted ones, and all others that this module has joined before.
+
+        An admin leaves no group. The record's `joined` and `left` are the difference from the original groups, so
+        joining a group that was left before only cancels that entry, and the other way round.
+        """
         joined = set(self.record.get("joined", ()))
         left = set(self.record.get("left", ()))
 
-        def join(group):
-            add_group(group, 10000 + zlib.crc32(group.encode()) % 10000)  # the same on all nodes
-            run("gpasswd", "-a", self.name, group)
-
         for group in sorted(wanted - self.groups):
-            joined = joined | ({group} - left)
-            left = left - {group}
-            text = f"join {'' if look_up(grp.getgrnam, group) else 'the new group '}{group}"
-            self.change(text, lambda group=group: join(group), joined=sorted(joined), left=sorted(left))
-        for group in sorted(joined.union(unwanted) & self.groups - wanted) if not self.is_admin else ():
-            joined, left = joined - {group}, left | ({group} - joined)
-            self.change(
-                f"leave {group}",
-                lambda group=group: run("gpasswd", "-d", self.name, group),
-                joined=sorted(joined),
-                left=sorted(left),
-            )
+            if group in left:
+                left.remove(group)
+            else:
+                joined.add(group)
+            exists = look_up(grp.getgrnam, group)
+            description = f"join {group}" if exists else f"join the new group {group}"
+            self.change(description, partial(self.join_group, group), joined=sorted(joined), left=sorted(left))
+
+        surplus = set() if self.is_admin else joined.union(unwanted) & (self.groups - wanted)
+        for group in sorted(surplus):
+            if group in joined:
+                joined.remove(group)
+            else:
+                left.add(group)
+            leave_group = partial(run, "gpasswd", "-d", self.name, group)
+            self.change(f"leave {group}", leave_group, joined=sorted(joined), left=sorted(left))
             self.groups.discard(group)
         self.groups |= wanted
 
+    def join_group(self, group):
+        """Add the account to a group. A new group's gid follows from its name, so it is the same on all nodes."""
+        gid = 10000 + zlib.crc32(group.encode()) % 10000
+        add_group(group, gid)
+        run("gpasswd", "-a", self.name, group)
+
     def set_rule(self, is_wanted):
+        """Write or remove the file in sudoers.d that allows sudo without a password. An admin's is never removed."""
         text = self.rule_text
 
         def install():
@@ -312,225 +488,306 @@ class Person:
             self.change("end sudo without a password", lambda: os.unlink(self.rule))
 
     def is_rule_edited(self):
+        """Return whether the account's file in sudoers.d exists, and has another text than ours."""
         return read(self.rule) not in ("", self.rule_text)
 
     def back_up_rule(self):
-        """Save it if it has been edited, with the names and words of the role `record`."""
+        """Save the account's file in sudoers.d if it has been edited, in the same way as the role `record` does."""
         if not self.is_rule_edited():
             return
         if self.site.is_dry:
             self.note(f"the edits in {self.rule} would be saved in {BACKUPS}")
             return
-        backup = f"{BACKUPS}/users-configuration-{time.strftime('%Y%m%d-%H%M%S')}"
+        now = time.strftime("%Y%m%d-%H%M%S")
+        backup = f"{BACKUPS}/users-configuration-{now}"
         os.makedirs(BACKUPS, mode=0o700, exist_ok=True)
         write(backup + self.rule, read(self.rule), 0o440)
         self.note(f"the edits in {self.rule} are saved in {backup}")
 
     def read_keys(self, pattern):
-        """Return the path of one of sshd's AuthorizedKeysFile, the account that writes it (None for root), and its lines."""
+        """Return the path, the writer (None for root) and the lines of a file of sshd's AuthorizedKeysFile."""
         path, owner = locate_keys(self.account, pattern)
-        return path, owner, run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
+        lines = run_script(READ_KEYS_OR_FAIL, path, account=owner).splitlines()
+        return path, owner, lines
 
-    def write_keys(self, what, path, owner, lines, **record):
+    def write_keys(self, description, path, owner, lines, **fields):
+        """Like `change`, for replacing a file with keys. `owner` is the account that writes it, or None for root."""
         text = "".join(line + "\n" for line in lines)
         if owner:
-            self.change(what, lambda: run("sh", "-c", WRITE_KEYS, "sh", path, text=text, account=owner), **record)
+            self.change(description, lambda: run_script(WRITE_KEYS, path, text=text, account=owner), **fields)
         else:
-            self.change(what, lambda: write(path, text, 0o644), **record)
+            self.change(description, lambda: write(path, text, 0o644), **fields)
 
     def omit_leavers_keys(self, keys):
-        owners = {key: self.site.leavers.find_owner(key, self.account) for key in keys}
-        for owner in sorted(set(filter(None, owners.values()))):
-            self.note(f"does not get the key of the leaver {owner}; remove it from the list")
-        return [key for key in keys if not owners[key]]
+        """Return the keys without those that belong to a leaver, and add a note for each such leaver."""
+        leaver_of_key = {key: self.site.leavers.find_owner(key, self.account) for key in keys}
+        for leaver in sorted(set(leaver_of_key.values()) - {""}):
+            self.note(f"does not get the key of the leaver {leaver}; remove it from the list")
+        return [key for key in keys if not leaver_of_key[key]]
 
     def set_keys(self, keys, sshd):
-        """Replace our block in authorized_keys, and return the other keys. People edit the file, so the record says which keys are ours."""
+        """Put the keys in our block of authorized_keys, and return the account's other lines that have a key.
+
+        A key that has left the list is also revoked outside our block. People edit the file, so the record says which
+        keys are ours.
+        """
         keys = self.omit_leavers_keys(keys)
-        if not self.account:  # a dry run
-            self.changes += [f"add {count_keys(keys)}"] * bool(keys)
+        if not self.account:  # a dry run, which has not created it
+            if keys:
+                self.changes.append(f"add {count_keys(keys)}")
             return []
-        first = sshd["authorizedkeysfile"][0]
-        if is_shared(first):
-            raise Problem(f"keys not changed, because all accounts share {first}")
-        path, owner, lines = self.read_keys(first)
+
+        first_pattern, *further_patterns = sshd["authorizedkeysfile"]
+        if is_shared(first_pattern):
+            raise Problem(f"keys not changed, because all accounts share {first_pattern}")
+        path, owner, lines = self.read_keys(first_pattern)
+
         dropped = [key for key in self.record.get("keys", ()) if key not in keys]
-        spared = [key for key in dropped if self.is_admin and not self.site.leavers.find_owner(key, self.account)]
-        if spared:
-            self.note(f"{count_keys(spared)} not removed, because this playbook logs in as {self.name}")
-            keys = keys + spared
-        listed = set(map(find_blob, keys))
-        gone = set(map(find_blob, dropped)).union(self.record.get("revoked", ())) - listed
-        is_restoring = self.site.is_undo and not self.record.get("created")  # a kept home may get an account again
+        keys = keys + self.spare_admins_keys(dropped)
+        listed = collect_blobs(keys)
+        gone = collect_blobs(dropped).union(self.record.get("revoked", ())) - listed
+        # Nothing is restored for an account that the undo removes, because its kept home may get an account again.
+        is_restoring = self.site.is_undo and not self.record.get("created")
+
         ours, others = split_key_lines(lines, listed | gone)
         inherited = self.find_inherited(listed, others)
         ours, others = self.reassign_lines(ours, others, inherited, is_restoring)
-        if is_restoring:
-            staying = gone.intersection(map(find_blob, others))
-            if staying:
-                self.note(f"keeps {count_keys(staying)} of the list, which someone else has installed too")
+        gone_in_others = gone & collect_blobs(others)
+        if is_restoring and gone_in_others:
+            self.note(f"keeps {count_keys(gone_in_others)} of the list, which someone else has installed too")
 
-        def revise(line):
-            plain = line[len(REVOKED) :] if line.startswith(REVOKED) else line
-            if is_restoring or find_blob(plain) in listed:
-                return plain
-            return REVOKED + line if find_blob(line) in gone else line
+        revise = partial(revise_key_lines, listed=listed, gone=gone, is_restoring=is_restoring)
+        further_lines = self.revise_further_files(further_patterns, revise)
+        new_others = revise(others)
+        block = [self.choose_key_line(key, ours, new_others) for key in keys]
+        new_lines = [*new_others, BEGIN, *block, END] if block else new_others
 
-        further = []
-        for pattern in sshd["authorizedkeysfile"][1:]:
-            its_path, its_owner, old = self.read_keys(pattern)
-            new = old if is_shared(pattern) else list(map(revise, old))
-            further += new
-            if new != old:
-                self.write_keys(f"update {its_path}", its_path, its_owner, new)
-        revised = list(map(revise, others))
-        record = {"keys": keys, "revoked": sorted(gone), "inherited": sorted(inherited)}
-        block = [self.choose_key_line(key, ours, revised) for key in keys]
         added = [line for line in block if line not in ours]
-        removed = {find_blob(line) for line in ours if line not in block}
-        removed |= gone.intersection(map(find_blob, others)) if not is_restoring else set()
-        new_lines = revised + [BEGIN, *block, END] * bool(block)
-        if added or removed or revised != others or (is_restoring and new_lines != lines):
-            verbs = ("add", added), ("remove", removed)
-            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some)
-            if not what:
-                what = "restore revoked keys" if revised != others else "keep its earlier keys"
-            self.write_keys(what, path, owner, new_lines, **record)
-        self.record.update(record)  # with a shared home, another node has written the file
-        return list(filter(find_blob, revised + further))
+        removed = collect_blobs(line for line in ours if line not in block)
+        if not is_restoring:
+            removed |= gone_in_others
+        description = describe_key_changes(added, removed, new_others != others)
+        if not description and is_restoring and new_lines != lines:
+            description = "keep its earlier keys"
 
-    def find_inherited(self, listed, others):
-        """Return the keys that were among the other lines when the list first had them. An older record does not say when that was."""
-        recorded = set(map(find_blob, self.record.get("keys", ())))
-        new = listed - recorded if "inherited" in self.record else listed | recorded
-        return new.intersection(map(find_blob, others)).union(self.record.get("inherited", ()))
+        fields = {"keys": keys, "revoked": sorted(gone), "inherited": sorted(inherited)}
+        if description:
+            self.write_keys(description, path, owner, new_lines, **fields)
+        self.record.update(fields)  # with a shared home, another node has written the file
+        return [line for line in new_others + further_lines if find_blob(line)]
+
+    def spare_admins_keys(self, dropped):
+        """Return those of the keys that have left the list but stay: an admin's, unless they belong to a leaver."""
+        if not self.is_admin:
+            return []
+        spared = [key for key in dropped if not self.site.leavers.find_owner(key, self.account)]
+        if spared:
+            self.note(f"{count_keys(spared)} not removed, because this playbook logs in as {self.name}")
+        return spared
+
+    def revise_further_files(self, patterns, revise):
+        """Replace the lines of the account's further files with keys by `revise(lines)`, and return all new lines.
+
+        A file that all accounts share stays as it is.
+        """
+        all_lines = []
+        for pattern in patterns:
+            path, owner, old_lines = self.read_keys(pattern)
+            new_lines = old_lines if is_shared(pattern) else revise(old_lines)
+            all_lines += new_lines
+            if new_lines != old_lines:
+                self.write_keys(f"update {path}", path, owner, new_lines)
+        return all_lines
+
+    def find_inherited(self, listed, other_lines):
+        """Return the blobs that the account already had, outside our block, when the list first had them."""
+        recorded = collect_blobs(self.record.get("keys", ()))
+        # A record of an earlier release does not say when that was, so all of its keys count as newly listed.
+        newly_listed = listed - recorded if "inherited" in self.record else listed | recorded
+        newly_inherited = newly_listed & collect_blobs(other_lines)
+        return newly_inherited.union(self.record.get("inherited", ()))
 
     def reassign_lines(self, ours, others, inherited, is_restoring):
-        """Return our lines and the others by the record. People sort the file, and remove its comments and duplicates."""
-        strays = [line for line in others if line in self.record.get("keys", ()) and find_blob(line) not in inherited]
-        missing = inherited - set(map(find_blob, others)) if is_restoring else set()
+        """Correct the split into our lines and the others by the record, and return both lists.
+
+        Our block alone is not reliable, because people sort the file, and remove its comments and duplicates.
+        """
+        # Lines that this module has written, and that are now outside our block.
+        written = self.record.get("keys", ())
+        strays = [line for line in others if line in written and find_blob(line) not in inherited]
+        # Keys that the account had before, and that are now only in our block. An undo must leave them.
+        missing = inherited - collect_blobs(others) if is_restoring else set()
         only_copies = [line for line in ours if find_blob(line) in missing]
+
         ours = [line for line in ours if line not in only_copies] + strays
         others = [line for line in others if line not in strays] + only_copies
         return ours, others
 
     def choose_key_line(self, key, ours, others):
-        """Return the line for a listed key. Options that someone has added by hand, such as `restrict`, stay unless the list has its own."""
+        """Return the line for a listed key, given the file's lines in our block and the others.
+
+        Options that someone has added by hand, such as `restrict`, stay unless the list has its own.
+        """
+        blob = find_blob(key)
+        listed_options = find_options(key)
         written = [key, *self.record.get("keys", ())]
-        is_new = find_blob(key) not in map(find_blob, ours)
-        for line in others if is_new and not find_options(key) else ours:
-            if line in written or find_blob(line) != find_blob(key) or find_options(line) in ("", find_options(key)):
+        is_new = blob not in collect_blobs(ours)
+        candidates = others if is_new and not listed_options else ours
+
+        for line in candidates:
+            if line in written or find_blob(line) != blob:
                 continue
-            if find_options(key):
-                self.note(
-                    f"a key loses the options that someone has set, because the list has others: {find_options(line)}"
-                )
+            options = find_options(line)
+            if options in ("", listed_options):
+                continue
+            if listed_options:
+                self.note(f"a key loses the options that someone has set, because the list has others: {options}")
                 return key
-            self.note(f"a key keeps the options that someone has set: {find_options(line)}")
+            self.note(f"a key keeps the options that someone has set: {options}")
             return line
         return key
 
-    def set_expiry(self, days, text):
-        if self.expiry != days:
-            date = "" if days is None else format_day(days)
-            self.modify(text, "-e", date, expiry=self.record.get("expiry", self.expiry), new_expiry=days)
-            self.expiry = days
+    def set_expiry(self, days, description):
+        """Set the day on which the account expires, in days since 1970. None means never."""
+        if self.expiry == days:
+            return
+        date = "" if days is None else format_day(days)
+        original_expiry = self.record.get("expiry", self.expiry)
+        self.modify(description, "-e", date, expiry=original_expiry, new_expiry=days)
+        self.expiry = days
 
     def lock(self):
+        """Take away a leaver's logins, groups, sudo and keys. What still runs is only named."""
         self.set_expiry(LOCKED, "lock")
-        if self.hash.strip("*") and not self.hash.startswith("!"):
+        has_unlocked_password = self.hash.strip("*") and not self.hash.startswith("!")
+        if has_unlocked_password:
             self.modify("lock the password", "-L", locked=True)
         self.set_groups(set(), SUDO_GROUPS)
         self.set_rule(False)
+
         processes = list_processes(self.account.pw_uid)
         if processes:
-            more = f" and {len(processes) - 10} more" * (len(processes) > 10)
-            self.note(f"still runs {', '.join(processes[:10])}{more}; to end that: pkill -u {self.name}")
+            names = ", ".join(processes[:MAX_NAMED_PROCESSES])
+            unnamed_count = len(processes) - MAX_NAMED_PROCESSES
+            if unnamed_count > 0:
+                names += f" and {unnamed_count} more"
+            self.note(f"still runs {names}; to end that: pkill -u {self.name}")
         if os.path.exists(f"/var/lib/systemd/linger/{self.name}"):
             self.note(f"still has lingering services; to end them: loginctl disable-linger {self.name}")
+
         self.set_keys([], read_sshd(self.name))
 
     def unlock(self, expires):
+        """Set the expiry to `expires` (days since 1970), or else back to the recorded one, and unlock the password."""
         if expires or "expiry" in self.record:
             days = expires or self.record["expiry"]
-            self.set_expiry(
-                days, f"expire on {format_day(days)}" if days else "unlock" if self.expiry == LOCKED else "never expire"
-            )
+            if days:
+                description = f"expire on {format_day(days)}"
+            elif self.expiry == LOCKED:
+                description = "unlock"
+            else:
+                description = "never expire"
+            self.set_expiry(days, description)
+
+        # `usermod -L` has put a `!` in front of the hash.
         if self.record.get("locked") and self.hash.startswith("!"):
             self.modify("unlock the password", "-U", locked=False)
             self.hash = self.hash[1:]
 
     def review(self, wanted, sshd, other_keys):
-        """Name what would surprise the administrator later."""
+        """Report what would surprise the administrator later. `other_keys` are the lines outside our block."""
+        if not self.is_admin:
+            self.review_sshd_rules(sshd)
+        if self.expiry is not None and self.expiry * SECONDS_PER_DAY <= time.time():
+            self.note("cannot log in, because the account has expired")
+        if self.account and 0 < self.account.pw_uid < FIRST_PERSON_ID:
+            self.note("is an account of the system, not of a person")
+        self.review_other_keys(wanted["keys"], other_keys)
+        if self.account:
+            self.review_permissions(wanted, sshd)
+        self.review_sudo(wanted)
+        if self.account:
+            self.review_uid(wanted)
+
+    def review_sshd_rules(self, sshd):
+        """Add a note if sshd's AllowUsers, DenyUsers, AllowGroups or DenyGroups keep the account out."""
         groups = self.groups | {self.name}
         for kind, names in (("users", [self.name]), ("groups", groups)):
-            allowed, denied = (
-                any(
-                    fnmatch.fnmatchcase(name, pattern.partition("@")[0])
-                    for pattern in sshd.get(verb + kind, default)
-                    for name in names
-                )
-                for verb, default in (("allow", ["*"]), ("deny", []))
-            )
-            if (denied or not allowed) and not self.is_admin:
-                self.note(f"cannot log in, because of sshd's {'Deny' if denied else 'Allow'}{kind.title()}")
-        if self.expiry is not None and self.expiry * 86400 <= time.time():
-            self.note("cannot log in, because the account has expired")
-        if self.account and 0 < self.account.pw_uid < 1000:
-            self.note("is an account of the system, not of a person")
-        listed = set(map(find_blob, wanted["keys"]))
-        starts = {key.partition("AAAA")[0] + find_blob(key) for key in wanted["keys"]}
-        if any(find_blob(key) not in listed for key in other_keys) and not self.is_admin:
+            if matches_any(names, sshd.get("deny" + kind, [])):
+                self.note("cannot log in, because of sshd's Deny" + kind.title())
+            elif not matches_any(names, sshd.get("allow" + kind, ["*"])):
+                self.note("cannot log in, because of sshd's Allow" + kind.title())
+
+    def review_other_keys(self, listed_keys, other_keys):
+        """Add notes if lines outside our block have unlisted keys, or listed keys with other options."""
+        listed = collect_blobs(listed_keys)
+        if not self.is_admin and any(find_blob(line) not in listed for line in other_keys):
             self.note("also has keys that are not in the list; they stay")
-        if any(
-            find_blob(key) in listed and key.partition("AAAA")[0] + find_blob(key) not in starts for key in other_keys
-        ):
+
+        listed_lines = {remove_comment(key) for key in listed_keys}
+        copies = [line for line in other_keys if find_blob(line) in listed]
+        if any(remove_comment(line) not in listed_lines for line in copies):
             self.note("has a listed key in authorized_keys with other options, too; each line lets it in")
-        if (
-            wanted["keys"]
-            and self.account
-            and os.path.isdir(self.account.pw_dir)
-            and os.stat(self.account.pw_dir).st_mode & 0o002
-        ):
-            self.note(f"cannot log in with a key, because others can write to {self.account.pw_dir}")
-        for pattern in sshd["authorizedkeysfile"] if self.account else ():
+
+    def review_permissions(self, wanted, sshd):
+        """Add notes if sshd ignores keys because anyone can write to the home, or to a file with keys."""
+        home = self.account.pw_dir
+        if wanted["keys"] and os.path.isdir(home) and os.stat(home).st_mode & stat.S_IWOTH:
+            self.note(f"cannot log in with a key, because others can write to {home}")
+        for pattern in sshd["authorizedkeysfile"]:
             path, owner = locate_keys(self.account, pattern)
-            for place in run("sh", "-c", FIND_WRITABLE, "sh", path, account=owner).splitlines():
+            for place in run_script(FIND_WRITABLE, path, account=owner).splitlines():
                 self.note(f"anyone can write to {place}, so sshd ignores its keys; fix: chmod o-w {place}")
-        if wanted["sudo"] == "yes" and not self.hash.strip("!*") and not self.is_admin:
+
+    def review_sudo(self, wanted):
+        """Report it if the account cannot use the sudo that it should have, or has sudo although it should not."""
+        if wanted["sudo"] == "yes" and not self.has_password() and not self.is_admin:
             self.note("has no password for sudo; set `password`, or `sudo: nopasswd`")
         if wanted["sudo"] == "no" and self.has_sudo():
             self.site.problems.append(
                 f"{self.name}: still has sudo, through a rule of its own; see `sudo -l -U {self.name}`"
             )
-        if self.account and self.account.pw_uid != wanted["new_uid"]:
-            text = f"has the uid {self.account.pw_uid}, not {wanted['new_uid']}; fix: usermod -u {wanted['new_uid']} {self.name}, then chown files outside the home"
-            if wanted["uid"]:
-                raise Problem(text)
-            self.note(text)
+
+    def review_uid(self, wanted):
+        """Add a note if the account has another uid than on most nodes. If the list sets the uid, raise Problem."""
+        uid = self.account.pw_uid
+        wanted_uid = wanted["new_uid"]
+        if uid == wanted_uid:
+            return
+        fix = f"usermod -u {wanted_uid} {self.name}, then chown files outside the home"
+        text = f"has the uid {uid}, not {wanted_uid}; fix: {fix}"
+        if wanted["uid"]:
+            raise Problem(text)
+        self.note(text)
 
     def has_sudo(self):
-        if self.site.is_dry and self.changes:  # sudo would still see what this run takes away
+        """Return whether the account may use sudo after this run."""
+        if self.site.is_dry and self.changes:
+            # sudo would still see what this run takes away. So look for other rules that begin with the name.
             files = {"/etc/sudoers", *glob.glob("/etc/sudoers.d/*")} - {self.rule}
-            return any(re.search(rf"^\s*{re.escape(self.name)}\s", read(path), re.M) for path in files)
-        return shutil.which("sudo") and "may run" in run("sh", "-c", 'sudo -n -l -U "$1"; :', "sh", self.name)
+            own_rule = re.compile(r"^\s*" + re.escape(self.name) + r"\s", re.M)
+            return any(own_rule.search(read(path)) for path in files)
+        if not shutil.which("sudo"):
+            return False
+        # The `:` makes the script succeed even if sudo fails.
+        return "may run" in run_script('sudo -n -l -U "$1"; :', self.name)
 
     def undo(self):
+        """Undo what the record lists, and forget it. An account that this module has created is removed."""
         if self.is_admin:
             self.note("stays as it is, because this playbook logs in with it")
             return
-        if (
-            self.account
-            and self.record.get("created")
-            and self.record.get("uid", self.account.pw_uid) != self.account.pw_uid
-        ):
-            self.note("stays, because it has another uid than the account that this playbook has created")
-            self.record["created"] = False
-        if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
-            raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
+        if self.account and self.record.get("created"):
+            uid = self.account.pw_uid
+            if self.record.get("uid", uid) != uid:
+                self.note("stays, because it has another uid than the account that this playbook has created")
+                self.record["created"] = False
+            elif list_processes(uid):
+                raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
         if self.is_rule_edited():
             fix = "move your own rules to another file, and delete this one"
             raise Problem(f"not changed, because {self.rule} has been edited; fix: {fix}")
+
         self.set_rule(False)  # even without the account: the next one of that name would be root
         if self.account:
             self.set_keys([], read_sshd(self.name))
@@ -546,27 +803,33 @@ class Person:
         self.site.records.pop(self.name)
 
     def require_no_successor(self):
-        """An account that was renamed still has all that this playbook has given it."""
+        """Raise Problem if the missing account has only been renamed, and so still has all that it was given.
+
+        It counts as renamed if another account has its uid and one of its listed keys.
+        """
         successor = look_up(pwd.getpwuid, self.record["uid"]) if "uid" in self.record else None
         if not successor:
             return
-        lines = []
-        for pattern in read_sshd(successor.pw_name)["authorizedkeysfile"]:
-            path, owner = locate_keys(successor, pattern)
-            lines += run("sh", "-c", READ_KEYS, "sh", path, account=owner).splitlines()
         name = successor.pw_name
-        if set(map(find_blob, self.record.get("keys", ()))).intersection(map(find_blob, lines)):
+
+        lines = []
+        for pattern in read_sshd(name)["authorizedkeysfile"]:
+            path, owner = locate_keys(successor, pattern)
+            lines += run_script(READ_KEYS, path, account=owner).splitlines()
+        if collect_blobs(self.record.get("keys", ())) & collect_blobs(lines):
             fix = f"usermod -l {self.name} {name}, or remove the listed keys from that account"
             raise Problem(f"not changed, because it has been renamed to {name}; fix: {fix}")
         self.note(f"no longer exists; {name} has its uid, and stays as it is")
 
     def restore_expiry(self):
+        """Give the account its earlier expiry date and unlock its password. A date that someone has set since stays."""
         if self.record.get("new_expiry", self.expiry) != self.expiry:
             self.note("keeps the expiry date, which someone has set since")
             self.record.pop("expiry", None)
         self.unlock(None)
 
     def restore_shell(self):
+        """Give the account its earlier shell, unless someone has set another since."""
         shell = self.account.pw_shell
         if self.record.get("shell", shell) == shell:
             return
@@ -576,7 +839,8 @@ class Person:
             self.note(f"keeps the shell {shell}, which someone has set since")
 
     def remove_first_password(self):
-        if "password" not in self.record or not self.hash.strip("!*"):
+        """Remove the password that this module has set, unless it has been changed since."""
+        if "password" not in self.record or not self.has_password():
             return
         if self.record.get("new_password") == digest(self.hash.lstrip("!")):
             self.modify("remove the password", "-p", self.record["password"])
@@ -585,21 +849,29 @@ class Person:
 
 
 def digest(text):
+    """Return the SHA-256 of a text, in hexadecimal."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def is_shared(pattern):
+    """Return whether a pattern of sshd's AuthorizedKeysFile gives the same file for all accounts."""
     return pattern.startswith("/") and not re.search("%[huU]", pattern)
 
 
 def find_blob(line):
-    """Return the key itself, without options and comment, or ""."""
+    """Return the key in a line of authorized_keys, without type, options and comment. It always begins with AAAA.
+
+    The result is "" for a comment, and for a line without a key.
+    """
     match = re.match(r"(?!\s*#).*?(AAAA\S+)", line)
     return match.group(1) if match else ""
 
 
 def split_key_lines(lines, blobs):
-    """Return the lines with these keys in our block of authorized_keys, and all others."""
+    """Split the lines of authorized_keys into two lists: those in our block with one of these blobs, and all others.
+
+    The marks of the block are in neither.
+    """
     ours = []
     others = []
     is_inside = False
@@ -614,16 +886,60 @@ def split_key_lines(lines, blobs):
 
 
 def find_options(line):
-    """Return what precedes the type of the key in a line of authorized_keys."""
-    return re.sub(r"\S+\s+$", "", line.partition(find_blob(line))[0]).strip()
+    """Return the options in a line `OPTIONS TYPE BLOB COMMENT` of authorized_keys, or "" if it has none."""
+    options_and_type = line.partition(find_blob(line))[0]
+    return re.sub(r"\S+\s+$", "", options_and_type).strip()
+
+
+def collect_blobs(lines):
+    """Return the set of the keys in these lines of authorized_keys, as find_blob gives them."""
+    return {find_blob(line) for line in lines}
+
+
+def remove_comment(line):
+    """Return a line `OPTIONS TYPE BLOB COMMENT` of authorized_keys without its comment."""
+    return line.partition("AAAA")[0] + find_blob(line)
+
+
+def revise_key_lines(lines, listed, gone, is_restoring):
+    """Return lines from outside our block, with the blobs in `gone` revoked and those in `listed` restored.
+
+    If `is_restoring` is true, all lines are restored.
+    """
+    new_lines = []
+    for line in lines:
+        restored = line[len(REVOKED) :] if line.startswith(REVOKED) else line
+        if is_restoring or find_blob(restored) in listed:
+            new_lines.append(restored)
+        elif find_blob(line) in gone:
+            new_lines.append(REVOKED + line)
+        else:
+            new_lines.append(line)
+    return new_lines
+
+
+def describe_key_changes(added, removed, other_lines_differ):
+    """Return a text such as `add 2 keys and remove 1 key`, or "" if no line changes."""
+    parts = []
+    if added:
+        parts.append(f"add {count_keys(added)}")
+    if removed:
+        parts.append(f"remove {count_keys(removed)}")
+    if not parts and other_lines_differ:
+        return "restore revoked keys"
+    return " and ".join(parts)
 
 
 def count_keys(keys):
-    return f"{len(keys)} key{'s' * (len(keys) != 1)}"
+    """Return `1 key`, `2 keys` and so on."""
+    return "1 key" if len(keys) == 1 else f"{len(keys)} keys"
 
 
 class KeyFile:
-    """One authorized_keys, and the accounts that it opens."""
+    """One authorized_keys file, and the accounts that it opens.
+
+    `owner` is the account that reads and writes it, or None for root.
+    """
 
     def __init__(self, path, owner):
         self.path = path
@@ -635,31 +951,51 @@ class KeyFile:
         return [account.pw_name for account in self.accounts]
 
     def read(self):
-        return run("sh", "-c", READ_KEYS, "sh", self.path, account=self.owner).split("\n")
+        """Return the file's lines. A missing or unreadable file has one empty line."""
+        return run_script(READ_KEYS, self.path, account=self.owner).split("\n")
 
     def write(self, lines):
         """Replace the file, and keep its mode."""
-        run("sh", "-c", REWRITE_KEYS, "sh", self.path, text="\n".join(lines), account=self.owner)
+        run_script(REWRITE_KEYS, self.path, text="\n".join(lines), account=self.owner)
+
+    def describe(self):
+        """Return the first accounts that the file opens, and its path: `ann, bob (/etc/ssh/keys)`."""
+        names = ", ".join(self.names[:3])
+        if len(self.names) > 3:
+            names += ", …"
+        return f"{names} ({self.path})"
+
+
+def list_key_patterns(login):
+    """Return all values of AuthorizedKeysFile that may apply to some account, sorted."""
+    patterns = [*DEFAULT_KEY_FILES, *read_sshd(login.pw_name)["authorizedkeysfile"]]
+    # sshd prints only those for this login. Match blocks in its configuration can have others.
+    for path in ("/etc/ssh/sshd_config", *glob.glob("/etc/ssh/sshd_config.d/*")):
+        for value in re.findall(r"(?im)^[ \t]*AuthorizedKeysFile[ \t=]+([^#\n]+)", read(path)):
+            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
+    return sorted(set(patterns) - {"none"})
 
 
 def list_key_files(logins):
-    """Return the files in which sshd may look for the keys of any account."""
-    patterns = [*DEFAULT_KEY_FILES, *read_sshd(logins[0].pw_name)["authorizedkeysfile"]]
-    for path in ("/etc/ssh/sshd_config", *glob.glob("/etc/ssh/sshd_config.d/*")):  # for their Match blocks
-        for value in re.findall(r"(?im)^[ \t]*AuthorizedKeysFile[ \t=]+([^#\n]+)", read(path)):
-            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
+    """Return a KeyFile for each file in which sshd may look for the keys of any account.
+
+    `logins` are the accounts that run the playbook. A directory service may not list them with the others.
+    """
+    patterns = list_key_patterns(logins[0])
+    accounts = {account.pw_name: account for account in (*pwd.getpwall(), *logins)}
     files = {}
-    for account in {account.pw_name: account for account in (*pwd.getpwall(), *logins)}.values():
-        for pattern in sorted(set(patterns) - {"none"}):
+    for account in accounts.values():
+        for pattern in patterns:
             path, owner = locate_keys(account, pattern)
-            file = files.setdefault(path, KeyFile(path, None if is_shared(pattern) else owner))
-            if account not in file.accounts:
-                file.accounts.append(account)
+            if path not in files:
+                files[path] = KeyFile(path, None if is_shared(pattern) else owner)
+            if account not in files[path].accounts:
+                files[path].accounts.append(account)
     return list(files.values())
 
 
 def list_blobs(line):
-    """Return what could be the key in a line of authorized_keys. Options can hold similar words."""
+    """Return all words that could be the key in a line of authorized_keys. Options can hold similar words."""
     return set() if line.lstrip().startswith("#") else set(re.findall(r"AAAA[A-Za-z0-9+/]+=*", line))
 
 
@@ -672,8 +1008,11 @@ class Leavers:
     def __init__(self, site, people, own_keys):
         self.site = site
         self.people = people
-        self.own = set(map(find_blob, own_keys))
-        self.stored = dict(line.split() for line in read(LEAVERS_KEYS).splitlines() if len(line.split()) == 2)
+        self.own = collect_blobs(own_keys)
+        """The keys with which the controller, the machine that runs the playbook, can log in."""
+        rows = [line.split() for line in read(LEAVERS_KEYS).splitlines()]
+        self.stored = dict(row for row in rows if len(row) == 2)
+        """The leaver's name for each key that earlier runs have revoked."""
         self.revoked = {}
         """The leaver's name for each key that must open no account."""
         self.doubtful = {}
@@ -683,52 +1022,76 @@ class Leavers:
         self.is_prepared = False
 
     def prepare(self):
-        """Choose the keys and store them, before the accounts change and forget theirs."""
+        """Choose the keys to revoke, and store them, before the accounts change and their records forget them."""
         leavers = [wanted for wanted in self.people if wanted["locked"]]
         if not (leavers or self.stored):
             return
         self.files = list_key_files(self.site.logins)
-        active = {
-            (find_blob(key), wanted["name"]) for wanted in self.people if not wanted["locked"] for key in wanted["keys"]
-        }
+
+        # The pairs of blob and name of all who are not locked.
+        active = set()
+        for wanted in self.people:
+            if not wanted["locked"]:
+                active.update((find_blob(key), wanted["name"]) for key in wanted["keys"])
         if not self.site.is_undo:
             self.revoked = {blob: name for blob, name in self.stored.items() if (blob, name) not in active}
+        active_blobs = {blob for blob, _ in active}
         for wanted in leavers:
-            self.add_leaver(wanted, {blob for blob, _ in active})
+            self.add_leaver(wanted, active_blobs)
+
         for blob in sorted(self.own.intersection(self.revoked).difference(self.stored)):
             name = self.revoked[blob]
             self.site.problems.append(f"{name}: a key is not revoked, because this playbook may log in with it")
-        self.has_other_login_key = all(map(self.is_opened_by_own_key, self.site.logins))
+        self.has_other_login_key = all(self.is_opened_by_own_key(login) for login in self.site.logins)
         self.save({**self.stored, **self.revoked})
         self.is_prepared = True
 
-    def add_leaver(self, wanted, active):
+    def add_leaver(self, wanted, active_blobs):
+        """Add a leaver's listed keys to `revoked`, and any other keys of that account to `doubtful`.
+
+        A key from an earlier list is revoked too, unless an active person or the controller has it.
+        """
         name = wanted["name"]
         record = self.site.records.get(name, {})
-        earlier = set(map(find_blob, record.get("keys", ())))
-        for blob in set(map(find_blob, wanted["keys"])) | (earlier - active - self.own):
+        listed_earlier = collect_blobs(record.get("keys", ()))
+        for blob in collect_blobs(wanted["keys"]) | (listed_earlier - active_blobs - self.own):
             self.revoked[blob] = name
-        others = earlier.union(record.get("revoked", ()))
+
+        other_blobs = listed_earlier.union(record.get("revoked", ()))
         for file in self.files:
             if file.names == [name]:
-                others.update(*map(list_blobs, self.read(file)))
-        self.doubtful.update(dict.fromkeys(others - self.own, name))
+                for line in self.read(file):
+                    other_blobs |= list_blobs(line)
+        for blob in other_blobs - self.own:
+            self.doubtful[blob] = name
 
     def is_opened_by_own_key(self, login):
-        """Whether one of the controller's keys, without restrictions, will still open this account."""
+        """Return whether one of the controller's keys will still open this account, without a forced command."""
         usable = self.own - set(self.revoked)
         paths = {locate_keys(login, pattern)[0] for pattern in read_sshd(login.pw_name)["authorizedkeysfile"]}
-        lines = (line for file in self.files if file.path in paths for line in self.read(file))
-        return any(list_blobs(line) & usable and "command=" not in line.lower() for line in lines)
+        for file in self.files:
+            if file.path not in paths:
+                continue
+            for line in self.read(file):
+                if list_blobs(line) & usable and "command=" not in line.lower():
+                    return True
+        return False
 
     def find_owner(self, line, account):
-        """Return the leaver whose key is in the line, if this account may lose it. Otherwise, return ""."""
+        """Return the leaver whose key is in the line, or "" if there is none or this account must keep the key.
+
+        The login that runs the playbook keeps all keys, unless the controller is known to have another one for it.
+        """
         is_login = account and any(login.pw_uid == account.pw_uid for login in self.site.logins)
         if is_login and not self.has_other_login_key:
             return ""
-        return next((self.revoked[blob] for blob in list_blobs(line) - self.own if blob in self.revoked), "")
+        for blob in list_blobs(line) - self.own:
+            if blob in self.revoked:
+                return self.revoked[blob]
+        return ""
 
     def read(self, file):
+        """Return the lines of a KeyFile. If that fails, report the problem and return none."""
         try:
             return file.read()
         except Problem as error:
@@ -739,39 +1102,47 @@ class Leavers:
         """Revoke keys, and restore those of people who are back."""
         if not self.is_prepared or not (self.revoked or self.stored or self.doubtful):
             return
-        problems = len(self.site.problems)
+        earlier_problem_count = len(self.site.problems)
         for file in self.files:
             self.update(file)
-        if len(self.site.problems) == problems:  # otherwise, the next run must still know what to restore
+        # After a problem, the next run must still know what to restore.
+        if len(self.site.problems) == earlier_problem_count:
             self.save(self.revoked)
+
         command = read_sshd(self.site.logins[0].pw_name).get("authorizedkeyscommand", ["none"])[0]
         if self.revoked and command != "none":
             self.site.notes.append(f"sshd also takes keys from {command}; remove those of leavers there")
 
     def update(self, file):
-        old = self.read(file)
-        where = f"{', '.join(file.names[:3])}{', …' if len(file.names) > 3 else ''} ({file.path})"
-        new = []
+        """Revoke and restore keys in one KeyFile, and report the changes."""
+        where = file.describe()
+        new_lines = []
         changes = []
-        for line in old:
-            revised, change = self.revise(line, file, where)
-            new.append(revised)
+        for line in self.read(file):
+            new_line, change = self.revise(line, file, where)
+            new_lines.append(new_line)
             if change and change not in changes:
                 changes.append(change)
+
         try:
             if changes and not self.site.is_dry:
-                file.write(new)
+                file.write(new_lines)
         except Problem as error:
             self.site.problems += [f"{change} failed: {error}" for change in changes]
         else:
             self.site.changes += changes
 
     def revise(self, line, file, where):
-        """Return the new line, and a description of the change or ""."""
+        """Revoke or restore the key in one line. Return the new line, and a description of the change or "".
+
+        `where` describes the file for messages. A leaver's key that has to stay is reported.
+        """
         if line.startswith(REVOKED_EVERYWHERE):
-            plain = line[len(REVOKED_EVERYWHERE) :]
-            for blob in list_blobs(plain).intersection(self.stored).difference(self.revoked):
-                return plain, f"{self.stored[blob]}: restore the key in {where}"
+            restored = line[len(REVOKED_EVERYWHERE) :]
+            for blob in list_blobs(restored):
+                if blob in self.stored and blob not in self.revoked:
+                    return restored, f"{self.stored[blob]}: restore the key in {where}"
+
         for blob in list_blobs(line):
             if blob in self.revoked:
                 name = self.revoked[blob]
@@ -789,6 +1160,10 @@ class Leavers:
         return line, ""
 
     def save(self, owners):
+        """Write LEAVERS_KEYS, given the leaver's name for each blob. Without any, the file is deleted.
+
+        The controller's own keys are left out, unless the file has them already.
+        """
         spared = self.own.difference(self.stored)
         text = "".join(f"{blob} {name}\n" for blob, name in sorted(owners.items()) if blob not in spared)
         if self.site.is_dry or text == read(LEAVERS_KEYS):
@@ -800,7 +1175,7 @@ class Leavers:
 
 
 class Site:
-    """The node, and what this run has to report."""
+    """The node as a whole: the records of all accounts, the options of this run, and what it has to report."""
 
     def __init__(self, module):
         self.is_dry = module.check_mode
@@ -808,8 +1183,10 @@ class Site:
         self.active = module.params["active"]
         self.is_undo = module.params["undo"]
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
-        logins = (look_up(pwd.getpwnam, name) for name in (module.params["login"], os.environ.get("SUDO_USER", "")))
-        self.logins = [account for account in logins if account] or [pwd.getpwuid(0)]
+        login_names = [module.params["login"], os.environ.get("SUDO_USER", "")]
+        accounts = [look_up(pwd.getpwnam, name) for name in login_names]
+        self.logins = [account for account in accounts if account] or [pwd.getpwuid(0)]
+        """The accounts that run the playbook."""
         self.admins = {0, *(account.pw_uid for account in self.logins)}
         self.changes = []
         self.notes = []
@@ -817,43 +1194,77 @@ class Site:
         self.leavers = Leavers(self, module.params["people"], module.params["own_keys"])
 
     def attempt(self, action):
+        """Run one of the steps of Leavers. If it fails, report the problem."""
         try:
             action()
         except (Problem, OSError) as error:
             self.problems.append(f"cannot revoke the keys of leavers: {error}")
 
     def save(self):
+        """Write the records to the node, or delete their file if there are none."""
         if self.records:
             write(RECORD, json.dumps({"schema": 1, "people": self.records}, indent=1), 0o600)
         elif os.path.exists(RECORD):
             os.unlink(RECORD)
 
     def visit(self, name, action, *arguments):
+        """Call a method of Person for the account with this name, and collect its changes and its problem."""
         person = Person(self, name)
         try:
             action(person, *arguments)
         except (Problem, OSError) as error:
             self.problems.append(f"{name}: {error}")
-        self.changes += [f"{name}: {', '.join(person.changes)}"] * bool(person.changes)
+        if person.changes:
+            self.changes.append(f"{name}: " + ", ".join(person.changes))
+
+    def review_unlisted(self, name):
+        """Add a note if an account that has left this node's list is not locked, or is locked although it is active."""
+        shadow = read_shadow(name)
+        if not shadow:
+            return
+        _, expiry = shadow
+        if expiry != LOCKED:
+            self.notes.append(f"{name}: no longer in the list, but not locked; fix: list it with `state: locked`")
+        elif name in self.active:
+            self.notes.append(f"{name}: still locked here, because this node's list lacks the name")
+
+    def apply(self, people):
+        """Make the accounts match the list. In an undo, restore those that have a record and are not in the list."""
+        self.attempt(self.leavers.prepare)
+        for wanted in people:
+            self.visit(wanted["name"], Person.apply, wanted)
+
+        listed_names = {wanted["name"] for wanted in people}
+        for name in sorted(self.records.keys() - listed_names):
+            if self.is_undo:
+                self.visit(name, Person.undo)
+            else:
+                self.review_unlisted(name)
+
+        self.attempt(self.leavers.apply)
+        if not (people or self.records or self.is_undo):
+            self.notes.append("gridtui_users lists nobody for this node")
+        if not self.is_dry:
+            self.save()
 
 
 def main():
-    lists = {"type": "list", "elements": "str", "no_log": False}
-    numbers = {"type": "int"}
-    fields = {name: {} for name in ("name", "sudo", "shell")}
-    fields.update(
-        keys=lists,
-        groups=lists,
-        expires=numbers,
-        uid=numbers,
-        new_uid=numbers,
-        locked={"type": "bool"},
-        is_unknown={"type": "bool"},
-        password={"no_log": True},
-    )
+    person_fields = {
+        "name": {},
+        "sudo": {},
+        "shell": {},
+        "keys": {"type": "list", "elements": "str", "no_log": False},
+        "groups": {"type": "list", "elements": "str", "no_log": False},
+        "expires": {"type": "int"},
+        "uid": {"type": "int"},
+        "new_uid": {"type": "int"},
+        "locked": {"type": "bool"},
+        "is_unknown": {"type": "bool"},
+        "password": {"no_log": True},
+    }
     module = AnsibleModule(
         argument_spec={
-            "people": {"type": "list", "elements": "dict", "required": True, "options": fields},
+            "people": {"type": "list", "elements": "dict", "required": True, "options": person_fields},
             "active": {"type": "list", "elements": "str", "default": []},
             "login": {"default": ""},
             "own_keys": {"type": "list", "elements": "str", "default": [], "no_log": False},
@@ -864,23 +1275,10 @@ def main():
     )
     os.umask(0o022)
     os.environ.update(LC_ALL="C", PATH=os.environ.get("PATH", "") + ":/usr/sbin:/sbin")
+
     site = Site(module)
-    people = module.params["people"]
-    site.attempt(site.leavers.prepare)
-    for wanted in people:
-        site.visit(wanted["name"], Person.apply, wanted)
-    for name in sorted(site.records.keys() - {wanted["name"] for wanted in people}):
-        if site.is_undo:
-            site.visit(name, Person.undo)
-        elif (read_shadow(name) or ("", LOCKED))[1] != LOCKED:
-            site.notes.append(f"{name}: no longer in the list, but not locked; fix: list it with `state: locked`")
-        elif name in site.active and read_shadow(name):
-            site.notes.append(f"{name}: still locked here, because this node's list lacks the name")
-    site.attempt(site.leavers.apply)
-    if not (people or site.records or site.is_undo):
-        site.notes.append("gridtui_users lists nobody for this node")
-    if not site.is_dry:
-        site.save()
+    site.apply(module.params["people"])
+
     diff = {"prepared": "\n".join(site.changes + site.notes)}
     module.exit_json(
         changed=bool(site.changes), diff=diff, changes=site.changes, notes=site.notes, problems=site.problems
