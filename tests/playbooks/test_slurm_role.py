@@ -17,9 +17,9 @@ choose_role = runpy.run_path(str(ROLE / "files/replica.py"))["choose_role"]
 
 COMMON = {"group": "all", "controllers": [], "state_directory": "", "users": [], "limits": {}, "accounting": False,
           "settings": {}, "force": False}  # fmt: skip
-NEW = {"managed": False, "foreign": [], "supported": True, "cluster": "", "fingerprint": "", "version": "22.05", "cpus": 4,
-       "memory": 8000, "disk": 9000, "gpus": [], "cgroups": "v2", "users": {"grid": 1000, "root": 0}, "logins": ["root", "grid"],
-       "state_directory": False, "busy": None}  # fmt: skip
+NEW = {"managed": False, "foreign": [], "supported": True, "cluster": "", "fingerprint": "", "version": "22.05",
+       "cpus": 4, "memory": 8000, "disk": 9000, "gpus": [], "cgroups": "v2", "users": {"grid": 1000, "root": 0},
+       "logins": ["root", "grid"], "state_directory": False, "busy": None}  # fmt: skip
 
 
 class PlannedFleet:

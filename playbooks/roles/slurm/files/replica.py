@@ -16,6 +16,12 @@ offers its role and state through a read-only rsync daemon, and reads the other'
     released   the backup has stopped, and the primary may copy its final state
 """
 
+# The text above is also the program's usage message.
+#
+# A "controller" is a node that runs slurmctld, Slurm's scheduler, and the "state" is its directory with the job queue.
+# The "peer" is the other controller. "Witnesses" are further members: a controller that cannot reach any of them is
+# cut off itself. To "fence" is to kill the own slurmctld, so that two never work on different states.
+
 from __future__ import annotations
 
 import hashlib
@@ -33,38 +39,89 @@ RUN = Path("/run/gridtui-slurm")
 STATE = HOME / "state"
 ROLE = HOME / "role"
 REQUEST = RUN / "request"
+"""Exists while slurmctld waits for permission to start."""
 GRANT = RUN / "grant"
+"""Gives that permission."""
 FORCE = RUN / "force"
 SECRET = RUN / "secret"
 PROMOTED = HOME / "events/promoted"
+"""Exists after slurmctld has taken control, until the service has noticed."""
 PORT = 6820
 OWNERS = ("active", "alone")
-ISOLATED_AFTER, ALONE_AFTER = 2, 4
-"""Failed contacts of up to 5 s each. Counted instead of timed, because this node may have been frozen."""
-STALE_AFTER = RETRY_AFTER = 300
-"""Seconds until a copy is too old for a takeover, and until a primary that failed to start asks for control again."""
+"""The roles in which a controller has the current state."""
+
+# Numbers of failed contacts, of up to 5 s each. They are counted and not timed, because this node may have been frozen.
+ISOLATED_AFTER = 2
+ALONE_AFTER = 4
+
+STALE_AFTER = 300
+"""Seconds until a copy is too old for a takeover."""
+RETRY_AFTER = 300
+"""Seconds until a primary that failed to start asks for control again."""
+QUICK_RESTART_SECONDS = 10
+"""The backup cannot have taken over if slurmctld has been down for less than this."""
+STARTED_AFTER_STEPS = 5
+"""If slurmctld runs for more steps of the service than this, its start has succeeded."""
+NEVER = float("-inf")
+COPY_OPTIONS = (
+    "-rptogH",
+    "--chown=slurm:slurm",
+    "--modify-window=-1",
+    "--exclude=*.new",
+    "--timeout=10",
+    "--fsync",
+    "--delay-updates",
+    "--delete-delay",
+)
+RSYNCD_CONF = f"""\
+port = {PORT}
+auth users = slurm
+secrets file = {RUN}/users
+read only = yes
+list = no
+timeout = 30
+reverse lookup = no
+log file = /dev/null
+use chroot = yes
+[status]
+path = {RUN}/public
+uid = root
+[state]
+path = {STATE}
+uid = slurm
+"""
 
 
 def choose_role(primary: bool, own: str, peer: str, starting: bool) -> str:
-    """The next role, given that of the other controller.
+    """Return this controller's next role, given its own and its peer's. `starting`: slurmctld waits to start here.
 
-    If both continued, the primary wins, because clients try it first. A backup is only `alone` when forced, and then it wins.
+    If both have continued, the primary wins, because clients try it first. A backup is only `alone` when it was forced,
+    and then it wins.
     """
     if primary:
-        if own == peer == "active" or (own in OWNERS and peer == "alone"):
+        if own == "active" and peer == "active":
+            return "standby"
+        if own in OWNERS and peer == "alone":
             return "standby"
         if own not in OWNERS and peer == "released":
             return "active"
         if own == "standby" and starting:
             return "ready"
-    elif own in OWNERS and peer == "ready":
-        return "released"
-    elif (own == "active" and peer == "alone") or (own == "released" and peer in OWNERS):
-        return "standby"
-    return "active" if own == "alone" and peer == "standby" else own
+    else:
+        if own in OWNERS and peer == "ready":
+            return "released"
+        if own == "active" and peer == "alone":
+            return "standby"
+        if own == "released" and peer in OWNERS:
+            return "standby"
+
+    if own == "alone" and peer == "standby":
+        return "active"
+    return own
 
 
 def write(path: Path, text: str) -> None:
+    """Replace a file, completely or not at all."""
     with path.with_suffix(".new").open("w") as file:
         file.write(text)
         file.flush()
@@ -73,13 +130,15 @@ def write(path: Path, text: str) -> None:
 
 
 def call(*command: object) -> bool:
+    """Run a command silently, and return whether it has succeeded."""
     return subprocess.run([str(word) for word in command], capture_output=True, check=False).returncode == 0
 
 
 def is_running() -> bool:
-    """Whether slurmctld runs. Version 24.11 writes no pid file under systemd."""
+    """Return whether slurmctld runs. This asks systemd, because version 24.11 writes no pid file under it."""
     command = ["systemctl", "show", "-p", "MainPID", "--value", "slurmctld"]
-    return subprocess.run(command, capture_output=True, check=False).stdout.strip() != b"0"
+    main_pid = subprocess.run(command, capture_output=True, check=False).stdout.strip()
+    return main_pid != b"0"
 
 
 def release_control() -> None:
@@ -93,8 +152,9 @@ def release_control() -> None:
 
 
 def is_reachable(address: str) -> bool:
+    """Return whether the machine answers. A refused connection is an answer too."""
     try:
-        socket.create_connection((address, PORT), 1).close()
+        socket.create_connection((address, PORT), timeout=1).close()
     except OSError as error:
         return isinstance(error, ConnectionRefusedError)
     return True
@@ -105,54 +165,66 @@ def log(text: str) -> None:
 
 
 class StateReplica:
-    """The service on one controller."""
+    """The service on one controller. It keeps a copy of the state, and decides whether slurmctld may run."""
 
     def __init__(self, primary: bool, peer: str, witnesses: list[str]) -> None:
         self.primary = primary
         self.witnesses = witnesses
-        self.url = f"rsync://slurm@{f'[{peer}]' if ':' in peer else peer}:{PORT}"
+        host = f"[{peer}]" if ":" in peer else peer
+        self.url = f"rsync://slurm@{host}:{PORT}"
         self.role = ROLE.read_text()
-        self.copied = ""
-        """The version of the other controller's state that this node has."""
-        self.misses = self.isolation = self.uptime = 0
-        self.current_at = self.ran_at = self.asked_at = float("-inf")
+        self.copied_version = ""
+        """The version of the peer's state that this node has."""
+
+        # For how many steps in a row the peer has not answered, no witness has answered, and slurmctld has run.
+        self.missed_steps = 0
+        self.isolated_steps = 0
+        self.running_steps = 0
+
+        # When the copy was last current, when slurmctld last ran, and when this primary last asked for control.
+        self.current_at = NEVER
+        self.ran_at = NEVER
+        self.asked_at = NEVER
 
     def serve(self) -> None:
+        """Start the rsync daemon, and then take a step about every second. Exits with an error if the daemon ends."""
         os.umask(0o077)
+        # Both controllers have the cluster's munge key, so they derive the same password.
         secret = hashlib.sha256(b"replica" + Path("/etc/munge/munge.key").read_bytes()).hexdigest()
         write(SECRET, secret)
         write(RUN / "users", f"slurm:{secret}\n")
         (RUN / "public").mkdir(exist_ok=True)
         call("install", "-d", "-o", "slurm", PROMOTED.parent)
-        write(
-            RUN / "rsyncd.conf",
-            f"port = {PORT}\nauth users = slurm\nsecrets file = {RUN}/users\nread only = yes\nlist = no\ntimeout = 30\n"
-            f"reverse lookup = no\nlog file = /dev/null\nuse chroot = yes\n"
-            f"[status]\npath = {RUN}/public\nuid = root\n[state]\npath = {STATE}\nuid = slurm\n",
-        )
+        write(RUN / "rsyncd.conf", RSYNCD_CONF)
         self.publish()
+
         server = subprocess.Popen(["rsync", "--daemon", "--no-detach", f"--config={RUN}/rsyncd.conf"])
         while server.poll() is None:
             self.step()
             self.publish()
-            time.sleep(0.2 if REQUEST.exists() and not self.misses else 0.8)
+            is_urgent = REQUEST.exists() and not self.missed_steps
+            time.sleep(0.2 if is_urgent else 0.8)
         sys.exit(f"error: cannot serve the state on port {PORT}")
 
     def publish(self) -> None:
+        """Offer this controller's role and the version of its state to the peer. It first notes a takeover by Slurm."""
         if PROMOTED.exists():
             if not self.primary and self.role == "standby":
                 self.set_role("active")
             PROMOTED.unlink()
         # Slurm saves by replacing files, which changes the directory's time.
-        write(RUN / "public/status", f"{self.role} {STATE.stat().st_mtime_ns}")
+        version = STATE.stat().st_mtime_ns
+        write(RUN / "public/status", f"{self.role} {version}")
 
     def set_role(self, role: str) -> None:
+        """Change this controller's role, also in the file that survives a reboot."""
         log(f"{self.role} -> {role}")
         write(ROLE, role)
         self.role = role
-        self.copied = ""
+        self.copied_version = ""
 
     def fetch(self, source: str, target: Path, seconds: float, *options: str) -> bool:
+        """Copy a path from the peer with rsync, and return whether that has succeeded within the seconds."""
         # rsync's own timeouts do not cover the greeting of a frozen server.
         deadline = time.monotonic() + seconds
         command = ["rsync", f"--password-file={SECRET}", *options, f"{self.url}/{source}", str(target)]
@@ -164,13 +236,11 @@ class StateReplica:
                 time.sleep(0.05)
         return process.returncode == 0
 
-    def copy(self, version: str) -> bool:
-        options = ("-rptogH", "--chown=slurm:slurm", "--modify-window=-1", "--exclude=*.new", "--timeout=10", "--fsync")
-        if version != self.copied and not self.fetch(
-            "state/", STATE, 60, *options, "--delay-updates", "--delete-delay"
-        ):
+    def copy_state(self, version: str) -> bool:
+        """Copy the peer's state, unless this node has that version. Return whether the copy is now current."""
+        if version != self.copied_version and not self.fetch("state/", STATE, 60, *COPY_OPTIONS):
             return False
-        self.copied = version
+        self.copied_version = version
         self.current_at = time.monotonic()
         return True
 
@@ -179,65 +249,100 @@ class StateReplica:
         if is_running():
             log(f"stopping slurmctld: {reason}")
             call("systemctl", "kill", "--signal=KILL", "slurmctld")
-        self.ran_at = float("-inf")
+        self.ran_at = NEVER
 
     def step(self) -> None:
+        """Contact the peer once and react. Then stop slurmctld if its state is too old, or let it start if it may."""
         starting = REQUEST.exists()
-        self.uptime = self.uptime + 1 if is_running() else 0
-        if self.uptime:
-            self.ran_at = time.monotonic()
-        if self.uptime > 5:
-            self.asked_at = float("-inf")
+        self.watch_slurmctld()
+
         if self.fetch("status/status", RUN / "peer", 4, "--ignore-times"):
-            self.misses = self.isolation = 0
+            self.missed_steps = 0
+            self.isolated_steps = 0
             FORCE.unlink(missing_ok=True)
-            peer, version = (RUN / "peer").read_text().split()
-            allowed = self.follow(peer, version, starting)
+            peer_role, version = (RUN / "peer").read_text().split()
+            may_start = self.follow(peer_role, version, starting)
         else:
-            self.misses += 1
-            allowed = self.continue_alone()
-        if self.role not in OWNERS and (self.primary or time.monotonic() - self.current_at > STALE_AFTER):
+            self.missed_steps += 1
+            may_start = self.continue_alone()
+
+        # A backup runs with a recent copy, ready to take over. A primary would take control at once.
+        is_stale = time.monotonic() - self.current_at > STALE_AFTER
+        if self.role not in OWNERS and (self.primary or is_stale):
             self.fence("the copy of the state is too old")
-        if starting and allowed:
+        if starting and may_start:
             GRANT.touch()
 
-    def follow(self, peer: str, version: str, starting: bool) -> bool:
-        """React to the other controller's role. Return whether slurmctld may start."""
-        role = choose_role(self.primary, self.role, peer, starting and time.monotonic() - self.asked_at > RETRY_AFTER)
-        current = self.role not in OWNERS and peer in (*OWNERS, "released") and self.copy(version)
-        if role != self.role and (current or self.role in OWNERS):
-            if role == "released":
-                release_control()
-            elif role == "ready":
-                self.asked_at = time.monotonic()
-            elif role == "standby" and self.role in OWNERS:
-                self.fence("the other controller has taken over")
-                call("rsync", "-aH", "--delete", f"{STATE}/", HOME / "superseded")
-            self.set_role(role)
+    def watch_slurmctld(self) -> None:
+        """Note whether slurmctld runs. After a successful start, a primary may ask for control again at once."""
+        if not is_running():
+            self.running_steps = 0
+            return
+        self.running_steps += 1
+        self.ran_at = time.monotonic()
+        if self.running_steps > STARTED_AFTER_STEPS:
+            self.asked_at = NEVER
+
+    def follow(self, peer_role: str, version: str, starting: bool) -> bool:
+        """React to the peer's role, and copy its state if that is the current one. Return whether slurmctld may start.
+
+        `version` is that of the peer's state. `starting` says whether slurmctld waits to start here.
+        """
+        may_ask_for_control = starting and time.monotonic() - self.asked_at > RETRY_AFTER
+        next_role = choose_role(self.primary, self.role, peer_role, may_ask_for_control)
+
+        has_current_copy = False
+        if self.role not in OWNERS and peer_role in (*OWNERS, "released"):
+            has_current_copy = self.copy_state(version)
+        if next_role != self.role and (has_current_copy or self.role in OWNERS):
+            self.switch_to(next_role)
+
         if self.role in OWNERS:
-            return peer in ("standby", "released")
-        return not self.primary and self.role == "standby" and peer == "active" and current
+            return peer_role in ("standby", "released")
+        return not self.primary and self.role == "standby" and peer_role == "active" and has_current_copy
+
+    def switch_to(self, role: str) -> None:
+        """Take a new role, after doing what that role needs."""
+        if role == "released":
+            release_control()
+        elif role == "ready":
+            self.asked_at = time.monotonic()
+        elif role == "standby" and self.role in OWNERS:
+            self.fence("the other controller has taken over")
+            # Keep our state, which the peer's is about to replace.
+            call("rsync", "-aH", "--delete", f"{STATE}/", HOME / "superseded")
+        self.set_role(role)
 
     def continue_alone(self) -> bool:
-        """React to a failed contact. Return whether slurmctld may start."""
+        """React to a failed contact with the peer. Return whether slurmctld may start."""
         if FORCE.exists():
             FORCE.unlink()
             self.set_role("alone")
-        if self.role == "alone" or (self.role == "active" and not self.primary):
+        has_taken_over = self.role == "active" and not self.primary
+        if self.role == "alone" or has_taken_over:
             return True
-        with ThreadPoolExecutor(len(self.witnesses) or 1) as pool:
-            connected = not self.witnesses or any(pool.map(is_reachable, self.witnesses))
-        self.isolation = 0 if connected else self.isolation + 1
-        if self.isolation >= ISOLATED_AFTER:
+
+        is_connected = self.reaches_witness()
+        self.isolated_steps = 0 if is_connected else self.isolated_steps + 1
+        if self.isolated_steps >= ISOLATED_AFTER:
             self.fence("no other member is reachable")
-        # The backup cannot have taken over during a quick restart.
-        allowed = connected and self.role == "active" and time.monotonic() - self.ran_at < 10
-        if allowed and self.misses >= ALONE_AFTER:
+
+        ran_just_now = time.monotonic() - self.ran_at < QUICK_RESTART_SECONDS
+        may_start = is_connected and self.role == "active" and ran_just_now
+        if may_start and self.missed_steps >= ALONE_AFTER:
             self.set_role("alone")
-        return allowed
+        return may_start
+
+    def reaches_witness(self) -> bool:
+        """Return whether some witness answers. A cluster without witnesses always counts as reachable."""
+        if not self.witnesses:
+            return True
+        with ThreadPoolExecutor(len(self.witnesses)) as pool:
+            return any(pool.map(is_reachable, self.witnesses))
 
 
 def wait_for_grant() -> None:
+    """Ask the service for permission to start slurmctld. Exits with an error if none comes within 30 seconds."""
     GRANT.unlink(missing_ok=True)
     REQUEST.touch()
     try:
@@ -253,10 +358,13 @@ def wait_for_grant() -> None:
 def main(verb: str = "", *addresses: str) -> None:
     if verb == "wait":
         wait_for_grant()
-    elif verb in ("promoted", "force"):
-        (PROMOTED if verb == "promoted" else FORCE).touch()
+    elif verb == "promoted":
+        PROMOTED.touch()
+    elif verb == "force":
+        FORCE.touch()
     elif verb in ("primary", "backup") and addresses:
-        StateReplica(verb == "primary", addresses[0], list(addresses[1:])).serve()
+        peer, *witnesses = addresses
+        StateReplica(verb == "primary", peer, witnesses).serve()
     else:
         sys.exit(__doc__)
 

@@ -1,4 +1,9 @@
-"""Render a member's files from the definition of its Slurm cluster. Standard library only."""
+"""Render a member's files from the definition of its Slurm cluster. Standard library only.
+
+`cluster` is that definition, which gridtui_slurm_plan.py makes. A "member" is one of its `nodes`, and `own` is the
+entry of the member that gets the files. One or two members are "controllers", which run the scheduler slurmctld.
+Its "state" is the directory with the job queue. If two controllers share no directory, the service "replica" copies it.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,9 @@ HEADER = "# Written by the playbook slurm, which reverts manual changes.\n"
 UNITS = "/etc/systemd/system"
 REPLICA = "/etc/slurm/gridtui-replica"
 RESTART = "StartLimitIntervalSec=0\n[Service]\nRestart=always\nRestartSec=2\n"
+"""Makes systemd restart a service for ever. It ends the section [Unit], and begins [Service]."""
+MAX_WITNESSES = 16
+"""How many other members a controller asks, to find out whether it is cut off from the network."""
 DEFAULTS = {
     "ClusterName": "grid",
     "SlurmUser": "slurm",
@@ -54,26 +62,35 @@ StorageLoc=gridtui_slurm
 
 
 def is_replicated(cluster: Data) -> bool:
+    """Return whether the cluster has two controllers that must copy the state between them."""
     return len(cluster["controllers"]) == 2 and not cluster["state_directory"]
 
 
 def locate_state(cluster: Data) -> str:
+    """Return the path of the state on the controllers."""
     shared = cluster["state_directory"]
     return f"{shared}/slurm-{cluster['id']}" if shared else "/var/lib/gridtui-slurm/state"
 
 
 def render_network(cluster: Data) -> str:
+    """Return the line that enables IPv6, or "" if no member needs it."""
     ipv6 = any(":" in node["address"] for node in cluster["nodes"].values())
     return "CommunicationParameters=EnableIPv6\n" if ipv6 else ""
 
 
-def render_slurm(cluster: Data, own: Data) -> str:
+def select_workers(cluster: Data) -> Data:
+    """Return the members that run jobs, by name."""
+    return {name: node for name, node in cluster["nodes"].items() if node["cpus"]}
+
+
+def choose_settings(cluster: Data, own: Data) -> Data:
+    """Return the settings for slurm.conf. The administrator's replace ours, whatever their upper and lower case."""
     nodes = cluster["nodes"]
-    workers = {name: node for name, node in nodes.items() if node["cpus"]}
+    least_memory_per_cpu = min(node["memory"] // node["cpus"] for node in select_workers(cluster).values())
     settings = DEFAULTS | {
         "StateSaveLocation": locate_state(cluster),
         # Without a default, a job reserves all of a node's memory.
-        "DefMemPerCPU": max(1, min(node["memory"] // node["cpus"] for node in workers.values())),
+        "DefMemPerCPU": max(1, least_memory_per_cpu),
     }
     if own["cgroups"]:
         settings |= {"ProctrackType": "proctrack/cgroup", "TaskPlugin": "task/cgroup"}
@@ -94,84 +111,146 @@ def render_slurm(cluster: Data, own: Data) -> str:
         }
         if cluster["enforce"]:
             settings["AccountingStorageEnforce"] = "associations,limits"
+
     replaced = {key.lower() for key in cluster["settings"]}
-    settings = {key: value for key, value in settings.items() if key.lower() not in replaced} | cluster["settings"]
-    lines = [f"SlurmctldHost={nodes[name]['hostname']}({nodes[name]['address']})" for name in cluster["controllers"]]
-    # YAML reads YES and NO as booleans.
-    lines += [f"{key}={('NO', 'YES')[value] if isinstance(value, bool) else value}" for key, value in settings.items()]
-    for name, node in workers.items():
-        gpus = f" Gres=gpu:{len(node['gpus'])}" if node["gpus"] else ""
-        resources = "NodeAddr={address} CPUs={cpus} RealMemory={memory} TmpDisk={disk}".format(**node)
-        lines.append(f"NodeName={name} {resources}{gpus}")
+    remaining = {key: value for key, value in settings.items() if key.lower() not in replaced}
+    return remaining | cluster["settings"]
+
+
+def render_setting(key: str, value: object) -> str:
+    """Return a line of slurm.conf. YAML reads YES and NO as booleans, so this turns them back."""
+    if isinstance(value, bool):
+        value = "YES" if value else "NO"
+    return f"{key}={value}"
+
+
+def render_worker(name: str, node: Data) -> str:
+    """Return the line of slurm.conf with a member's address and resources."""
+    resources = "NodeAddr={address} CPUs={cpus} RealMemory={memory} TmpDisk={disk}".format(**node)
+    gpu_count = len(node["gpus"])
+    if gpu_count:
+        resources += f" Gres=gpu:{gpu_count}"
+    return f"NodeName={name} {resources}"
+
+
+def render_slurm(cluster: Data, own: Data) -> str:
+    """Return the text of slurm.conf."""
+    controllers = [cluster["nodes"][name] for name in cluster["controllers"]]
+    lines = [f"SlurmctldHost={node['hostname']}({node['address']})" for node in controllers]
+    lines += [render_setting(key, value) for key, value in choose_settings(cluster, own).items()]
+    lines += [render_worker(name, node) for name, node in select_workers(cluster).items()]
     lines.append("PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP\n")
     return render_network(cluster) + "\n".join(lines)
 
 
 def render_cgroup(cluster: Data, own: Data) -> str:
+    """Return the text of cgroup.conf, which confines jobs to their resources if the member has cgroups."""
     if not own["cgroups"]:
         # Older versions always load a plugin; v1 does nothing until it is used.
-        return f"CgroupPlugin={'disabled' if cluster['version'] >= '24.05' else 'cgroup/v1'}\n"
+        plugin = "disabled" if cluster["version"] >= "24.05" else "cgroup/v1"
+        return f"CgroupPlugin={plugin}\n"
+    constrain_cores = "yes" if own["pinned"] else "no"
     return (
-        f"CgroupPlugin=cgroup/{own['cgroups']}\nConstrainCores={'yes' if own['pinned'] else 'no'}\n"
-        "ConstrainDevices=yes\nConstrainRAMSpace=yes\nConstrainSwapSpace=yes\n"
+        f"CgroupPlugin=cgroup/{own['cgroups']}\n"
+        f"ConstrainCores={constrain_cores}\n"
+        "ConstrainDevices=yes\n"
+        "ConstrainRAMSpace=yes\n"
+        "ConstrainSwapSpace=yes\n"
     )
 
 
 def render_replica(cluster: Data, name: str) -> str:
-    controllers = cluster["controllers"]
+    """Return the systemd unit of the service that copies the state, for one of the two controllers."""
     nodes = cluster["nodes"]
-    place = controllers.index(name)
-    witnesses = [other for other in nodes if other not in controllers][:16]
-    addresses = " ".join(nodes[other]["address"] for other in [controllers[1 - place], *witnesses])
+    primary, backup = cluster["controllers"]
+    role = "primary" if name == primary else "backup"
+    peer = backup if name == primary else primary
+    witnesses = [other for other in nodes if other not in (primary, backup)][:MAX_WITNESSES]
+    addresses = " ".join(nodes[other]["address"] for other in [peer, *witnesses])
     return (
-        "[Unit]\nDescription=gridtui: copy Slurm's state between the controllers\n"
-        f"Wants=network-online.target\nAfter=network-online.target\n{RESTART}"
-        f"ExecStart={REPLICA} {('primary', 'backup')[place]} {addresses}\n"
-        "# The other controller copies the final state.\nExecStop=/bin/sleep 3\n"
-        "RuntimeDirectory=gridtui-slurm\nRuntimeDirectoryPreserve=restart\n[Install]\nWantedBy=multi-user.target\n"
+        "[Unit]\n"
+        "Description=gridtui: copy Slurm's state between the controllers\n"
+        "Wants=network-online.target\n"
+        "After=network-online.target\n"
+        f"{RESTART}"
+        f"ExecStart={REPLICA} {role} {addresses}\n"
+        "# The other controller copies the final state.\n"
+        "ExecStop=/bin/sleep 3\n"
+        "RuntimeDirectory=gridtui-slurm\n"
+        "RuntimeDirectoryPreserve=restart\n"
+        "[Install]\n"
+        "WantedBy=multi-user.target\n"
     )
 
 
+def runs_replica(cluster: Data, name: str) -> bool:
+    """Return whether this member is one of two controllers that copy the state between them."""
+    return is_replicated(cluster) and name in cluster["controllers"]
+
+
+def render_drop_ins(cluster: Data, name: str) -> dict[str, str]:
+    """Return our additions to the systemd units of Slurm's three daemons, by the daemon's name."""
+    slurmd = f'[Unit]\n{RESTART}Environment="SLURMD_OPTIONS=-N {name}"\n'
+    if any("nvidia" in path for path in cluster["nodes"][name]["gpus"]):
+        slurmd += "# Creates the device files.\nExecStartPre=-nvidia-smi -L\n"
+
+    slurmctld = f"[Unit]\n{RESTART}User=slurm\nRuntimeDirectory=slurmctld\nPIDFile=\n"
+    if runs_replica(cluster, name):
+        slurmctld += f"ExecStartPre=+{REPLICA} wait\n"
+        slurmctld += "[Unit]\nWants=gridtui-slurm-replica.service\nAfter=gridtui-slurm-replica.service\n"
+    elif cluster["state_directory"]:
+        slurmctld += f"[Unit]\nRequiresMountsFor={cluster['state_directory']}\n"
+    if cluster["accounting"]:
+        # Slurm 24.11 refuses a state whose cluster id predates the database. No other cluster uses this directory.
+        slurmctld += f"[Service]\nExecStartPre=/bin/rm -f {locate_state(cluster)}/clustername\n"
+
+    slurmdbd = f"[Unit]\n{RESTART}User=slurm\nRuntimeDirectory=slurmdbd\nPIDFile=\n"
+    return {"slurmd": slurmd, "slurmctld": slurmctld, "slurmdbd": slurmdbd}
+
+
 def render_files(definition: str, name: str) -> list[Data]:
-    """Entries for gridtui_files. All members get the same paths, so that undo knows them after any change of roles."""
+    """Return a member's files and directories, as entries for the module gridtui_files. `definition` is JSON.
+
+    All members get the same paths, so that an undo knows them even if a member's duties have changed. A file that this
+    member does not need is marked as absent.
+    """
     cluster = json.loads(definition)
     own = cluster["nodes"][name]
-    replica = is_replicated(cluster) and name in cluster["controllers"]
-    database = cluster["accounting"] and name == cluster["database"]
     files: list[Data] = [{"path": "/etc/slurm"}]
 
     def add(path: str, text: str, header: str = HEADER, **options: str) -> None:
-        files.append({"path": path, "content": header + text, **options} if text else {"path": path, "absent": True})
+        if text:
+            files.append({"path": path, "content": header + text, **options})
+        else:
+            files.append({"path": path, "absent": True})
 
     add("/etc/slurm/slurm.conf", render_slurm(cluster, own), validate="env SLURM_CONF=%s scontrol show hostnames x")
     add("/etc/slurm/cgroup.conf", render_cgroup(cluster, own))
     add("/etc/slurm/gres.conf", "".join(f"NodeName={name} Name=gpu File={path}\n" for path in own["gpus"]))
-    add("/etc/slurm/slurmdbd.conf", SLURMDBD + render_network(cluster) if database else "", mode="0600", owner="slurm")
-    add(REPLICA, (Path(__file__).parents[1] / "files/replica.py").read_text() if replica else "", "", mode="0755")
-    add(f"{REPLICA}-hook", f"exec {REPLICA} promoted\n" if replica else "", "#!/bin/sh\n", mode="0755")
-    add(f"{UNITS}/gridtui-slurm-replica.service", render_replica(cluster, name) if replica else "")
-    units = {
-        "slurmd": f'{RESTART}Environment="SLURMD_OPTIONS=-N {name}"\n',
-        **{unit: f"{RESTART}User=slurm\nRuntimeDirectory={unit}\nPIDFile=\n" for unit in ("slurmctld", "slurmdbd")},
-    }
-    if any("nvidia" in path for path in own["gpus"]):
-        units["slurmd"] += "# Creates the device files.\nExecStartPre=-nvidia-smi -L\n"
-    if replica:
-        units["slurmctld"] += (
-            f"ExecStartPre=+{REPLICA} wait\n[Unit]\nWants=gridtui-slurm-replica.service\nAfter=gridtui-slurm-replica.service\n"
-        )
-    elif cluster["state_directory"]:
-        units["slurmctld"] += f"[Unit]\nRequiresMountsFor={cluster['state_directory']}\n"
-    if cluster["accounting"]:
-        # Slurm 24.11 refuses a state whose cluster id predates the database. No other cluster uses this directory.
-        units["slurmctld"] += f"[Service]\nExecStartPre=/bin/rm -f {locate_state(cluster)}/clustername\n"
-    for unit, text in units.items():
+    has_database = cluster["accounting"] and name == cluster["database"]
+    database_settings = SLURMDBD + render_network(cluster) if has_database else ""
+    add("/etc/slurm/slurmdbd.conf", database_settings, mode="0600", owner="slurm")
+
+    replica_program = ""
+    replica_hook = ""
+    replica_unit = ""
+    if runs_replica(cluster, name):
+        replica_program = (Path(__file__).parents[1] / "files/replica.py").read_text()
+        replica_hook = f"exec {REPLICA} promoted\n"
+        replica_unit = render_replica(cluster, name)
+    add(REPLICA, replica_program, header="", mode="0755")
+    add(f"{REPLICA}-hook", replica_hook, header="#!/bin/sh\n", mode="0755")
+    add(f"{UNITS}/gridtui-slurm-replica.service", replica_unit)
+
+    for unit, text in render_drop_ins(cluster, name).items():
         files.append({"path": f"{UNITS}/{unit}.service.d"})
-        add(f"{UNITS}/{unit}.service.d/gridtui.conf", f"[Unit]\n{text}")
-    add("/etc/slurm/gridtui.json", json.dumps(cluster, indent=1, sort_keys=True) + "\n", "")
+        add(f"{UNITS}/{unit}.service.d/gridtui.conf", text)
+    add("/etc/slurm/gridtui.json", json.dumps(cluster, indent=1, sort_keys=True) + "\n", header="")
     return files
 
 
 class FilterModule:
+    """The filters that Ansible loads from this file."""
+
     def filters(self) -> Data:
         return {"gridtui_slurm_files": render_files}

@@ -26,7 +26,7 @@ options:
 
 KEY = "/etc/munge/munge.key"
 RELEASES = {b"12": "22.05", b"13": "24.11"}
-"""By Debian release, for new nodes without package lists."""
+"""Slurm's version in each Debian release, for new nodes without package lists."""
 SETUPS = (
     "/etc/slurm/slurm.conf",
     "/etc/slurm/slurmdbd.conf",
@@ -35,50 +35,69 @@ SETUPS = (
     "/run/slurm/conf",
     KEY,
 )
+"""Paths that show that someone has set up Slurm, or munge, the service through which its nodes trust each other."""
+AMD_VENDOR_ID = b"0x1002"
 
 
 def read(path):
+    """Return the bytes of a file, or none if it cannot be read."""
     with suppress(OSError):
         return Path(path).read_bytes()
     return b""
 
 
 def query(module, *command):
-    """Return a command's output, or None if it fails."""
+    """Return a command's output, or None if it fails or takes more than 30 seconds."""
     status, output, _ = module.run_command(["timeout", "30", *command], environ_update={"LC_ALL": "C"})
     return None if status else output
 
 
 def find_version(module):
-    """The installed or available release; empty if there is none."""
+    """Return the version of Slurm that is installed, or else available, such as `22.05`. It is "" if there is none."""
     text = query(module, "dpkg-query", "-W", "-f", "${db:Status-Status}: ${Version}", "slurm-wlm-basic-plugins") or ""
     if not text.startswith("installed"):
         text = query(module, "apt-cache", "policy", "slurmd") or ""
-    found = re.search(r"(?:installed|Candidate): (\d+\.\d+)", text)
-    return found[1] if found else RELEASES.get(read("/etc/debian_version").partition(b".")[0], "")
+    match = re.search(r"(?:installed|Candidate): (\d+\.\d+)", text)
+    if match:
+        return match[1]
+    debian_release = read("/etc/debian_version").partition(b".")[0]
+    return RELEASES.get(debian_release, "")
 
 
 def find_address(module):
-    links = re.findall(
-        r"^\d+: (\S+) +inet6? ([^/ ]+)", query(module, "ip", "-o", "address", "show", "scope", "global") or "", re.M
-    )
-    routed = re.findall(r" dev (\S+)", query(module, "ip", "route", "show", "default") or "")
-    named = set()
+    """Return the node's address for the other members, or "" if it has none.
+
+    It prefers the address that Ansible connects to, and then one on an interface with a default route.
+    """
+    output = query(module, "ip", "-o", "address", "show", "scope", "global") or ""
+    links = re.findall(r"^\d+: (\S+) +inet6? ([^/ ]+)", output, re.M)  # from `2: eth0    inet 192.0.2.1/24 ...`
+    default_routes = query(module, "ip", "route", "show", "default") or ""
+    routed_interfaces = re.findall(r" dev (\S+)", default_routes)
+    inventory_addresses = set()
     with suppress(OSError, UnicodeError):
-        named = {answer[4][0] for answer in socket.getaddrinfo(module.params["host"], None)}
-    return min(links, key=lambda link: (link[1] not in named, link[0] not in routed), default=("", ""))[1]
+        answers = socket.getaddrinfo(module.params["host"], None)
+        inventory_addresses = {socket_address[0] for *_, socket_address in answers}
+
+    def rate(link):
+        interface, address = link
+        return address in inventory_addresses, interface in routed_interfaces
+
+    _, best_address = max(links, key=rate, default=("", ""))
+    return best_address
 
 
 def find_gpus(module):
+    """Return the device files of the node's NVIDIA GPUs, or else of its AMD GPUs, in the order of their numbers."""
     query(module, "nvidia-smi", "-L")  # the driver creates its device files on first use
-    found = glob.glob("/dev/nvidia[0-9]*")
-    if not found and os.path.exists("/dev/kfd"):
+    devices = glob.glob("/dev/nvidia[0-9]*")
+    if not devices and os.path.exists("/dev/kfd"):  # AMD's driver for computing
         cards = Path("/dev/dri").glob("renderD*")
-        found = [str(card) for card in cards if b"0x1002" in read(f"/sys/class/drm/{card.name}/device/vendor")]
-    return sorted(found, key=lambda path: (len(path), path))
+        devices = [str(card) for card in cards if AMD_VENDOR_ID in read(f"/sys/class/drm/{card.name}/device/vendor")]
+    return sorted(devices, key=lambda path: (len(path), path))
 
 
 def find_cgroups():
+    """Return the version of cgroups that Slurm can use to confine jobs: "v2", "v1", or "" for none."""
     root = "/sys/fs/cgroup"
     if {b"cpuset", b"memory"} <= set(read(f"{root}/cgroup.controllers").split()):
         # Slurm asks systemd for its scope over D-Bus.
@@ -88,48 +107,82 @@ def find_cgroups():
 
 
 def find_users(wanted):
-    """Uids of regular users, and of the wanted names and uids: directory services often do not list their users."""
-    entries = [entry for entry in pwd.getpwall() if 1000 <= entry.pw_uid < 60000]
+    """Return the uids of the regular users, and of the wanted users that exist, by name.
+
+    A wanted user is a name, a uid, or a mapping with both. They are looked up one by one, because directory services
+    often do not list their users.
+    """
+    accounts = [account for account in pwd.getpwall() if 1000 <= account.pw_uid < 60000]
     for user in wanted:
-        for key in (user.get("name"), user.get("uid")) if isinstance(user, dict) else (user,):
+        names_and_uids = [user.get("name"), user.get("uid")] if isinstance(user, dict) else [user]
+        for key in names_and_uids:
+            look_up = pwd.getpwuid if isinstance(key, int) else pwd.getpwnam
             with suppress(KeyError, TypeError, ValueError):
-                entries.append(pwd.getpwuid(key) if isinstance(key, int) else pwd.getpwnam(key))
-    return {entry.pw_name: entry.pw_uid for entry in entries}
+                accounts.append(look_up(key))
+    return {account.pw_name: account.pw_uid for account in accounts}
 
 
 def find_busy_nodes(module):
-    """The nodes with jobs, and an empty name if jobs are pending. None unless this is a working controller."""
+    """Return the names of the nodes that run jobs, and also the name "" if jobs are pending.
+
+    The result is None unless this node is a working controller, which runs the scheduler slurmctld.
+    """
     if not query(module, "systemctl", "is-active", "slurmctld"):
         return None
-    jobs = query(module, "squeue", "-a", "-h", "-o", "%N")
-    if jobs is None:
+    # One line per job, with its nodes in a form such as `web[1-3]`. The line of a pending job is empty.
+    output = query(module, "squeue", "-a", "-h", "-o", "%N")
+    if output is None:
         return None
-    lists = set(jobs.splitlines())
-    names = query(module, "scontrol", "show", "hostnames", ",".join(lists - {""})) if any(lists) else ""
-    return None if names is None else sorted(set(names.split()) | (lists & {""}))
+    node_lists = set(output.splitlines())
+
+    busy = set()
+    if "" in node_lists:
+        busy.add("")
+        node_lists.remove("")
+    if node_lists:
+        names = query(module, "scontrol", "show", "hostnames", ",".join(node_lists))
+        if names is None:
+            return None
+        busy.update(names.split())
+    return sorted(busy)
+
+
+def compute_key_fingerprint():
+    """Return a digest that identifies the munge key and does not reveal it, or "" if there is no key."""
+    key = read(KEY)
+    return hashlib.sha256(b"fingerprint" + key).hexdigest()[:16] if key else ""
+
+
+def read_memory_mb():
+    """Return the node's memory in MiB. The first line of /proc/meminfo is like `MemTotal: 8192000 kB`."""
+    return int(read("/proc/meminfo").split()[1]) // 1024
 
 
 def main():
-    text = {"type": "str", "required": True}
-    options = {"host": text, "grid_user": text, "request": {"type": "dict", "required": True}}
+    options = {
+        "host": {"type": "str", "required": True},
+        "grid_user": {"type": "str", "required": True},
+        "request": {"type": "dict", "required": True},
+    }
     module = AnsibleModule(argument_spec=options, supports_check_mode=True)
     common = module.params["request"]["common"]
     logins = [os.environ.get("SUDO_USER", "root"), module.params["grid_user"]]
     listed = common["users"].split(",") if isinstance(common["users"], str) else common["users"]
-    managed = os.path.isdir("/var/lib/gridtui/record/slurm")
+    managed = os.path.isdir("/var/lib/gridtui/record/slurm")  # whether the role has set up this node
+
     report = {
         "request": module.params["request"],
         "managed": managed,
         "foreign": [] if managed else [path for path in SETUPS if os.path.exists(path)],
         "supported": os.path.isdir("/run/systemd/system") and bool(module.get_bin_path("apt-get")),
         "cluster": read("/etc/slurm/gridtui.json").decode(),
-        "fingerprint": hashlib.sha256(b"fingerprint" + read(KEY)).hexdigest()[:16] if managed and read(KEY) else "",
+        "fingerprint": compute_key_fingerprint() if managed else "",
         "version": find_version(module),
         "hostname": socket.gethostname().partition(".")[0],
         "address": find_address(module),
         "cpus": len(os.sched_getaffinity(0)),
-        "memory": int(read("/proc/meminfo").split()[1]) // 1024,
-        "disk": shutil.disk_usage("/tmp").total >> 20,  # noqa: S108 - the default of Slurm's TmpFS
+        "memory": read_memory_mb(),
+        "disk": shutil.disk_usage("/tmp").total // 1024**2,  # noqa: S108 - the default of Slurm's TmpFS
         "gpus": find_gpus(module),
         "cgroups": find_cgroups(),
         "users": find_users([*listed, *logins, "slurm"]),

@@ -1,5 +1,14 @@
 #!/usr/bin/python
-"""Bring the key, users, accounts and services of a Slurm member in line with the cluster's definition."""
+"""Bring the key, users, accounts and services of a Slurm member in line with the cluster's definition.
+
+A "member" is a node of the cluster, and gridtui_slurm_plan.py makes the definition. These services can run on a member:
+
+    munge       lets the members trust each other, through a shared key
+    slurmd      runs jobs
+    slurmctld   schedules them, on one or two "controllers"; its "state" is the directory with the job queue
+    slurmdbd    keeps the accounting history and the users' limits, in the database server mariadb
+    replica     copies the state between two controllers that share no directory (files/replica.py)
+"""
 
 import hashlib
 import json
@@ -19,7 +28,11 @@ module: gridtui_slurm_node
 short_description: Run one step of setting up or removing a Slurm member
 description: [All members must finish a step before any starts the next. Returns the changes in C(actions).]
 options:
-  step: {description: The step., type: str, required: true, choices: [read_key, write_key, prepare, start, verify, remove]}
+  step:
+    description: The step.
+    type: str
+    required: true
+    choices: [read_key, write_key, prepare, start, verify, remove]
   node: {description: The node's name., type: str}
   cluster: {description: The definition as JSON., type: json}
   key: {description: The munge key in hexadecimal., type: str}
@@ -41,17 +54,35 @@ INPUTS = {
     "slurmd": ["slurm.conf", "cgroup.conf", "gres.conf"],
 }
 """The files that each service reads at its start, relative to /etc/slurm."""
-PATIENCE = 180
+MAX_WAIT_SECONDS = 180
+NO_LIMITS = dict.fromkeys(("jobs", "submitted", "minutes", "cpus", "memory_mb", "gpus"), -1)
+LIMITS_TEMPLATE = (
+    "MaxJobs={jobs} MaxSubmitJobs={submitted} MaxWall={minutes} GrpTRES=cpu={cpus},mem={memory_mb},gres/gpu={gpus}"
+)
+FORMER_USER = {"share": 1, "limits": {"submitted": 0}}
+"""A user who has left the list may submit nothing. Deleting the user would cancel jobs and lose the usage."""
 
 
 def read(path):
+    """Return the bytes of a file, or none if it does not exist."""
     with suppress(FileNotFoundError):
         return Path(path).read_bytes()
     return b""
 
 
+def digest_files_of(unit):
+    """Return a digest of a service's unit, of our drop-in for it, and of the files that it reads at its start."""
+    unit_file = f"/etc/systemd/system/{unit}.service"
+    paths = [unit_file, f"{unit_file}.d/gridtui.conf", *INPUTS[unit]]
+    contents = [read(Path("/etc/slurm", path)) for path in paths]  # an absolute path ignores /etc/slurm
+    return hashlib.sha256(b"\0".join(contents)).digest()
+
+
 class SlurmMember:
-    """The steps. In check mode they only list their actions."""
+    """This node as a member of the cluster. Each step of the module is the method of the same name.
+
+    In check mode, the steps only list their actions.
+    """
 
     def __init__(self, module):
         self.module = module
@@ -59,19 +90,33 @@ class SlurmMember:
         self.actions = []
         self.cluster = json.loads(module.params["cluster"] or "{}")
         controllers = self.cluster.get("controllers", [])
-        self.controller = self.name in controllers
-        self.replica = self.controller and len(controllers) == 2 and not self.cluster["state_directory"]
+        self.is_controller = self.name in controllers
+        self.runs_replica = self.is_controller and len(controllers) == 2 and not self.cluster["state_directory"]
+
+    def has_database(self):
+        """Return whether accounting is on, and this member keeps its database."""
+        return self.cluster["accounting"] and self.cluster["database"] == self.name
 
     def call(self, *command):
+        """Run a command that may fail, and return its status, its output and its error output."""
         return self.module.run_command(["env", "LC_ALL=C", *map(str, command)], expand_user_and_vars=False)
 
     def succeeds(self, *command):
-        return self.call(*command)[0] == 0
+        status, _, _ = self.call(*command)
+        return status == 0
+
+    def query(self, *command):
+        """Return a command's output, even if it fails."""
+        _, output, _ = self.call(*command)
+        return output
 
     def run(self, *command):
+        """Return a command's output. If it fails, end the module with an error."""
         status, output, error = self.call(*command)
         if status:
-            self.module.fail_json(msg=f"cannot run {' '.join(map(str, command))}: {(error or output).strip()}")
+            command_line = " ".join(map(str, command))
+            reason = (error or output).strip()
+            self.module.fail_json(msg=f"cannot run {command_line}: {reason}")
         return output
 
     def change(self, action):
@@ -80,30 +125,42 @@ class SlurmMember:
         return not self.module.check_mode
 
     def wait(self, condition, problem, unit):
-        deadline = time.monotonic() + PATIENCE
+        """Wait until `condition()` is true. After a time, fail with the problem and the unit's last logged error."""
+        deadline = time.monotonic() + MAX_WAIT_SECONDS
         while not self.module.check_mode and not condition():
             if time.monotonic() > deadline:
-                log = self.call("journalctl", "-q", "-o", "cat", "-n", "50", "-u", unit)[1]
-                errors = re.findall(r"(?:error|fatal): .*", log)[-1:]
-                self.module.fail_json(msg="; ".join([problem, *errors, f"see journalctl -u {unit} on {self.name}"]))
+                log = self.query("journalctl", "-q", "-o", "cat", "-n", "50", "-u", unit)
+                errors = re.findall(r"(?:error|fatal): .*", log)
+                parts = [problem, *errors[-1:], f"see journalctl -u {unit} on {self.name}"]
+                self.module.fail_json(msg="; ".join(parts))
             time.sleep(0.5)
 
+    def read_unit_state(self, unit):
+        """Return two lines such as `ActiveState=active` and `UnitFileState=enabled`."""
+        return self.query("systemctl", "show", "-p", "ActiveState,UnitFileState", unit)
+
     def enable(self, unit, *options):
-        """Start a service; restart it if its files differ from those of the last start by this module."""
-        paths = [f"/etc/systemd/system/{unit}.service{suffix}" for suffix in ("", ".d/gridtui.conf")] + INPUTS[unit]
-        digest = hashlib.sha256(b"\0".join(read(Path("/etc/slurm", path)) for path in paths)).digest()
-        stamp = HOME / "started" / unit
-        state = self.call("systemctl", "show", "-p", "ActiveState,UnitFileState", unit)[1]
+        """Enable and start a service. Restart it if its files differ from those of the last start by this module.
+
+        The options are for `systemctl restart`.
+        """
+        digest = digest_files_of(unit)
+        last_digest_file = HOME / "started" / unit
+        state = self.read_unit_state(unit)
         if "=enabled" not in state and self.change(f"enable {unit}"):
             self.run("systemctl", "enable", unit)
-        if ("=active" not in state or (INPUTS[unit] and read(stamp) != digest)) and self.change(f"restart {unit}"):
+
+        # A service that reads none of our files is never restarted while it runs.
+        needs_restart = "=active" not in state or (INPUTS[unit] and read(last_digest_file) != digest)
+        if needs_restart and self.change(f"restart {unit}"):
             self.run("systemctl", "daemon-reload")
             self.run("systemctl", "restart", *options, unit)
-            stamp.parent.mkdir(0o700, parents=True, exist_ok=True)
-            stamp.write_bytes(digest)
+            last_digest_file.parent.mkdir(0o700, parents=True, exist_ok=True)
+            last_digest_file.write_bytes(digest)
 
     def disable(self, unit):
-        state = self.call("systemctl", "show", "-p", "ActiveState,UnitFileState", unit)[1]
+        """Stop and disable a service, if it is active, activating, enabled or failed."""
+        state = self.read_unit_state(unit)
         if re.search("=(activ|enabled|failed)", state) and self.change(f"stop {unit}"):
             self.call("systemctl", "stop", unit)
             self.call("systemctl", "reset-failed", unit)
@@ -112,9 +169,14 @@ class SlurmMember:
             self.run("systemctl", "daemon-reload")
 
     def read_key(self):
-        self.module.exit_json(key="" if self.module.check_mode else (read(KEY) or os.urandom(128)).hex())
+        """End the module, and return this node's munge key in hexadecimal, or a new one if it has none."""
+        key = b""
+        if not self.module.check_mode:
+            key = read(KEY) or os.urandom(128)
+        self.module.exit_json(key=key.hex())
 
     def write_key(self):
+        """Replace the munge key with the module's parameter `key`."""
         if self.change("install the munge key"):
             with tempfile.NamedTemporaryFile(dir=KEY.parent, delete=False, buffering=0) as file:
                 file.write(bytes.fromhex(self.module.params["key"]))
@@ -123,20 +185,21 @@ class SlurmMember:
             os.replace(file.name, KEY)
 
     def prepare(self):
-        """Everything that must be ready on all members before a controller starts."""
+        """Set up what must be ready on all members before a controller starts: users, munge and the database."""
         for user, entry in self.cluster["users"].items():
             if "uid" in entry:
                 self.create_user(user, entry["uid"])
         self.enable("munge")
-        if not self.controller:
+        if not self.is_controller:
             self.disable("slurmctld")
             self.disable(REPLICA)
-        if self.cluster["accounting"] and self.cluster["database"] == self.name:
+        if self.has_database():
             self.start_database()
         else:
             self.disable("slurmdbd")
 
     def create_user(self, user, uid):
+        """Create a user, unless one of that name exists."""
         with suppress(KeyError):
             pwd.getpwnam(user)
             return
@@ -147,24 +210,34 @@ class SlurmMember:
             group = ["--gid", user] if self.succeeds("getent", "group", user) else ["--user-group"]
             self.run("useradd", "--create-home", "--shell", "/bin/bash", "--uid", uid, *group, user)
 
+    def database_exists(self):
+        return self.succeeds("mariadb", DATABASE, "-e", "DO 1")
+
     def start_database(self):
+        """Start mariadb and slurmdbd, create the accounting database if it is missing, and add the users to it."""
         self.enable("mariadb")
-        if not self.succeeds("mariadb", DATABASE, "-e", "DO 1") and self.change("create the accounting database"):
-            # The socket identifies the user, so there is no password.
-            user = "CREATE USER IF NOT EXISTS slurm@localhost IDENTIFIED VIA unix_socket"
-            self.run(
-                "mariadb", "-e", f"{user}; GRANT ALL ON {DATABASE}.* TO slurm@localhost; CREATE DATABASE {DATABASE}"
-            )
+        if not self.database_exists() and self.change("create the accounting database"):
+            statements = [
+                # The socket identifies the user, so there is no password.
+                "CREATE USER IF NOT EXISTS slurm@localhost IDENTIFIED VIA unix_socket",
+                f"GRANT ALL ON {DATABASE}.* TO slurm@localhost",
+                f"CREATE DATABASE {DATABASE}",
+            ]
+            self.run("mariadb", "-e", "; ".join(statements))
         self.enable("slurmdbd")
         self.wait(lambda: self.succeeds("sacctmgr", "show", "cluster"), "slurmdbd does not answer", "slurmdbd")
         self.update_users()
 
     def list_associations(self, fields):
-        output = self.call("sacctmgr", "-nP", "show", "associations", f"account={ACCOUNT}", f"format=user,{fields}")[1]
+        """Return these fields for each user of our account in Slurm's database, as one text with `|` between them.
+
+        The account itself has an entry too, under the name "".
+        """
+        output = self.query("sacctmgr", "-nP", "show", "associations", f"account={ACCOUNT}", f"format=user,{fields}")
         return dict(line.split("|", 1) for line in output.splitlines() if "|" in line)
 
     def update_users(self):
-        """Manage the users of one account; other accounts are the administrator's."""
+        """Add the cluster's users to our account in Slurm's database. Other accounts are the administrator's."""
         associations = self.list_associations("account")
         if not associations and self.change(f"add account {ACCOUNT}"):
             self.call("sacctmgr", "-i", "add", "cluster", "grid")  # fails if a controller has registered it
@@ -173,39 +246,35 @@ class SlurmMember:
             if self.change(f"add {user} to account {ACCOUNT}"):
                 self.run("sacctmgr", "-i", "add", "user", f"name={user}", f"account={ACCOUNT}")
 
+    def format_limits(self, user):
+        """Return a user's share and limits, as settings for `sacctmgr modify user`."""
+        entry = self.cluster["users"].get(user, FORMER_USER)
+        limits = NO_LIMITS | entry["limits"]
+        return f"Fairshare={entry['share']} " + LIMITS_TEMPLATE.format(**limits)
+
     def update_limits(self):
-        """Needs a running controller, which registers GPUs as a resource."""
+        """Set each user's share and limits. This needs a running controller, which registers GPUs as a resource."""
         fields = "share,maxjobs,maxsubmit,maxwall,grptres"
         current = self.list_associations(fields)
-        commands = {}
-        for user in sorted(filter(None, current)):
-            # Deleting a former user would cancel jobs and lose the usage.
-            entry = self.cluster["users"].get(user, {"share": 1, "limits": {"submitted": 0}})
-            limits = dict.fromkeys(("jobs", "submitted", "minutes", "cpus", "memory_mb", "gpus"), -1) | entry["limits"]
-            template = "MaxJobs={jobs} MaxSubmitJobs={submitted} MaxWall={minutes} GrpTRES=cpu={cpus},mem={memory_mb},gres/gpu={gpus}"
-            commands[user] = f"Fairshare={entry['share']} {template.format(**limits)}"
-        # sacctmgr prints other units than it reads, so compare with what it printed after the last change.
-        stamp = HOME / "started/limits"
-        applied = json.loads(read(stamp) or "{}")
-        for user, command in commands.items():
-            if applied.get(user) != [command, current[user]] and self.change(f"set {command} for {user}"):
-                self.run(
-                    "sacctmgr",
-                    "-i",
-                    "modify",
-                    "user",
-                    "where",
-                    f"name={user}",
-                    f"account={ACCOUNT}",
-                    "set",
-                    *command.split(),
-                )
+        wanted = {user: self.format_limits(user) for user in sorted(current) if user}
+
+        # sacctmgr prints other units than it reads. So this file has, for each user, what was set in the last change
+        # and what sacctmgr printed after it.
+        applied_file = HOME / "started/limits"
+        applied = json.loads(read(applied_file) or "{}")
+        for user, settings in wanted.items():
+            if applied.get(user) != [settings, current[user]] and self.change(f"set {settings} for {user}"):
+                condition = ["where", f"name={user}", f"account={ACCOUNT}"]
+                self.run("sacctmgr", "-i", "modify", "user", *condition, "set", *settings.split())
+
         if self.actions and not self.module.check_mode:
             current = self.list_associations(fields)
-            stamp.write_text(json.dumps({user: [command, current.get(user)] for user, command in commands.items()}))
+            applied = {user: [settings, current.get(user)] for user, settings in wanted.items()}
+            applied_file.write_text(json.dumps(applied))
 
     def start(self):
-        if self.controller:
+        """Start the scheduler on a controller, and slurmd on a member that runs jobs."""
+        if self.is_controller:
             self.start_controller()
         if self.cluster["nodes"][self.name]["cpus"]:
             self.enable("slurmd")
@@ -213,59 +282,73 @@ class SlurmMember:
             self.disable("slurmd")
 
     def start_controller(self):
+        """Create the directory for the state, and start slurmctld, after the replica if this controller needs it."""
         shared = self.cluster["state_directory"]
-        origin = self.cluster["origin"]
         state = Path(shared, f"slurm-{self.cluster['id']}") if shared else HOME / "state"
         if not state.is_dir() and self.change(f"create {state}"):
             self.run("install", "-d", "-m", "700", "-o", "slurm", "-g", "slurm", state)
-        if not self.replica:
-            self.disable(REPLICA)
+        if self.runs_replica:
+            self.start_replica()
         else:
-            role = "active" if origin[0] == self.name else "standby"
-            if read(HOME / "origin").decode() != repr(origin) and self.change(f"join the controllers as {role}"):
-                self.call("systemctl", "stop", "slurmctld", REPLICA)
-                (HOME / "role").write_text(role)
-                (HOME / "origin").write_text(repr(origin))
-            self.enable(REPLICA)
+            self.disable(REPLICA)
         self.enable("slurmctld", "--no-block")  # it may wait for the other controller
 
+    def start_replica(self):
+        """Start the replica. If the pair of controllers is new, the one that has brought the queue begins as active."""
+        # `origin` has that controller's name, and the definition's serial at the time. It changes with each new pair.
+        origin = self.cluster["origin"]
+        role = "active" if origin[0] == self.name else "standby"
+        is_new_pair = read(HOME / "origin").decode() != repr(origin)
+        if is_new_pair and self.change(f"join the controllers as {role}"):
+            self.call("systemctl", "stop", "slurmctld", REPLICA)
+            (HOME / "role").write_text(role)
+            (HOME / "origin").write_text(repr(origin))
+        self.enable(REPLICA)
+
     def verify(self):
+        """Wait until this member works, and then set the users' limits if it has the database."""
         ports = "members need TCP ports 6817-6820 and synchronized clocks"
-        if self.controller:
+        if self.is_controller:
             self.wait(
                 lambda: self.succeeds("systemctl", "is-active", "slurmctld"),
                 f"slurmctld does not start ({ports})",
                 "slurmctld",
             )
         self.wait(self.is_registered, f"no controller accepts the node ({ports})", "slurmd")
-        if self.cluster["accounting"] and self.cluster["database"] == self.name:
+        if self.has_database():
             self.update_limits()
 
     def is_registered(self):
+        """Return whether a controller knows this node as working. For one that runs no jobs, any answer is enough."""
         if not self.cluster["nodes"][self.name]["cpus"]:
             return self.succeeds("sinfo")
         status, output, _ = self.call("scontrol", "show", "node", self.name)
         return not status and not re.search(r"State=\S*(UNKNOWN|NOT_RESPONDING|INVALID)", output)
 
     def remove(self):
+        """Take this node out of the cluster: end its jobs, stop its services, and remove its database and state."""
         if self.succeeds("systemctl", "is-active", "slurmd") and self.change("set the node down"):
             # The controller requeues any remaining jobs. Their processes would outlive slurmd.
             self.call("timeout", "5", "scontrol", "update", f"nodename={self.name}", "state=down", "reason=removed")
             self.call("systemctl", "kill", "--signal=KILL", "slurmd", "*slurmstepd.scope")
         for unit in ("slurmd", "slurmctld", REPLICA, "slurmdbd", "munge"):
             self.disable(unit)
+        self.remove_database()
+        if HOME.exists() and self.change(f"remove {HOME}"):
+            shutil.rmtree(HOME)
+        if not self.module.check_mode:
+            Path("/run/systemd/system/slurmd.service.d/gridtui-install.conf").unlink(missing_ok=True)
+
+    def remove_database(self):
+        """Save the accounting history in a file, and then drop its database, if this node has it."""
         dump = BACKUPS / time.strftime("slurm-%Y%m%d-%H%M%S.sql")
-        if self.succeeds("mariadb", DATABASE, "-e", "DO 1") and self.change(f"save the accounting history in {dump}"):
+        if self.database_exists() and self.change(f"save the accounting history in {dump}"):
             BACKUPS.mkdir(0o700, parents=True, exist_ok=True)
             incomplete = dump.with_suffix(".incomplete")  # a part must not look like the whole
             incomplete.touch(0o600)
             self.run("mariadb-dump", f"--result-file={incomplete}", DATABASE)
             incomplete.rename(dump)
             self.run("mariadb", "-e", f"DROP DATABASE {DATABASE}; DROP USER IF EXISTS slurm@localhost")
-        if HOME.exists() and self.change(f"remove {HOME}"):
-            shutil.rmtree(HOME)
-        if not self.module.check_mode:
-            Path("/run/systemd/system/slurmd.service.d/gridtui-install.conf").unlink(missing_ok=True)
 
 
 def main():
@@ -279,7 +362,9 @@ def main():
     module = AnsibleModule(argument_spec=options, supports_check_mode=True)
     os.umask(0o022)
     member = SlurmMember(module)
-    getattr(member, module.params["step"])()
+    run_step = getattr(member, module.params["step"])
+    run_step()
+
     diff = {"before": "", "after": "".join(f"{action}\n" for action in member.actions)}
     module.exit_json(changed=bool(member.actions), actions=member.actions, diff=diff if module._diff else [])
 
