@@ -1,4 +1,4 @@
-"""Job sandboxes: which levels a node supports, and the shell functions that start, stop and measure a job at each level."""
+"""Job sandboxes: which levels a node supports, and the shell functions that run a job at each level."""
 
 from __future__ import annotations
 

@@ -1,42 +1,85 @@
 # shellcheck shell=sh disable=SC2034 # the callers read the variables
-# Which limits this login's jobs can get. Changes nothing, so `gridtui doctor` runs it, too.
+# Find out which limits the jobs of this login can get from cgroups. This changes nothing on the node.
+# It is a part of the probe (probe.sh), and `gridtui doctor` runs it too.
 
-# Sets available (of cpu, memory, tasks), lacking (why not all three, and the fix), and may_scope.
+# Set these variables:
+#   available   those of `cpu`, `memory` and `tasks` that can be limited, each after a space
+#   lacking     why not all three are available, and the fix; otherwise empty
+#   may_scope   1 if jobs can run in a systemd scope; otherwise empty
 find_limits() {
-    cgroups=${box_mount:-/sys/fs/cgroup} login=$(id -un) number=$(id -u)
-    controllers='' may_scope=''
-    lacking='the kernel has a cgroup controller disabled; fix: boot with cgroup_enable=memory, and without cgroup_disable'
-    if [ -e "$cgroups/cgroup.controllers" ]; then
-        read -r controllers <"$cgroups/cgroup.controllers"
-    else
-        for each in cpu memory pids; do [ ! -w "$cgroups/$each/cgroup.procs" ] || controllers="$controllers $each"; done
+    # Tests set box_mount. `controllers` lists the cgroup controllers that we may use.
+    local cgroups="${box_mount:-/sys/fs/cgroup}" controllers='' login user_id name
+    login=$(id -un)
+    user_id=$(id -u)
+    may_scope=''
+    if command -v busctl >/dev/null && [ -d /run/systemd/system ]; then
+        may_scope=1
     fi
-    if command -v busctl >/dev/null && [ -d /run/systemd/system ]; then may_scope=1; fi
-    if [ "$number" = 0 ]; then
-        [ -w "$cgroups/cgroup.procs" ] || [ -w "$cgroups/pids/cgroup.procs" ] ||
-            controllers='' lacking='cgroups are missing or read-only, as in a container; fix: limit the container itself'
-    elif [ -z "$may_scope" ]; then
-        controllers='' lacking='without systemd, only root can create cgroups; fix: use root as the job login'
-    else
-        # logind stops the service manager of a user who does not linger, with all its scopes, 10 s after the last logout.
-        [ -e "/var/lib/systemd/linger/$login" ] || may_scope=''
-        manager=$cgroups/user.slice/user-$number.slice/user@$number.service
-        if [ ! -e "$cgroups/cgroup.controllers" ]; then
-            controllers='' lacking='cgroup v1 gives limits only to root; fix: boot with systemd.unified_cgroup_hierarchy=1'
-        elif [ -z "$may_scope" ]; then
-            controllers='' lacking="$login does not linger; fix, on the node: loginctl enable-linger $login"
-        elif [ ! -S "/run/user/$number/bus" ]; then
-            controllers='' lacking="$login has no user bus; fix: install dbus-user-session, and reboot"
-        else
-            case " $controllers " in *' cpu '*'memory '*'pids '*)
-                lacking="systemd delegates too few cgroup controllers; fix: gridtui playbook run sandbox -e sandbox_user=$login" ;;
-            esac
-            read -r controllers 2>/dev/null <"$manager/cgroup.controllers" || controllers=''
+
+    lacking='the kernel has a cgroup controller disabled;'
+    lacking="$lacking fix: boot with cgroup_enable=memory, and without cgroup_disable"
+    read_controllers
+    if [ "$user_id" = 0 ]; then
+        if [ ! -w "$cgroups/cgroup.procs" ] && [ ! -w "$cgroups/pids/cgroup.procs" ]; then
+            rule_out_limits 'cgroups are missing or read-only, as in a container; fix: limit the container itself'
         fi
+    elif [ "$may_scope" ]; then
+        check_user_manager
+    else
+        rule_out_limits 'without systemd, only root can create cgroups; fix: use root as the job login'
     fi
+
     available=''
-    for each in $controllers; do
-        case $each in cpu | memory) available="$available $each" ;; pids) available="$available tasks" ;; esac
+    for name in $controllers; do
+        case $name in
+            cpu | memory) available="$available $name" ;;
+            pids) available="$available tasks" ;;
+        esac
     done
     [ "$available" != ' cpu memory tasks' ] || lacking=''
+}
+
+# Set `controllers` to those that the kernel has in the directory `cgroups`. Both are variables of find_limits.
+read_controllers() {
+    local name
+    if [ -e "$cgroups/cgroup.controllers" ]; then
+        read -r controllers <"$cgroups/cgroup.controllers"
+        return
+    fi
+    # Version 1 has a directory for each controller.
+    for name in cpu memory pids; do
+        [ ! -w "$cgroups/$name/cgroup.procs" ] || controllers="$controllers $name"
+    done
+}
+
+# For a login other than root, reduce `controllers` to those that its systemd service manager gets, and set `lacking`.
+# This uses the variables of find_limits.
+check_user_manager() {
+    local manager="$cgroups/user.slice/user-$user_id.slice/user@$user_id.service"
+    # logind stops the manager of a user who does not linger, with all its scopes, 10 s after the last logout.
+    [ -e "/var/lib/systemd/linger/$login" ] || may_scope=''
+
+    if [ ! -e "$cgroups/cgroup.controllers" ]; then
+        rule_out_limits 'cgroup v1 gives limits only to root; fix: boot with systemd.unified_cgroup_hierarchy=1'
+    elif [ -z "$may_scope" ]; then
+        rule_out_limits "$login does not linger; fix, on the node: loginctl enable-linger $login"
+    elif [ ! -S "/run/user/$user_id/bus" ]; then
+        rule_out_limits "$login has no user bus; fix: install dbus-user-session, and reboot"
+    else
+        case " $controllers " in
+            # The kernel has all three. So if one is missing below, systemd is the cause.
+            *' cpu '*'memory '*'pids '*)
+                lacking='systemd delegates too few cgroup controllers;'
+                lacking="$lacking fix: gridtui playbook run sandbox -e sandbox_user=$login"
+                ;;
+        esac
+        read -r controllers 2>/dev/null <"$manager/cgroup.controllers" || controllers=''
+    fi
+}
+
+# rule_out_limits REASON
+# Note in the variables of find_limits that no limit is available, and why.
+rule_out_limits() {
+    controllers=''
+    lacking=$1
 }

@@ -1,93 +1,194 @@
-# shellcheck shell=sh disable=SC2034,SC2154,SC2016 # variables are shared with the keeper and the other fragments
-# Level bwrap: a read-only system, hidden homes and other jobs, and private process and network namespaces.
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# shellcheck disable=SC2016 # the inner shell expands its own script
+# The sandbox level bwrap (bubblewrap): a read-only system, hidden homes and other jobs, and private process and network
+# namespaces. This is a part of a launcher. script.py replaces each line `: NAME` with commands for the job's mounts,
+# and sets box_network to 1 if the job may use the network.
+#
+# The keeper, the process that watches the job, calls `launch` and `usage`. It sets `job` (ALL_JOBS/spool/KEY, with the
+# command `cmd`) and `work` (where the job runs). These come from the other parts:
+#   box_root                         1 if our login is root, and else 0
+#   box_reset                        restores the shell's defaults, and sets box_v2 and box_v1 to the job's cgroups
+#   box_begin                        sets the job's environment, and box_home to the login's real home
+#   box_devices, box_device_groups   print the paths of the job's GPU devices, and the groups that own them
+#   box_choose_user                  sets box_uid, the user of a job that root starts
+#   box_name_users                   writes `passwd` and `group` with such users to the directory box_users
+#   box_enter                        puts this process under the job's limits; box_limits is `ulimit` without cgroups
+#
+# sh has only one list, "$@". So each step adds its options for bubblewrap to that, and passes it on to the next step.
+# The order matters, because a later mount covers an earlier one. Variables begin with box_, so that they cannot replace
+# one in the job's environment.
+
+box_nested=1
+
+# Turn this subshell into the job. This first step shows the node's system, read-only.
 launch() {
     box_reset
     box_begin
     set -- --die-with-parent --new-session --unshare-pid --unshare-ipc --unshare-uts --unshare-cgroup-try
-    # A new mount point needs a temporarily writable root. In that case, bind each entry of / separately.
-    box_new=0
+
+    # Check each of the job's mounts with box_can_mount, which may set this to 1.
+    box_new_root=0
     : places
-    if [ $box_new = 0 ]; then
+    if [ $box_new_root = 0 ]; then
         set -- "$@" --ro-bind / /
     else
+        # A new mount point needs a root directory that is writable for a moment. So bind each entry of / separately.
         for box_path in /* /.[!.]*; do
             if [ -L "$box_path" ]; then
                 set -- "$@" --symlink "$(readlink "$box_path")" "$box_path"
-            elif [ -e "$box_path" ]; then
-                case $box_path in /dev | /proc) ;; *) set -- "$@" --ro-bind "$box_path" "$box_path" ;; esac
+            elif [ -e "$box_path" ] && [ "$box_path" != /dev ] && [ "$box_path" != /proc ]; then
+                set -- "$@" --ro-bind "$box_path" "$box_path"
             fi
         done
     fi
     set -- "$@" --dev /dev --proc /proc
     [ "$box_network" = 1 ] || set -- "$@" --unshare-net
+    box_hide_private "$@"
+}
+
+# box_hide_private OPTION...
+# The second step: hide the homes, the sockets in /run and the workspaces, and give the job its own temporary files.
+box_hide_private() {
     for box_path in /run /home /root "$box_home"; do
-        if [ -d "$box_path" ] && [ ! -L "$box_path" ]; then set -- "$@" --tmpfs "$box_path"; fi
+        if [ -d "$box_path" ] && [ ! -L "$box_path" ]; then
+            set -- "$@" --tmpfs "$box_path"
+        fi
     done
-    for box_path in /tmp /var/tmp; do [ ! -d "$box_path" ] || set -- "$@" --bind "$job/tmp" "$box_path"; done
+    for box_path in /tmp /var/tmp; do
+        [ ! -d "$box_path" ] || set -- "$@" --bind "$job/tmp" "$box_path"
+    done
     # Directories that bubblewrap creates belong to root, but the job does not run as root.
     [ "$box_root" = 0 ] || set -- "$@" --bind "$job/tmp" /dev/shm
+
     if [ "$box_network" = 1 ]; then
+        # The list of name servers may be a link into the hidden /run.
         box_path=$(readlink -f /etc/resolv.conf)
-        case $box_path in /run/*) set -- "$@" --ro-bind-try "$box_path" "$box_path" ;; esac
+        case $box_path in
+            /run/*) set -- "$@" --ro-bind-try "$box_path" "$box_path" ;;
+        esac
     fi
-    # Hide the workspaces. Parents that bubblewrap creates by itself could not be traversed.
+
+    # The workspaces are beside ALL_JOBS. The job could not traverse parents that bubblewrap creates by itself.
     box_path=${job%/*/*/*}/workspaces
     if [ -d "$box_path" ]; then
         set -- "$@" --tmpfs "$box_path" --dir "$box_path/data/sets"
         [ "$work" = "$job/work" ] || set -- "$@" --dir "$work"
     fi
+    box_show_job "$@"
+}
+
+# box_show_job OPTION...
+# The third step: show the job's mounts, its own directory and its devices, and make the empty directories read-only.
+box_show_job() {
     : mounts
-    ! box_mounted "$box_home" || HOME=$box_home
-    # After the mounts, which may contain the directory of all jobs.
-    set -- "$@" --tmpfs "${job%/*/*}"
+    box_is_mounted "$box_home" && HOME=$box_home
+
+    # Hide the other jobs only now, because a mount may contain them.
     # Create the parents explicitly, or the job's user could not traverse them.
-    set -- "$@" --dir "${job%/*}" --dir "$job" --ro-bind "$job/cmd" "$job/cmd" --ro-bind-try "$job/script" "$job/script" --bind "$work" "$work" --remount-ro "${job%/*/*}"
-    [ $box_new = 0 ] || set -- "$@" --remount-ro /
-    for box_path in $(box_devices); do set -- "$@" --dev-bind "$box_path" "$box_path"; done
-    for box_path in /run /home /root "$box_home"; do
-        if [ -d "$box_path" ] && [ ! -L "$box_path" ] && ! box_mounted "$box_path"; then set -- "$@" --remount-ro "$box_path"; fi
+    box_all_jobs=${job%/*/*}
+    set -- "$@" --tmpfs "$box_all_jobs" --dir "${job%/*}" --dir "$job" \
+        --ro-bind "$job/cmd" "$job/cmd" --ro-bind-try "$job/script" "$job/script" --bind "$work" "$work" \
+        --remount-ro "$box_all_jobs"
+    [ "$box_new_root" = 0 ] || set -- "$@" --remount-ro /
+    for box_path in $(box_devices); do
+        set -- "$@" --dev-bind "$box_path" "$box_path"
     done
+    for box_path in /run /home /root "$box_home"; do
+        if [ -d "$box_path" ] && [ ! -L "$box_path" ] && ! box_is_mounted "$box_path"; then
+            set -- "$@" --remount-ro "$box_path"
+        fi
+    done
+
     if [ "$box_root" = 1 ]; then
-        box_own
-        box_name_users
-        for box_word in passwd group; do [ -L /etc/$box_word ] || set -- "$@" --ro-bind-try "$box_names_in/$box_word" /etc/$box_word; done
-        box_groups=$(box_shared)
-        # shellcheck disable=SC2086
-        if [ -n "$box_groups" ]; then box_groups="--groups $(echo $box_groups | tr ' ' ,)"; else box_groups=--clear-groups; fi
-        # shellcheck disable=SC2086
-        # Root sets up the mounts. Pass on only the capabilities needed to switch user; setpriv then drops them.
-        set -- "$@" --cap-drop ALL --cap-add CAP_SETUID --cap-add CAP_SETGID --cap-add CAP_SETPCAP \
-            setpriv --reuid "$box_uid" --regid "$box_uid" $box_groups --inh-caps=-all --bounding-set=-all
+        box_drop_root "$@"
+    else
+        box_run_bwrap "$@"
     fi
-    # The inner shell gets the start marker as fd 0 and the times file as fd 3. The job inherits neither.
-    # bubblewrap does not wait for its child, so without a cgroup the CPU time must be measured inside.
-    box_inner='umask 077; cd "$1" || exit 70; echo began >&0; exec /bin/sh "$0" </dev/null 3>&-'
-    [ "$box_limits" != ulimit ] ||
-        box_inner='umask 077; cd "$1" || exit 70; echo began >&0; trap : TERM INT HUP QUIT USR1 USR2; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
+}
+
+# box_drop_root OPTION...
+# The extra step for root, who sets up the mounts: make the job run as another user, without capabilities.
+# shellcheck disable=SC2086 # box_groups is split on purpose
+box_drop_root() {
+    box_choose_user
+    box_name_users
+    for box_file in passwd group; do
+        [ -L /etc/$box_file ] || set -- "$@" --ro-bind-try "$box_users/$box_file" /etc/$box_file
+    done
+
+    box_groups=$(box_device_groups)
+    if [ -n "$box_groups" ]; then
+        box_groups="--groups $(echo $box_groups | tr ' ' ,)"
+    else
+        box_groups=--clear-groups
+    fi
+    # Pass on only the capabilities that setpriv needs to switch the user. It then drops them.
+    box_run_bwrap "$@" --cap-drop ALL --cap-add CAP_SETUID --cap-add CAP_SETGID --cap-add CAP_SETPCAP \
+        setpriv --reuid "$box_uid" --regid "$box_uid" $box_groups --inh-caps=-all --bounding-set=-all
+}
+
+# box_run_bwrap OPTION...
+# The last step: apply the limits, and replace this process with bubblewrap.
+box_run_bwrap() {
+    # box_inner is the script of the first shell in the sandbox. Its $0 is the job's command, and $1 its directory.
+    # It gets the file `began` as fd 0, and the file `times` as fd 3. The job inherits neither.
+    box_inner='umask 077; cd "$1" || exit 70; echo began >&0; '
+    if [ "$box_limits" = ulimit ]; then
+        # bubblewrap does not wait for its child. So without a cgroup, this shell must stay and measure the CPU time.
+        box_inner=$box_inner'trap : TERM INT HUP QUIT USR1 USR2; /bin/sh "$0" </dev/null 3>&-; '
+        box_inner=$box_inner'set -- $?; times >&3; exit "$1"'
+    else
+        box_inner=$box_inner'exec /bin/sh "$0" </dev/null 3>&-'
+    fi
     umask 022
     box_enter
     exec setsid bwrap "$@" /bin/sh -c "$box_inner" "$job/cmd" "$work" 0<>"$job/began" 3>"$job/times"
 }
-box_nested=1
-# box_mounted PATH: whether one of the job's mounts contains it.
-box_mounted() {
+
+# box_is_mounted PATH
+# Succeed if one of the job's mounts contains this path.
+box_is_mounted() {
+    # For each mount, this becomes: box_begins_with "$1/" MOUNT_POINT/ && return
     : targets
     return 1
 }
-# box_place PATH: whether PATH can be a mount point. None can be created inside system directories.
-box_place() {
-    [ ! -e "$1" ] || return 0
-    case $1 in /run/* | /home/* | /root/* | /tmp/* | /var/tmp/* | "$box_home"/*) return 0 ;; esac
-    box_path=${1#/}
-    [ ! -e "/${box_path%%/*}" ] && box_new=1
+
+# box_begins_with TEXT PREFIX
+# Succeed if the text begins with this prefix, which is taken literally.
+box_begins_with() {
+    case $1 in
+        "$2"*) return 0 ;;
+    esac
+    return 1
 }
-# Without a cgroup, use the times measured inside.
+
+# box_can_mount PATH
+# Succeed if this path can be a mount point. None can be created inside the system's directories, which are read-only.
+# Sets box_new_root to 1 if the path needs a new directory in /.
+box_can_mount() {
+    local path="$1" relative="${1#/}"
+    [ ! -e "$path" ] || return 0
+    case $path in
+        # The sandbox has its own, writable directories here.
+        /run/* | /home/* | /root/* | /tmp/* | /var/tmp/* | "$box_home"/*) return 0 ;;
+    esac
+    # For /data/sets/a, this tests /data.
+    [ ! -e "/${relative%%/*}" ] || return 1
+    box_new_root=1
+}
+
+# Print what the job has used, as lines like `cpu SECONDS`. box_counts (counts.sh) reads that from the cgroups.
 usage() (
     box_reset
     if [ -n "$box_v2$box_v1" ]; then
         box_counts >"$job/box.counts"
         cat "$job/box.counts"
     else
-        awk -F '[ms ]+' 'NR == 2 && NF > 3 { gsub(",", "."); printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4 }' "$job/times"
+        # The second line of `times` has the user and system time of the shell's children, like `0m1.50s 0m0.25s`.
+        # Some locales have a decimal comma.
+        awk -F '[ms ]+' 'NR == 2 && NF > 3 {
+            gsub(",", ".")
+            printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4
+        }' "$job/times"
     fi
 ) 2>/dev/null

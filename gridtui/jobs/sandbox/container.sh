@@ -1,36 +1,84 @@
-# shellcheck shell=sh disable=SC2034,SC2154,SC2016,SC3045 # variables are shared with the keeper and the other fragments
-# Level container: a read-only image in podman or docker, with only the job directory and the requested mounts.
-# With podman and crun (--cgroups=disabled) it runs in the job's cgroup, as at other levels. Otherwise the engine creates one.
-box_find engine "$levels"
-box_options=${box_rest#"${box_rest%% *}"} box_engine=${box_rest%% *}
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# shellcheck disable=SC2016,SC3045 # the inner shell expands its own script; dash, bash and busybox have ulimit -c
+# The sandbox level container: a read-only image in podman or docker, with only the job's directory and its mounts.
+#
+# This is a part of a launcher. script.py replaces the line `: mounts` with options for the job's mounts, and sets
+# box_image, box_network (1 or 0), box_gpus (their numbers) and the limits, where 0 means unlimited: box_memory in
+# bytes, box_cpus in hundredths, box_disk in KiB per file, and box_tasks.
+#
+# The keeper, the process that watches the job, calls the functions without `box_`. It sets `job` (the job's directory,
+# with the command `cmd`), `work` (where the job runs), `unit` (its unique name), `uid`, and `levels` (the file with the
+# output of probe.sh). These come from the other parts:
+#   box_root                         1 if our login is root, and else 0
+#   box_find WORD FILE               sets box_rest to the rest of the line that starts with WORD, or fails
+#   box_reset                        restores the shell's defaults, and sets box_v2 and box_v1 to the job's cgroups
+#   box_begin                        sets the job's environment, box_home (the login's home), box_selection (variables
+#                                    that select the GPUs) and box_gpu_names (those of NVIDIA's GPUs)
+#   box_devices, box_device_groups   print the paths of the job's GPU devices, and the groups that own them
+#   box_choose_user                  sets box_uid, the user of a job that root starts
+#   box_enter                        puts this process under the job's limits; box_limits is `ulimit` without cgroups
+#   box_freeze 1|0, box_sweep        pause or continue the job's processes; kill them
+#   box_refuse REASON                exits, because the node lacks something
+#
+# sh has only one list, "$@". So each step of `launch` adds its options to that, and passes it on to the next step.
+
 box_nested=1
-# Add 96 MiB, because podman itself uses about 60 MB.
-[ -z "$box_options" ] || [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
-if [ -z "$box_options" ]; then box_watched=0; elif [ "${box_watched:-0}" != 0 ]; then box_watched=$box_memory; fi
+
+# The probe's line is `engine docker`, `engine podman` or `engine podman --cgroups=disabled`. With that option, which
+# needs crun, the container runs in the job's cgroup, as at other levels. Otherwise the engine creates a cgroup.
+box_find engine "$levels"
+box_engine=${box_rest%% *}
+box_cgroup_option=${box_rest#"$box_engine"}
+
+# box_watched is the memory limit that the keeper enforces itself, or 0 (memory.sh).
+if [ -z "$box_cgroup_option" ]; then
+    box_watched=0
+else
+    # Add 96 MiB, because podman itself uses about 60 MB.
+    [ "$box_memory" = 0 ] || box_memory=$((box_memory + 100663296))
+    [ "${box_watched:-0}" = 0 ] || box_watched=$box_memory
+fi
+
+# Run the job, and exit with its status. This first step chooses its files, variables, network and user.
 launch() {
     box_reset
-    box_session=${XDG_RUNTIME_DIR-/run/user/$uid} box_home=$HOME
+    box_session=${XDG_RUNTIME_DIR-/run/user/$uid}
     box_begin
     [ -n "$box_engine" ] || box_refuse 'neither podman nor docker is available'
     # The engine needs the login's home and runtime directory for its images. The job gets neither.
     HOME=$box_home
-    if [ "$box_root" = 0 ] && [ -d "$box_session" ]; then export XDG_RUNTIME_DIR="$box_session"; fi
-    box_readable
+    if [ "$box_root" = 0 ] && [ -d "$box_session" ]; then
+        export XDG_RUNTIME_DIR="$box_session"
+    fi
+
+    # Z relabels a volume for SELinux.
+    box_share_command
     set -- --name "$unit" --read-only --cap-drop ALL --security-opt no-new-privileges --entrypoint '' \
-        --workdir "$work" --volume "$work:$work:Z" --volume "$job/tmp:/tmp:Z" --volume "$job/tmp:/var/tmp:Z" --volume "$job/cmd:$job/cmd:ro,Z" \
-        --env TMPDIR=/tmp --env "HOME=$work" --env "GRIDTUI_UNIT=$unit"
+        --workdir "$work" --volume "$work:$work:Z" --volume "$job/tmp:/tmp:Z" --volume "$job/tmp:/var/tmp:Z" \
+        --volume "$job/cmd:$job/cmd:ro,Z" --env TMPDIR=/tmp --env "HOME=$work" --env "GRIDTUI_UNIT=$unit"
     [ ! -e "$job/script" ] || set -- "$@" --volume "$job/script:$job/script:ro,Z"
-    for box_word in $box_selection; do set -- "$@" --env "$box_word"; done
+    for box_variable in $box_selection; do
+        set -- "$@" --env "$box_variable"
+    done
     [ "$box_network" = 1 ] || set -- "$@" --network none
+
     if [ "$box_root" = 1 ]; then
-        box_own
+        box_choose_user
         set -- "$@" --user "$box_uid:$box_uid"
-        for box_group in $(box_shared); do set -- "$@" --group-add "$box_group"; done
+        for box_group in $(box_device_groups); do
+            set -- "$@" --group-add "$box_group"
+        done
     elif [ "$box_engine" = docker ]; then
         set -- "$@" --user "$uid:$(id -g)"
     fi
+    box_add_limits "$@"
+}
+
+# box_add_limits OPTION...
+# The second step: apply the job's limits, or ask the engine to do so.
+box_add_limits() {
     if [ "$box_engine" = podman ]; then
-        # Inherit our ulimits, because podman's defaults can exceed what the node allows.
+        # Let it inherit our ulimits, because podman's defaults can exceed what the node allows. A block has 512 bytes.
         ulimit -c 0
         [ "$box_disk" = 0 ] || ulimit -f "$((box_disk * 2))"
         set -- "$@" --ulimit host --read-only-tmpfs=false
@@ -38,82 +86,158 @@ launch() {
         set -- "$@" --ulimit core=0
         [ "$box_disk" = 0 ] || set -- "$@" --ulimit "fsize=$((box_disk * 1024)):$((box_disk * 1024))"
     fi
-    if [ -n "$box_options" ]; then
+
+    if [ -n "$box_cgroup_option" ]; then
         box_enter
+        # A container in the job's own cgroup gets its GPUs as plain devices, not by name.
+        [ "$box_limits" = ulimit ] || box_gpu_names=''
     else
         [ "$box_memory" = 0 ] || set -- "$@" --memory "$box_memory" --memory-swap "$box_memory"
         [ "$box_cpus" = 0 ] || set -- "$@" --cpu-period 100000 --cpu-quota "$((box_cpus * 1000))"
         set -- "$@" --pids-limit "$box_tasks"
     fi
-    box_cdi=''
-    for box_path in /etc/cdi/nvidia* /var/run/cdi/nvidia*; do [ ! -e "$box_path" ] || box_cdi=1; done
+    box_add_devices "$@"
+}
+
+# box_add_devices OPTION...
+# The third step: add the job's GPUs and mounts. CDI, the Container Device Interface, gives a container a GPU by name.
+box_add_devices() {
+    local names="${box_gpu_names-}" has_cdi='' path name
+    for path in /etc/cdi/nvidia* /var/run/cdi/nvidia*; do
+        [ ! -e "$path" ] || has_cdi=1
+    done
+
     # SELinux denies containers the GPU's devices.
     [ -z "$box_gpus" ] || set -- "$@" --security-opt label=disable
-    if [ -n "${box_names-}" ] && [ "$box_engine" = docker ] && command -v nvidia-container-runtime-hook >/dev/null; then
-        # Docker before 28.2 has CDI off. The value is CSV, so a list needs quotes.
-        set -- "$@" --gpus "\"device=$(echo "${box_names# }" | tr ' ' ,)\""
-    elif [ -n "${box_names-}" ] && [ -n "$box_cdi" ]; then
-        for box_name in $box_names; do set -- "$@" --device "nvidia.com/gpu=$box_name"; done
+    if [ "$names" ] && [ "$box_engine" = docker ] && command -v nvidia-container-runtime-hook >/dev/null; then
+        # Docker before 28.2 has CDI off. The value is CSV, so a list needs quotes: "device=0,1".
+        set -- "$@" --gpus "\"device=$(echo "${names# }" | tr ' ' ,)\""
+    elif [ "$names" ] && [ "$has_cdi" ]; then
+        for name in $names; do
+            set -- "$@" --device "nvidia.com/gpu=$name"
+        done
     else
-        for box_path in $(box_devices); do set -- "$@" --device "$box_path"; done
+        for path in $(box_devices); do
+            set -- "$@" --device "$path"
+        done
     fi
     : mounts
-    # PID 1 ignores signals without a handler, so run the job as its child.
-    box_inner='umask 077; trap : INT; /bin/sh "$0" </dev/null; exit $?'
-    if [ "$box_engine" = podman ]; then
-        box_inner='echo began >&3; umask 077; trap : INT; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
-        # shellcheck disable=SC2086
-        podman --log-level=error run $box_options --preserve-fds=1 "$@" "$box_image" /bin/sh -c "$box_inner" "$job/cmd" </dev/null 3<>"$job/began"
-        box_status=$?
-    else
-        docker run "$@" "$box_image" /bin/sh -c "$box_inner" "$job/cmd" </dev/null
-        box_status=$?
-        case $box_status in 125 | 126 | 127) ;; *) echo began >"$job/began" ;; esac
-    fi
-    if [ $box_status -ge 125 ]; then
-        box_said=$("$box_engine" inspect --type container --format 'started {{.State.StartedAt}} oom {{.State.OOMKilled}}' "$unit" 2>/dev/null)
-        case $box_said in 'started 0001-'* | '') ;; 'started '*) [ "$box_engine" = podman ] || echo began >"$job/began" ;; esac
-        case $box_said in *' oom true') echo oom >"$job/box.end" ;; esac
-        if ! began; then
-            "$box_engine" image inspect "$box_image" >/dev/null 2>&1 || box_refuse "the image $box_image is not available"
-            # podman exits with 127 for anything missing, including a network device.
-            [ $box_status != 127 ] || box_refuse "the image $box_image has no /bin/sh, or the node lacks a file needed to start it"
-        fi
-    fi
-    exit "$box_status"
+    box_run_engine "$@"
 }
-# Search /proc, because rootless podman on cgroup v1 may move the processes out of the cgroup.
-box_members() { box_tree; }
+
+# box_run_engine OPTION...
+# The last step: run the container, write to the file `began` if the job's command has started, and exit with its
+# status.
+box_run_engine() {
+    # `inner` is the script of the container's first shell, whose $0 is the job's command.
+    # PID 1 ignores signals without a handler, so the job runs as its child.
+    local inner status
+    if [ "$box_engine" = podman ]; then
+        # podman passes on the file `began` as fd 3. The shell also writes the CPU times there.
+        inner='echo began >&3; umask 077; trap : INT; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
+        # shellcheck disable=SC2086
+        podman --log-level=error run $box_cgroup_option --preserve-fds=1 "$@" "$box_image" \
+            /bin/sh -c "$inner" "$job/cmd" </dev/null 3<>"$job/began"
+        status=$?
+    else
+        inner='umask 077; trap : INT; /bin/sh "$0" </dev/null; exit $?'
+        docker run "$@" "$box_image" /bin/sh -c "$inner" "$job/cmd" </dev/null
+        status=$?
+        case $status in
+            # These may be docker's own errors.
+            125 | 126 | 127) ;;
+            *) echo began >"$job/began" ;;
+        esac
+    fi
+    [ $status -lt 125 ] || box_inspect_end $status
+    exit $status
+}
+
+# box_inspect_end STATUS
+# Ask the engine what a status of 125 or more means. Note whether the job has begun, and whether it ran out of memory.
+# Refuses the job if its image is at fault.
+box_inspect_end() {
+    local status="$1" state
+    state=$("$box_engine" inspect --type container \
+        --format 'started {{.State.StartedAt}} oom {{.State.OOMKilled}}' "$unit" 2>/dev/null)
+    case $state in
+        # The year 1 means never.
+        'started 0001-'*) ;;
+        'started '*) [ "$box_engine" = podman ] || echo began >"$job/began" ;;
+    esac
+    case $state in
+        *' oom true') echo oom >"$job/box.end" ;;
+    esac
+    began && return
+
+    "$box_engine" image inspect "$box_image" >/dev/null 2>&1 || box_refuse "the image $box_image is not available"
+    # podman exits with 127 for anything missing, including a network device.
+    if [ "$status" = 127 ]; then
+        box_refuse "the image $box_image has no /bin/sh, or the node lacks a file needed to start it"
+    fi
+}
+
+# Print the job's PIDs. Search /proc, because rootless podman on cgroup v1 may move the processes out of the cgroup.
+box_members() {
+    box_search_proc
+}
+
+# Pause the job, and let it continue.
 freeze() (box_pause pause 1)
 thaw() (box_pause unpause 0)
+
+# box_pause pause|unpause 1|0
+# Pause the container or let it continue. The first argument is for the engine, and the second for box_freeze.
 box_pause() {
+    local cgroup process
     box_reset
-    for box_path in ${box_v2:-$box_v1}; do
-        while read -r box_pid; do
-            if box_within "$box_pid"; then
+    # Use the job's cgroup if it has a process from inside the container's PID namespace.
+    for cgroup in ${box_v2:-$box_v1}; do
+        while read -r process; do
+            if box_is_inside "$process"; then
                 box_freeze "$2"
                 return
             fi
-        done <"$box_path/cgroup.procs"
+        done <"$cgroup/cgroup.procs"
     done 2>/dev/null
-    box_v2='' box_v1=''
+
+    # Otherwise, ask the engine. If that fails, box_freeze sends signals, because it sees no cgroups.
+    box_v2=''
+    box_v1=''
     "$box_engine" "$1" "$unit" >/dev/null 2>&1 || box_freeze "$2"
 }
-# CPU time comes from the container's first shell, memory from the cgroup if it has that controller.
+
+# Print what the job has used, as lines like `cpu SECONDS`. box_counts (counts.sh) reads the counters of the cgroups.
 usage() (
     box_reset
     box_counts >"$job/box.counts"
-    awk -F '[ms ]+' 'NR == 3 && NF > 3 { gsub(",", "."); printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4 }' "$job/began"
+    # The CPU time comes from the container's first shell. The third line has the user and system time of its children,
+    # like `0m1.50s 0m0.25s`. Some locales have a decimal comma.
+    awk -F '[ms ]+' 'NR == 3 && NF > 3 {
+        gsub(",", ".")
+        printf "cpu %.3f\n", $1 * 60 + $2 + $3 * 60 + $4
+    }' "$job/began"
     grep ^throttled "$job/box.counts"
-    if box_find held "$job/box"; then case $box_rest in *memory*) box_find memory "$job/box.counts" && echo "memory $box_rest" ;; esac fi
+
+    # The line `held` lists the limits that the cgroups enforce.
+    box_find held "$job/box"
+    case $box_rest in
+        *memory*) box_find memory "$job/box.counts" && echo "memory $box_rest" ;;
+    esac
     :
 ) 2>/dev/null
+
+# Succeed if the cgroup or the engine has reported a kill for lack of memory. Call `usage` first.
 oom() {
     box_find oom "$job/box.counts" || box_find oom "$job/box.end"
 }
-# Remove the container and its volumes first, while the engine's state is still accurate.
+
+# Remove the container, the job's processes and its cgroups. Fails if processes remain.
 sweep() (
     box_reset
-    [ ! -e "$job/began" ] || "$box_engine" rm --force --volumes --time 0 "$unit" || "$box_engine" rm --force --volumes "$unit"
+    # The container and its volumes go first, while the engine's state is still accurate. Not every engine has --time.
+    if [ -e "$job/began" ]; then
+        "$box_engine" rm --force --volumes --time 0 "$unit" || "$box_engine" rm --force --volumes "$unit"
+    fi
     box_sweep
 ) >/dev/null 2>&1

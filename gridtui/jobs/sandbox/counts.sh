@@ -1,34 +1,60 @@
 # shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
-# box_find WORD FILE: sets box_rest to the rest of the first line that starts with WORD, or fails.
+# Read what a job has used from its cgroups. This is a part of a launcher (script.py), and it also precedes stop.sh.
+#
+# box_v2 is the path of the job's cgroup of version 2, and box_v1 lists those of version 1. Both may be empty.
+
+# box_find WORD FILE
+# Set box_rest to the rest of the first line that starts with WORD. Fails if there is none, or if the file is missing.
 box_find() {
-    while read -r box_word box_rest; do [ "$box_word" != "$1" ] || return 0; done <"$2"
+    local word
+    while read -r word box_rest; do
+        [ "$word" != "$1" ] || return 0
+    done <"$2"
     box_rest=''
     return 1
 } 2>/dev/null
-# Print the cgroup counters: `cpu SECONDS`, `memory BYTES` (peak), `throttled SECONDS`, and `oom` after an OOM kill.
+
+# Print those counters that are known: `cpu SECONDS`, `throttled SECONDS`, `memory BYTES` (the peak), and `oom`.
 box_counts() {
-    box_cpu=''
-    if box_find usage_usec "$box_v2/cpu.stat"; then box_cpu=$box_rest; fi
-    for box_path in $box_v1; do
-        [ -n "$box_cpu" ] || [ ! -r "$box_path/cpuacct.usage" ] || { read -r box_cpu <"$box_path/cpuacct.usage" && box_cpu=$((box_cpu / 1000)); }
+    # `cpu` is in microseconds.
+    local cpu='' cgroup file peak
+    box_find usage_usec "$box_v2/cpu.stat" && cpu=$box_rest
+    for cgroup in $box_v1; do
+        if [ -z "$cpu" ] && [ -r "$cgroup/cpuacct.usage" ]; then
+            # Version 1 counts nanoseconds.
+            read -r cpu <"$cgroup/cpuacct.usage" && cpu=$((cpu / 1000))
+        fi
     done
-    [ -z "$box_cpu" ] || printf 'cpu %d.%06d\n' $((box_cpu / 1000000)) $((box_cpu % 1000000))
-    for box_path in $box_v2 $box_v1; do
-        # A shell reads slowly, so skip short jobs.
-        if [ "${box_cpu:-0}" -ge 2000000 ]; then
-            if box_find throttled_usec "$box_path/cpu.stat"; then echo "throttled $((box_rest / 1000000))"; fi
-            if box_find throttled_time "$box_path/cpu.stat"; then echo "throttled $((box_rest / 1000000000))"; fi
+    [ -z "$cpu" ] || printf 'cpu %d.%06d\n' $((cpu / 1000000)) $((cpu % 1000000))
+
+    for cgroup in $box_v2 $box_v1; do
+        # A shell reads slowly, so skip this for jobs that have used less than two seconds.
+        if [ "${cpu:-0}" -ge 2000000 ]; then
+            box_find throttled_usec "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000))"
+            box_find throttled_time "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000000))"
         fi
-        for box_word in memory.peak memory.max_usage_in_bytes; do
-            [ ! -r "$box_path/$box_word" ] || { read -r box_rest <"$box_path/$box_word" && echo "memory $box_rest"; }
+        for file in memory.peak memory.max_usage_in_bytes; do
+            if [ -r "$cgroup/$file" ] && read -r peak <"$cgroup/$file"; then
+                echo "memory $peak"
+            fi
         done
-        if box_find oom_kill "$box_path/memory.events" || box_find oom_kill "$box_path/memory.oom_control"; then
-            [ "$box_rest" != 0 ] || continue
-            echo oom
-            # Monitors do not report kills by the job's own limit, and its cgroup is about to go: see probes/oom.py.
-            box_kills=$box_rest
-            if box_find oom "$box_path/memory.events" && [ "$box_rest" = 0 ]; then continue; fi
-            (umask 022 && mkdir -p "/tmp/gridtui-oom-$(id -u)/${box_path##*/},$box_kills")
-        fi
+        box_report_oom "$cgroup"
     done
 } 2>/dev/null
+
+# box_report_oom CGROUP
+# Print `oom` if the kernel has killed a process of this cgroup for lack of memory.
+box_report_oom() {
+    local cgroup="$1" kills
+    box_find oom_kill "$cgroup/memory.events" || box_find oom_kill "$cgroup/memory.oom_control" || return 0
+    kills=$box_rest
+    [ "$kills" != 0 ] || return 0
+    echo oom
+
+    # The counter `oom` is 0 if the job never reached its own limit. Then the whole node has run out of memory.
+    if box_find oom "$cgroup/memory.events" && [ "$box_rest" = 0 ]; then
+        return 0
+    fi
+    # Monitors do not report kills by the job's own limit (probes/oom.py). The cgroup is about to go, so leave a note.
+    (umask 022 && mkdir -p "/tmp/gridtui-oom-$(id -u)/${cgroup##*/},$kills")
+}

@@ -1,77 +1,167 @@
-# shellcheck shell=sh disable=SC2016,SC2034,SC2154 # variables are shared with the other fragments
-# Give a job its GPUs. box_gpus has their numbers: an index, 500 + index for AMD beside NVIDIA, or 1000 + 100 * index + MIG device.
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# shellcheck disable=SC2016 # the inner shell expands its own script
+# Give a job its GPUs: find their device files, and set the variables that select them. This is a part of a launcher.
+#
+# script.py sets box_gpus to their numbers. A number is one of these:
+#   the card's index
+#   500 + the index, for an AMD card in a node that also has NVIDIA's
+#   1000 + 100 * the index + the MIG device, for a part of an NVIDIA card (Multi-Instance GPU)
+# box_refuse REASON (common.sh) exits, because the node lacks something.
+
+# Tests set these.
 : "${box_dev:=/dev}" "${box_sys:=/sys}" "${box_nvidia:=/proc/driver/nvidia/gpus}"
 
-box_devices() { for box_path in $box_files; do [ ! -e "$box_path" ] || echo "$box_path"; done | sort -u; }
+# Print the paths of the job's device files that exist. box_visible lists the candidates in box_files.
+box_devices() {
+    local file
+    for file in $box_files; do
+        [ ! -e "$file" ] || echo "$file"
+    done | sort -u
+}
 
-# box_visible [alone]: select the GPUs, and list their devices in box_files. `alone` means that the job sees no other device.
+# box_visible [alone]
+# Export the variables that select the job's GPUs, and keep them in box_selection as NAME=VALUE words. Also sets
+# box_files and box_gpu_names. `alone` means that the job will see no other GPU, so that programs count only its own.
 box_visible() {
-    box_cuda='' box_uuids='' box_hip='' box_rocr='' box_is_certain=1 box_alone=${1-} box_names='' box_files='' box_count=0 box_listed=''
-    for box_index in $box_gpus; do
-        if [ "$box_index" -ge 500 ] && [ "$box_index" -lt 1000 ]; then
-            box_amd $((box_index - 500)) || box_refuse "its AMD GPU $((box_index - 500)) is gone"
-        elif [ -e "$box_dev/nvidiactl" ] || [ -d "$box_nvidia" ] || ! box_amd "$box_index"; then
-            box_add_nvidia "$box_index"
+    # box_add_amd and box_add_nvidia fill these. The first four are lists with a comma before each item.
+    local cuda='' uuids='' hip='' rocr='' amd_count=0 nvidia_count=0
+    # `listing` is what nvidia-smi has printed. is_certain is cleared if we cannot tell how CUDA numbers the cards.
+    local listing='' is_certain=1 is_alone="${1-}" number
+    box_gpu_names=''
+    box_files=''
+    for number in $box_gpus; do
+        if [ "$number" -ge 500 ] && [ "$number" -lt 1000 ]; then
+            box_add_amd $((number - 500)) || box_refuse "its AMD GPU $((number - 500)) is gone"
+        elif [ -e "$box_dev/nvidiactl" ] || [ -d "$box_nvidia" ]; then
+            box_add_nvidia "$number"
+        else
+            box_add_amd "$number" || box_add_nvidia "$number"
         fi
     done
-    # Many programs expect numbers. A wrong number would select the card of somebody else, and a UUID cannot.
-    [ "$box_is_certain" ] || box_cuda=${box_uuids:-$box_cuda}
-    box_cuda=${box_cuda:-$box_hip}
-    box_selection="CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=${box_cuda#,}${box_uuids:+ GRIDTUI_GPU_UUIDS=${box_uuids#,}}"
+
+    # Many programs expect numbers. But a wrong number would select the card of somebody else, and a UUID cannot.
+    [ "$is_certain" ] || cuda=${uuids:-$cuda}
+    cuda=${cuda:-$hip}
+    box_selection="CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=${cuda#,}${uuids:+ GRIDTUI_GPU_UUIDS=${uuids#,}}"
     # verl refuses ROCR_VISIBLE_DEVICES beside NVIDIA's variable, and Ray refuses it without HIP's.
-    [ -z "$box_rocr" ] || box_selection="$box_selection HIP_VISIBLE_DEVICES=${box_hip#,} ROCR_VISIBLE_DEVICES=${box_rocr#,}"
+    [ -z "$rocr" ] || box_selection="$box_selection HIP_VISIBLE_DEVICES=${hip#,} ROCR_VISIBLE_DEVICES=${rocr#,}"
     # shellcheck disable=SC2086,SC2163
     export $box_selection
 }
 
-# box_amd INDEX: other vendors have render nodes too, and ROCm counts the usable cards in the order of its topology.
-box_amd() {
-    box_left=$1
-    for box_card in "$box_sys"/class/drm/card[0-9]/device "$box_sys"/class/drm/card[0-9][0-9]/device ''; do
-        [ -n "$box_card" ] || return 1
-        grep -qs 0x1002 "$box_card/vendor" || continue
-        [ "$box_left" != 0 ] || break
-        box_left=$((box_left - 1))
+# box_add_amd INDEX
+# Add an AMD card to box_files and to the variables of box_visible. Fails if the node has no such card.
+box_add_amd() {
+    local to_skip="$1" card file minor position="$amd_count"
+    # Other vendors have such directories too, and 0x1002 is AMD. The empty word marks the end of the list.
+    for card in "$box_sys"/class/drm/card[0-9]/device "$box_sys"/class/drm/card[0-9][0-9]/device ''; do
+        [ -n "$card" ] || return 1
+        grep -qs 0x1002 "$card/vendor" || continue
+        [ "$to_skip" != 0 ] || break
+        to_skip=$((to_skip - 1))
     done
-    for box_path in "$box_card"/drm/renderD*; do box_minor=${box_path##*renderD}; done
-    box_files="$box_files $box_dev/kfd $box_dev/dri/renderD$box_minor" box_place=$box_count
-    if [ -z "$box_alone" ]; then
-        box_place=$(cd "$box_sys/class/kfd/kfd/topology/nodes" && cat [0-9]/properties [0-9][0-9]/properties |
-            grep '^drm_render_minor [1-9]' | grep -n " $box_minor\$") || box_place=$(($1 + 1))
-        box_place=$((${box_place%%:*} - 1))
+    for file in "$card"/drm/renderD*; do
+        minor=${file##*renderD}
+    done
+    box_files="$box_files $box_dev/kfd $box_dev/dri/renderD$minor"
+
+    if [ -z "$is_alone" ]; then
+        # ROCm counts the usable cards in the order of its topology. grep -n prints `N:...`, and counts from 1.
+        position=$(cd "$box_sys/class/kfd/kfd/topology/nodes" && cat [0-9]/properties [0-9][0-9]/properties |
+            grep '^drm_render_minor [1-9]' | grep -n " $minor\$") || position=$(($1 + 1))
+        position=$((${position%%:*} - 1))
     fi 2>/dev/null
+    rocr=$rocr,$position
     # HIP applies its variable to the cards that ROCR_VISIBLE_DEVICES leaves.
-    box_rocr=$box_rocr,$box_place box_hip=$box_hip,$box_count box_count=$((box_count + 1))
+    hip=$hip,$amd_count
+    amd_count=$((amd_count + 1))
 }
 
-# box_add_nvidia NUMBER: CUDA counts the cards that it can open, in the order of the bus.
+# Ask nvidia-smi for the cards, and set `listing` and is_certain of box_visible. Add the devices that all cards share.
+box_list_nvidia() {
+    local name
+    # The listing has a line `GPU 0: NAME (UUID: GPU-...)` per card, with its MIG devices below it. A line `Enabled`
+    # means that a card is in MIG mode. The final dot keeps the listing from being empty.
+    # After a reboot, the first program creates the devices. In a sandbox it could not, so nvidia-modprobe does that.
+    listing=$(PATH=$PATH:/usr/lib/wsl/lib timeout -k 1 30 sh -c '
+        {
+            nvidia-smi --query-gpu=mig.mode.current --format=csv,noheader | grep Enabled &
+            nvidia-smi -L
+        } | cat
+        [ -e "$0/nvidia-uvm" ] || nvidia-modprobe -u -c 0 >/dev/null
+        echo .' "$box_dev" 2>/dev/null)
+    case $listing in
+        *Enabled* | *'Unable to determine'*) is_certain='' ;;
+        *'GPU 0: '*) ;;
+        *) is_certain='' ;;
+    esac
+
+    for name in nvidiactl nvidia-uvm nvidia-uvm-tools nvidia-modeset dxg; do
+        box_files="$box_files $box_dev/$name"
+    done
+    # Only a Jetson has nvmap. box_devices expands the stars.
+    if [ -e "$box_dev/nvmap" ]; then
+        for name in nvmap 'nvhost-*gpu' nvhost-ctrl 'nvgpu/igpu0/*' host1x-fence 'dri/renderD*'; do
+            box_files="$box_files $box_dev/$name"
+        done
+    fi
+}
+
+# box_add_nvidia NUMBER
+# Add an NVIDIA card or MIG device to box_files, box_gpu_names and the variables of box_visible.
 box_add_nvidia() {
-    if [ -z "$box_listed" ]; then
-        # After a reboot, the first program creates the devices. In a sandbox it could not.
-        box_listed=$(PATH=$PATH:/usr/lib/wsl/lib timeout -k 1 30 sh -c '{ nvidia-smi --query-gpu=mig.mode.current --format=csv,noheader | grep Enabled &
-            nvidia-smi -L; } | cat; [ -e "$0/nvidia-uvm" ] || nvidia-modprobe -u -c 0 >/dev/null; echo .' "$box_dev" 2>/dev/null)
-        case $box_listed in *Enabled* | *'Unable to determine'*) box_is_certain='' ;; *'GPU 0: '*) ;; *) box_is_certain='' ;; esac
-        box_files="$box_files $box_dev/nvidiactl $box_dev/nvidia-uvm $box_dev/nvidia-uvm-tools $box_dev/nvidia-modeset $box_dev/dxg"
-        box_rank=0
-        [ ! -e "$box_dev/nvmap" ] || # a Jetson
-            box_files="$box_files $box_dev/nvmap $box_dev/nvhost-*gpu $box_dev/nvhost-ctrl $box_dev/nvgpu/igpu0/* $box_dev/host1x-fence $box_dev/dri/renderD*"
-    fi
-    box_card=$1 box_name=$1
-    [ "$1" -lt 1000 ] || box_card=$(($1 / 100 - 10)) box_name=$(($1 / 100 - 10)):$(($1 % 100))
-    box_uuid=$(printf '%s\n' "$box_listed" | sed -n "s/^GPU $box_card: .*(UUID: \(GPU-[^)]*\)).*/\1/p")
-    [ -n "$box_uuid" ] || box_uuid=$(cat "$box_nvidia"/*/information 2>/dev/null | sed -n 's/^GPU UUID:[[:space:]]*//p' | sed -n "$((box_card + 1))p" | grep -v '?')
-    box_minor=$(grep -ls "${box_uuid:-no UUID}" "$box_nvidia"/*/information) && box_minor=$(sed -n 's/^Device Minor:[[:space:]]*//p' "$box_minor")
-    box_place=$box_card
-    if [ "$box_alone" ] && [ ! -e "$box_dev/dxg" ]; then # WSL has one device for all cards
-        box_place=$box_rank box_rank=$((box_rank + 1))
-        [ "$box_minor" ] || case $box_listed in *'GPU 1: '*) box_is_certain='' ;; esac
-    fi
-    box_files="$box_files $box_dev/nvidia${box_minor:=$box_card}"
+    local card="$1" mig='' uuid minor position
+    [ -n "$listing" ] || box_list_nvidia
     if [ "$1" -ge 1000 ]; then
-        box_uuid=$(printf '%s\n' "$box_listed" | sed -n "/^GPU $box_card:/,/^GPU /s/.* Device *$(($1 % 100)): (UUID: \([^)]*\)).*/\1/p")
-        [ -n "$box_uuid" ] || box_refuse "its MIG instance $box_name is gone"
-        # The driver does not say which of the card's access devices belong to this instance.
-        box_files="$box_files $(sed -n "s,^gpu$box_minor/.* ,$box_dev/nvidia-caps/nvidia-cap,p" "${box_nvidia%/*}-caps/mig-minors" 2>/dev/null)"
+        card=$(($1 / 100 - 10))
+        mig=$(($1 % 100))
     fi
-    box_cuda=$box_cuda,$box_place box_uuids=$box_uuids${box_uuid:+,$box_uuid} box_names="$box_names $box_name"
+    box_identify_card "$card"
+
+    # CUDA counts the cards that it can open, in the order of the bus. WSL has one device, dxg, for all cards.
+    position=$card
+    if [ "$is_alone" ] && [ ! -e "$box_dev/dxg" ]; then
+        position=$nvidia_count
+        nvidia_count=$((nvidia_count + 1))
+        # Without the minor number, we only guess which device file is the card's. That matters if there are several.
+        case $listing in
+            *'GPU 1: '*) [ "$minor" ] || is_certain='' ;;
+        esac
+    fi
+    minor=${minor:-$card}
+    box_files="$box_files $box_dev/nvidia$minor"
+
+    [ -z "$mig" ] || box_add_mig
+    cuda=$cuda,$position
+    uuids=$uuids${uuid:+,$uuid}
+    box_gpu_names="$box_gpu_names $card${mig:+:$mig}"
+}
+
+# box_identify_card INDEX
+# Set the caller's `uuid` and `minor` to the card's UUID and the N of its /dev/nvidiaN. Each is empty if it is unknown.
+box_identify_card() {
+    local file
+    uuid=$(printf '%s\n' "$listing" | sed -n "s/^GPU $1: .*(UUID: \(GPU-[^)]*\)).*/\1/p")
+    if [ -z "$uuid" ]; then
+        # The driver has a file for each card, in the order of the bus. It shows an unknown UUID as question marks.
+        uuid=$(cat "$box_nvidia"/*/information 2>/dev/null |
+            sed -n 's/^GPU UUID:[[:space:]]*//p' | sed -n "$(($1 + 1))p" | grep -v '?')
+    fi
+    minor=''
+    if file=$(grep -ls "${uuid:-no UUID}" "$box_nvidia"/*/information); then
+        minor=$(sed -n 's/^Device Minor:[[:space:]]*//p' "$file")
+    fi
+}
+
+# Set `uuid` to that of the MIG device `mig` of `card`, and add its access devices to box_files. Refuses if it is gone.
+# These variables and `minor` are those of box_add_nvidia.
+box_add_mig() {
+    # Between this card's line and the next, find one like `MIG 1g.5gb Device 0: (UUID: MIG-...)`.
+    uuid=$(printf '%s\n' "$listing" | sed -n "/^GPU $card:/,/^GPU /s/.* Device *$mig: (UUID: \([^)]*\)).*/\1/p")
+    [ -n "$uuid" ] || box_refuse "its MIG instance $card:$mig is gone"
+
+    # A line like `gpu0/gi1/access 12` stands for nvidia-cap12. The driver does not say which of the card's access
+    # devices belong to this instance, so add them all.
+    box_files="$box_files $(sed -n "s,^gpu$minor/.* ,$box_dev/nvidia-caps/nvidia-cap,p" \
+        "${box_nvidia%/*}-caps/mig-minors" 2>/dev/null)"
 }

@@ -1,81 +1,137 @@
-# shellcheck shell=sh disable=SC2034,SC2154,SC3013 # variables are shared with the keeper and the other fragments
-# Start a job through the holder (holder.sh). Only for jobs without devices, mounts or network.
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# shellcheck disable=SC3013 # dash, bash and busybox support -ef
+# Start a job at the level systemd through the holder. This is a part of a launcher (script.py).
+#
+# The holder (holder.sh) is one sandboxed service that starts many jobs, because a service for each would be slow. It
+# takes only jobs without devices, mounts or network. script.py sets box_holder to its text, and box_mark to its
+# version. Its directory, box_hall, has these files:
+#   holder      its PID
+#   door.PID    a FIFO from which it reads requests
+#   alive.PID   a FIFO that only the holder keeps open for writing
+#
+# The keeper, the process that watches the job, calls `launch`. It sets `job` (ALL_JOBS/spool/KEY, with the command
+# `cmd`), `work` (where the job runs), `unit` (its unique name) and `levels` (a file in this boot's directory).
+# These come from the other parts:
+#   box_reset, box_begin   restore the shell's defaults; set the job's environment
+#   box_enter              applies the job's limits. Sets box_v2 and box_v1 (its cgroups) and box_ulimits (commands)
+#   box_start_service      runs systemd-run with the restrictions of this level
+#   box_nap, box_fail      wait 20 ms; exit with a message
+
 box_nested=1
 box_jobs=${job%/*/*}
 box_hall=${levels%/*}/holder-$box_mark
+
+# Have the holder run the job, and exit with the job's status.
 launch() {
+    local self reply tries=0
     box_reset
     box_begin
-    box_hire
-    read -r box_pid box_rest </proc/self/stat
-    box_uid=$((61184 + box_pid % 4336))
+    box_await_holder
+
+    # The job's user has one of the 4336 ids that systemd has for dynamic users.
+    read -r self _ </proc/self/stat
+    box_uid=$((61184 + self % 4336))
     set -- "$work" "$job/tmp" "$job/cmd"
     [ ! -e "$job/script" ] || set -- "$@" "$job/script"
     chown -R -h "$box_uid:$box_uid" "$@" || box_fail "cannot change the owner of $work"
     box_enter
-    box_order
-    box_round=0
-    while [ $box_round -lt 3 ]; do
-        box_round=$((box_round + 1))
-        # Suppress the shell's message that box_ask was killed.
-        { box_said=$(box_ask 2>&7); } 7>&2 2>/dev/null
-        case $box_said in
-            '') box_hire ;;
-            *here) if began; then exit 137; else exit 70; fi ;;
-            *) exit "${box_said##*[!0-9]}" ;;
+    box_write_order
+
+    while [ $tries -lt 3 ]; do
+        tries=$((tries + 1))
+        # Hide the shell's message that box_ask_holder was killed. That function gets our real standard error, via fd 7.
+        { reply=$(box_ask_holder 2>&7); } 7>&2 2>/dev/null
+        case $reply in
+            # The holder has ended before it took the job.
+            '') box_await_holder ;;
+            # There is no exit status, so the job was killed (128 + SIGKILL), or its sandbox could not be set up.
+            *here)
+                began && exit 137
+                exit 70
+                ;;
+            # The digits at the end are the exit status.
+            *) exit "${reply##*[!0-9]}" ;;
         esac
     done
     box_fail 'the sandbox service does not accept the job'
 }
-# box_ask: prints `here` and the job's exit status. The holder takes over this process's output and kills it, so the caller reads until
-# the job ends. Only the holder keeps `alive` open, so this returns if the holder dies.
-box_ask() {
+
+# Send the request to the holder, and wait. Call it in $(...), which then gives `here` and the job's exit status.
+# The holder takes over this process's output and kills it, so the caller goes on reading until the job ends.
+# If the holder dies first, this returns without output.
+box_ask_holder() {
+    local self alive="$box_hall/alive.$box_holder_pid"
     cd "$work" || exit
-    # Use fd 9, because the shell redirects fd 1 during the printf below.
+    # The holder finds our output as fd 9, because the shell redirects fd 1 during the printf below.
+    # fd 6 reads from `alive`. fd 5 is a writer for a moment, so that opening fd 6 cannot block.
     # shellcheck disable=SC2094
-    exec 7>&- 9>&1 5<>"$box_hall/alive.$box_last" 6<"$box_hall/alive.$box_last" 5<&-
-    read -r box_pid box_rest </proc/self/stat
-    printf '%s %s\n' "$box_pid" "${job#"$box_jobs/"}" 1<>"$box_hall/door.$box_last"
-    read -r box_rest <&6
+    exec 7>&- 9>&1 5<>"$alive" 6<"$alive" 5<&-
+    read -r self _ </proc/self/stat
+    printf '%s %s\n' "$self" "${job#"$box_jobs/"}" 1<>"$box_hall/door.$box_holder_pid"
+    read -r _ <&6
 }
-# box_order: write the job's parameters and mounts. Source names are unique, because `mount -a` skips entries that look mounted.
-box_order() {
-    set -- "/run/gridtui/${job#"$box_jobs/"}"
-    printf '%s\n' "groups='$box_v2 $box_v1' uid=$box_uid place='$job' bounds='$box_bounds'" \
+
+# Write what the holder must know: the job's variables to box.order, and its mounts to box.mounts, as in fstab(5).
+box_write_order() {
+    # The holder sees the job's directory at this path.
+    local source="/run/gridtui/${job#"$box_jobs/"}"
+    printf '%s\n' "groups='$box_v2 $box_v1' uid=$box_uid place='$job' bounds='$box_ulimits'" \
         "export TMPDIR=/tmp HOME='$work' USER='$unit' LOGNAME='$unit' SHELL=/bin/sh GRIDTUI_UNIT='$unit'" \
         "export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1" >"$job/box.order"
     {
-        printf "$unit %s 0 0\n" '/proc proc nosuid,nodev,noexec' '/dev/shm tmpfs mode=1777,nosuid,nodev' \
-            '/dev/mqueue mqueue nosuid,nodev,noexec' '/run/sys sysfs nosuid,nodev,noexec' "$box_jobs tmpfs mode=755,size=64k,nosuid,nodev"
-        printf '%s 0 0\n' "/run/empty $job none bind,ro,X-mount.mkdir=0755" "$1/work $work none bind" "$1/cmd $job/cmd none bind,ro" \
-            "$1/tmp /tmp none bind" "$1/tmp /var/tmp none bind"
-        [ ! -e "$job/script" ] || echo "$1/script $job/script none bind,ro 0 0"
+        # New file systems get the job's unique name as their source, because `mount -a` skips what looks mounted.
+        printf "$unit %s 0 0\n" \
+            '/proc proc nosuid,nodev,noexec' \
+            '/dev/shm tmpfs mode=1777,nosuid,nodev' \
+            '/dev/mqueue mqueue nosuid,nodev,noexec' \
+            '/run/sys sysfs nosuid,nodev,noexec' \
+            "$box_jobs tmpfs mode=755,size=64k,nosuid,nodev"
+        printf '%s 0 0\n' \
+            "/run/empty $job none bind,ro,X-mount.mkdir=0755" \
+            "$source/work $work none bind" \
+            "$source/cmd $job/cmd none bind,ro" \
+            "$source/tmp /tmp none bind" \
+            "$source/tmp /var/tmp none bind"
+        [ ! -e "$job/script" ] || echo "$source/script $job/script none bind,ro 0 0"
+        # Finally, hide the directories of all jobs.
         echo "$unit /run/gridtui tmpfs ro,mode=700,size=4k 0 0"
     } >"$job/box.mounts"
 }
-# box_hire: ensure that a holder runs, and set box_last to its PID. Of concurrent callers, systemd lets only one create the unit.
-box_hire() {
-    box_wait=0
-    until box_held; do
-        [ $box_wait != 0 ] || {
-            mkdir -p "$box_hall"
-            read -r box_pid box_rest </proc/self/stat
-            printf '%s' "$box_holder" >"$box_hall/main.$box_pid"
-            # The first caller chooses a unique name for this directory.
-            ln -s "$(cat /proc/sys/kernel/random/uuid)" "$box_hall/name"
-            set -- --unit="gridtui-holder-$(readlink "$box_hall/name")-${box_last:-0}" --description='gridtui job sandbox' \
-                -p KillMode=process -p 'SystemCallFilter=mount umount2' -p 'SystemCallFilter=~@keyring' \
-                -p 'RestrictNamespaces=ipc mnt net pid' -p TemporaryFileSystem=/run:mode=755 -p "TemporaryFileSystem=$box_jobs:ro" -p "BindPaths=$box_jobs:/run/gridtui"
-            for box_path in /home /root; do [ ! -d $box_path ] || set -- "$@" -p "TemporaryFileSystem=$box_path:ro"; done
-            box_unit "$@" /bin/sh "/run/gridtui/${box_hall#"$box_jobs/"}/main.$box_pid" "${box_hall#"$box_jobs/"}" </dev/null
-        } >"$job/box.hire" 2>&1
-        box_wait=$((box_wait + 1))
-        [ $box_wait -lt 250 ] || box_fail "cannot start the sandbox service: $(tail -n 1 "$job/box.hire")"
+
+# Make sure that a holder runs, and set box_holder_pid. Exits if none appears within about five seconds.
+box_await_holder() {
+    local naps=0
+    until box_find_holder; do
+        [ $naps != 0 ] || box_start_holder >"$job/box.hire" 2>&1
+        naps=$((naps + 1))
+        [ $naps -lt 250 ] || box_fail "cannot start the sandbox service: $(tail -n 1 "$job/box.hire")"
         box_nap
     done
 }
-box_held() {
-    box_last=''
-    read -r box_last <"$box_hall/holder"
-    [ -n "$box_last" ] && [ "/proc/$box_last/cwd" -ef "$box_hall" ]
+
+# Set box_holder_pid to the PID of the latest holder, if there was one. Succeed if it still runs.
+box_find_holder() {
+    box_holder_pid=''
+    read -r box_holder_pid <"$box_hall/holder"
+    # The PID may have been reused. It is still the holder if it works in the holder's directory.
+    [ -n "$box_holder_pid" ] && [ "/proc/$box_holder_pid/cwd" -ef "$box_hall" ]
 } 2>/dev/null
+
+# Start the holder's service. Concurrent callers choose the same name, and systemd lets only one of them create it.
+box_start_holder() {
+    local self home hall="${box_hall#"$box_jobs/"}"
+    mkdir -p "$box_hall"
+    read -r self _ </proc/self/stat
+    printf '%s' "$box_holder" >"$box_hall/main.$self"
+
+    # The first caller chooses a unique name for this directory. The service is named after it and the previous holder.
+    ln -s "$(cat /proc/sys/kernel/random/uuid)" "$box_hall/name"
+    set -- --unit="gridtui-holder-$(readlink "$box_hall/name")-${box_holder_pid:-0}" \
+        --description='gridtui job sandbox' -p KillMode=process \
+        -p 'SystemCallFilter=mount umount2' -p 'SystemCallFilter=~@keyring' -p 'RestrictNamespaces=ipc mnt net pid' \
+        -p TemporaryFileSystem=/run:mode=755 -p "TemporaryFileSystem=$box_jobs:ro" -p "BindPaths=$box_jobs:/run/gridtui"
+    for home in /home /root; do
+        [ ! -d $home ] || set -- "$@" -p "TemporaryFileSystem=$home:ro"
+    done
+    box_start_service "$@" /bin/sh "/run/gridtui/$hall/main.$self" "$hall" </dev/null
+}

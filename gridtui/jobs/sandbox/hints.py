@@ -7,6 +7,7 @@ import re
 from ..model import AttemptReport, SandboxLevel, Spec
 
 _OWN_FILE = re.compile(rb"/[^\s\"']{1,300}/(?:cmd|script)\b")
+"""The path of the job's command or script. It is in the node's home, but says nothing about the failure."""
 _NETWORK = re.compile(
     rb"(?i)network is unreachable|failure in name resolution|could not resolve|name or service not known"
     rb"|temporary failure resolving|unable to resolve host|bad address '|ENETUNREACH|EAI_AGAIN"
@@ -14,28 +15,40 @@ _NETWORK = re.compile(
 _MISSING = re.compile(rb"(?i)no such file|not found|can(?:no|')t (?:open|cd)")
 _HOME = re.compile(rb"/home/|/root/|/work/|~/")
 _NO_COMMAND = re.compile(rb": ([^\s:/]+): (?:command )?not found$")
+"""Matches `sh: 1: nvcc: not found`, and captures the program."""
+_MAX_LINES = 20
 
 
 def explain_throttling(spec: Spec, report: AttemptReport) -> str:
-    """A single busy thread touches the limit too, but hardly waits. An idle job is throttled on purpose."""
-    if spec.needs.cpus == 1 and not spec.idle and report.throttled >= max(1.0, (report.elapsed or 0.0) / 4):
+    """Return a hint if the default limit of one CPU has made a job wait for a quarter of its time, or else "".
+
+    A single busy thread touches the limit too, but hardly waits. An idle job is throttled on purpose.
+    """
+    if spec.needs.cpus != 1 or spec.idle:
+        return ""
+    noticeable_seconds = max(1.0, (report.elapsed or 0.0) / 4)
+    if report.throttled >= noticeable_seconds:
         return "slowed down by the default limit of one CPU; fix: --cpus N"
     return ""
 
 
 def explain_failure(spec: Spec, level: SandboxLevel | None, tail: bytes) -> str:
-    """Return the restriction and the option that lifts it, or ""."""
-    lines = _OWN_FILE.sub(b"", tail).splitlines()[-20:]
-    unknown = [match[1] for line in lines if (match := _NO_COMMAND.search(line))]
-    if b"source" in unknown:
+    """Return the restriction that has made a job fail and the option that lifts it, or "". `tail` ends its log."""
+    lines = _OWN_FILE.sub(b"", tail).splitlines()[-_MAX_LINES:]
+    matches = [_NO_COMMAND.search(line) for line in lines]
+    missing_programs = [match[1] for match in matches if match]
+
+    if b"source" in missing_programs:
         return "/bin/sh has no `source`; fix: write `. ./FILE`, or begin a script with #!/bin/bash"
-    if not level:
-        is_plain = level is SandboxLevel.PLAIN and not spec.project
-        return (
-            "the job lacks the PATH of your profile; if the program is there, fix: its full path, or gridtui run"
-            * bool(unknown and is_plain)
-        )
-    sandbox = f"the sandbox {level.word}"
+    if level is not None and level > SandboxLevel.PLAIN:
+        return _explain_isolation(spec, f"the sandbox {level.word}", lines, bool(missing_programs))
+    if level is SandboxLevel.PLAIN and missing_programs and not spec.project:
+        return "the job lacks the PATH of your profile; if the program is there, fix: its full path, or gridtui run"
+    return ""
+
+
+def _explain_isolation(spec: Spec, sandbox: str, lines: list[bytes], misses_program: bool) -> str:
+    """Explain the last line of a log that a sandbox may have caused, or return "". `sandbox` begins the message."""
     for line in reversed(lines):
         if not spec.sandbox.network and _NETWORK.search(line):
             return f"{sandbox} has no network; fix: --network"
@@ -44,7 +57,10 @@ def explain_failure(spec: Spec, level: SandboxLevel | None, tail: bytes) -> str:
         if _MISSING.search(line) and _HOME.search(line):
             fix = "--mount DIR" if spec.project else "--input PATH, --mount DIR, or gridtui run"
             return f"{sandbox} hides the node's home directory, and has only the job's inputs; fix: {fix}"
-    if unknown and not spec.sandbox.image:
-        fix = "--mount DIR and its full path" + ", or gridtui run" * (not spec.project)
+
+    if misses_program and not spec.sandbox.image:
+        fix = "--mount DIR and its full path"
+        if not spec.project:
+            fix += ", or gridtui run"
         return f"{sandbox} hides the node's home directory; if the program is there, fix: {fix}"
     return ""

@@ -1,76 +1,113 @@
-# shellcheck shell=sh disable=SC2154,SC3013,SC3045,SC1091 # held.sh sets the variables in box.order; dash, bash and busybox support -ef and ulimit
-# The holder: a systemd service with a read-only system, hidden homes and sockets, and a system call filter, which all its jobs inherit.
-# A request is one line: the caller's PID and the attempt directory. Killing the holder does not affect running jobs.
-# $1 is the holder's directory. /run/gridtui contains all attempt directories and is hidden from jobs.
+# shellcheck shell=sh disable=SC2016,SC2154,SC3013,SC1091 # held.sh writes box.order; dash, bash and busybox support -ef
+# The holder: one systemd service that starts many jobs, which all inherit its sandbox. That has a read-only system,
+# hidden homes and sockets, and a system call filter. Killing the holder does not affect running jobs.
+#
+# held.sh starts it as root. /run/gridtui has the directories of all jobs, and is hidden from the jobs themselves.
+# $1 is the holder's own directory below that. It keeps two FIFOs open there:
+#   fd 3   door.PID, for requests. Each is a line with the caller's PID and the job's directory
+#   fd 4   alive.PID. A waiting caller reads from it, and so notices if the holder ends
+
 PATH=${PATH:-/bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 unset INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID MEMORY_PRESSURE_WATCH MEMORY_PRESSURE_WRITE
-# The filter allows only mount(2), not the newer mount API. Jobs cannot use it: they have no capabilities and no user namespaces.
+# The filter allows only mount(2), not the newer mount API. Jobs cannot use it: they have no capabilities and no user
+# namespaces.
 export PATH LIBMOUNT_FORCE_MOUNT2=always
 umask 022
-cd "/run/gridtui/$1" && command -v findmnt >/dev/null || exit 1
-# Jobs leave the cgroup that restricts devices, so remount with nodev. Read a copy, because remounting changes the list.
-cat /proc/self/mountinfo >mounts || exit 1
-while read -r each each each each point flags each; do
-    case $point,$flags, in
-        /dev,* | /dev/* | /proc,* | /proc/* | /sys,* | /sys/* | *,nodev,*) ;;
-        *) mount -n -o "remount,bind,$flags,nodev" "$(printf %b "$point")" || exit 1 ;;
-    esac
-done <mounts
-mkdir -p /run/empty/work /run/sys && : >/run/empty/cmd && : >/run/empty/script || exit 1
 
-# PID 1 of the job's namespaces. It ignores signals, and its exit kills all remaining processes.
-# shellcheck disable=SC2016
-inner='mount -n -a -T ../box.mounts && echo 1 >/run/sys/class/net/lo/flags && cd / || exit 70
+# The script of PID 1 in the job's namespaces. It ignores signals, and its exit kills all remaining processes.
+# It sets up the mounts and the loopback interface, runs $2 as the user $1, and writes the exit status to fd 9.
+# $3 is the job's directory, and fd 8 is the file `began` in it.
+init_script='mount -n -a -T ../box.mounts && echo 1 >/run/sys/class/net/lo/flags && cd / || exit 70
 unset LIBMOUNT_FORCE_MOUNT2 OLDPWD
-setpriv --reuid "$1" --regid "$1" --clear-groups --inh-caps=-all --bounding-set=-all /bin/sh -c "$2" "$3/cmd" "$3/work" <&8 8<&- 9>&-
+setpriv --reuid "$1" --regid "$1" --clear-groups --inh-caps=-all --bounding-set=-all \
+/bin/sh -c "$2" "$3/cmd" "$3/work" <&8 8<&- 9>&-
 echo $? >&9'
-# shellcheck disable=SC2016
-command='umask 077; cd "$1" || exit 70; unset OLDPWD; echo began >&0; exec /bin/sh "$0" </dev/null'
-begin() {
+
+# What the job's user runs: enter the directory $1, write to the file `began` (fd 0), and become the job's command $0.
+user_script='umask 077; cd "$1" || exit 70; unset OLDPWD; echo began >&0; exec /bin/sh "$0" </dev/null'
+
+# Remount all file systems with nodev, because jobs leave the cgroup that restricts devices. Exits if that fails.
+forbid_devices() {
+    local point flags
+    # Read a copy, because remounting changes the list.
+    cat /proc/self/mountinfo >mounts || exit 1
+    while read -r _ _ _ _ point flags _; do
+        case $point,$flags, in
+            /dev,* | /dev/* | /proc,* | /proc/* | /sys,* | /sys/* | *,nodev,*) ;;
+            # %b decodes escapes, such as \040 for a space.
+            *) mount -n -o "remount,bind,$flags,nodev" "$(printf %b "$point")" || exit 1 ;;
+        esac
+    done <mounts
+}
+
+# Turn this subshell into the job in `folder`, which the process `caller` has asked for.
+start_job() {
     exec 3<&-
-    # The PID may have been reused.
-    cd "/run/gridtui/$folder/work" && [ "/proc/$asking/cwd" -ef . ] || exit
+    # The PID may have been reused. It is still the caller if it works in the job's directory.
+    cd "/run/gridtui/$folder/work" && [ "/proc/$caller/cwd" -ef . ] || exit
     # Never leave the caller waiting.
-    trap 'kill -s KILL "$asking"' EXIT
+    trap 'kill -s KILL "$caller"' EXIT
+
+    # This sets the job's environment, and `groups` (its cgroups), `uid`, `place` (its directory) and `bounds`
+    # (ulimits).
     . ../box.order || exit
-    for each in $groups; do echo 0 >"/proc/$asking/root$each/cgroup.procs" || exit; done
-    exec 8<>../began 9>"/proc/$asking/fd/9" || exit
-    exec >>"/proc/$asking/fd/2" 2>&1 || exit
+    for cgroup in $groups; do
+        # Our own view of the cgroups is read-only, so use the caller's.
+        echo 0 >"/proc/$caller/root$cgroup/cgroup.procs" || exit
+    done
+
+    # Take over the caller's pipe for the answer (fd 9) and its log (fd 2). Then it is no longer needed.
+    exec 8<>../began 9>"/proc/$caller/fd/9" || exit
+    exec >>"/proc/$caller/fd/2" 2>&1 || exit
     echo here >&9
     trap - EXIT
-    kill -s KILL "$asking"
+    kill -s KILL "$caller"
     exec 4<&-
+
+    # If the node runs out of memory, the kernel should prefer to kill a job.
     echo 500 >/proc/self/oom_score_adj
     eval "$bounds"
-    exec setsid unshare --mount --propagation slave --pid --ipc --net --fork --kill-child /bin/sh -c "$inner" sh "$uid" "$command" "$place"
-}
-# A new mount propagates here and may be writable, so exit and let the next job start a new holder. Also exit after 15 idle minutes.
-# Both watcher processes die with the holder.
-watch() {
-    setpriv --pdeathsig TERM /bin/sh -c 'setpriv --pdeathsig TERM findmnt --poll --task 1 --timeout 900000 --raw --noheadings --output ACTION,TARGET; echo idle' \
-        1<>"door.$me" 3<&- 4<&- &
+    exec setsid unshare --mount --propagation slave --pid --ipc --net --fork --kill-child \
+        /bin/sh -c "$init_script" sh "$uid" "$user_script" "$place"
 }
 
+# Start a watcher that writes to our door: `ACTION PATH` for each change of the node's mounts, and `idle` after 15
+# minutes without one. Both of its processes die with the holder.
+watch_mounts() {
+    setpriv --pdeathsig TERM /bin/sh -c '
+        setpriv --pdeathsig TERM findmnt --poll --task 1 --timeout 900000 --raw --noheadings --output ACTION,TARGET
+        echo idle' 1<>"door.$self" 3<&- 4<&- &
+}
+
+cd "/run/gridtui/$1" && command -v findmnt >/dev/null || exit 1
+forbid_devices
+# This becomes each job's directory, with mount points for its own files.
+mkdir -p /run/empty/work /run/sys && : >/run/empty/cmd && : >/run/empty/script || exit 1
+
 # Each holder has its own FIFOs. If a successor reopened them, callers would miss this holder's exit.
-read -r me each </proc/self/stat
+read -r self _ </proc/self/stat
 rm -f door.* alive.*
-mkfifo "door.$me" "alive.$me" && exec 3<>"door.$me" 4<>"alive.$me" || exit 1
-watch
+mkfifo "door.$self" "alive.$self" && exec 3<>"door.$self" 4<>"alive.$self" || exit 1
+watch_mounts
 # A caller that finds the file empty would start a second holder.
-echo "$me" >holder.new && mv -f holder.new holder || exit 1
-busy=''
-while read -r asking folder <&3; do
-    case $asking:$folder in
+echo "$self" >holder.new && mv -f holder.new holder || exit 1
+
+# Serve the requests of callers, and the lines of the watcher.
+was_used=''
+while read -r caller folder <&3; do
+    case $caller:$folder in
         idle:*)
-            [ "$busy" ] || exit 0
-            busy=''
-            watch
+            [ "$was_used" ] || exit 0
+            was_used=''
+            watch_mounts
             ;;
-        *mount:/run/* | *mount:/proc/* | *mount:/home/*) ;; # hidden from jobs
+        # These mounts are hidden from jobs.
+        *mount:/run/* | *mount:/proc/* | *mount:/home/*) ;;
+        # A new mount propagates here and may be writable. So exit, and let the next job start a new holder.
         *mount:* | move:*) exit 0 ;;
         *)
-            busy=1
-            (begin &)
+            was_used=1
+            (start_job &)
             ;;
     esac
 done

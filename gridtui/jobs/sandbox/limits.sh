@@ -1,22 +1,37 @@
-# shellcheck shell=sh disable=SC2034,SC2154,SC3045 # variables are shared with the keeper and the other fragments
-# Apply limits with cgroups if probe.sh could create one, otherwise with ulimit and memory.sh. box_disk is KiB per file; see cgroup.sh for the rest.
-# Call box_enter in the job's process, just before exec.
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# Apply a job's limits: with cgroups if the probe could create one, and otherwise with ulimit and memory.sh.
+#
+# This is a part of a launcher. script.py sets box_tasks, the limit on processes and threads, and box_disk, the largest
+# file in KiB, or 0. `levels` is the file with the output of probe.sh. These come from the other parts:
+#   box_find WORD FILE   sets box_rest to the rest of the line that starts with WORD, or fails
+#   box_join             moves us into the job's cgroups, and sets box_held to the limits that they enforce
+
+# The method: `scope` (cgroups from systemd), `tree` (our own cgroups) or `ulimit`. It is the first word of that line.
 box_limits='ulimit'
-if box_find limits "$levels"; then box_limits=${box_rest%% *}; fi
+if box_find limits "$levels"; then
+    box_limits=${box_rest%% *}
+fi
+
+# Put this process under the job's limits. Call it just before exec.
+# Sets box_ulimits to the ulimit commands that it has run, so that a holder (held.sh) can repeat them.
 box_enter() {
+    local tasks
     box_held=''
     [ "$box_limits" = ulimit ] || box_join
-    box_bounds='ulimit -c 0'
+
+    box_ulimits='ulimit -c 0'
     case $box_held in
         *tasks*) ;;
         *)
-            # The limit counts all processes of the login, so add the existing ones.
+            # ulimit counts all processes of the login, so add the number of existing ones.
             set -- /proc/[0-9]*
-            set -- $((box_tasks + $#))
-            box_bounds="$box_bounds; if (ulimit -u 100000); then ulimit -u $1; else ulimit -p $1; fi 2>/dev/null"
+            tasks=$((box_tasks + $#))
+            # The option is -u in most shells, but -p in dash.
+            box_ulimits="$box_ulimits; if (ulimit -u 100000); then ulimit -u $tasks;"
+            box_ulimits="$box_ulimits else ulimit -p $tasks; fi 2>/dev/null"
             ;;
     esac
     # Blocks are 512 bytes, except in a bash that is not invoked as sh.
-    [ "$box_disk" = 0 ] || box_bounds="$box_bounds; ulimit -f $((box_disk * 2))"
-    eval "$box_bounds"
+    [ "$box_disk" = 0 ] || box_ulimits="$box_ulimits; ulimit -f $((box_disk * 2))"
+    eval "$box_ulimits"
 }

@@ -1,115 +1,179 @@
 # shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
-# Test each level with the real launcher. Prints the working levels, and: `limits` (the method and the enforced resources), `engine` (the container
-# engine and its options), `version` (of systemd), `failed` (an installed level that does not start, with the reason),
-# `unlimited` (why a resource is not enforced).
+# The probe: find out which sandbox levels work on this node, by running a test job with the real launcher of each.
+#
 # The runner runs it once per boot. It takes under a second, or up to two with podman. Failures go to standard error.
+# It prints the name of each level that works, and these lines:
+#   limits METHOD RESOURCE...   how limits are enforced (`scope`, `tree` or `ulimit`), and on what
+#   unlimited REASON            why a resource is not enforced
+#   version NUMBER              that of systemd
+#   holder                      jobs of the level systemd can share one service (holder.sh)
+#   engine NAME [OPTION]        the container engine
+#   failed LEVEL REASON         a level that is installed, but does not start
+# A launcher reads such lines from the file `levels`. So the probe writes there what it wants the next test to use.
+#
+# script.py puts these before this text:
+#   level_plain, level_bwrap, level_systemd, level_container
+#                 each defines that level's `launch` (become the job), `began` (has it started?) and `sweep` (clean up)
+#   find_limits   sets may_scope if a systemd scope is possible, and `lacking` to why some limit is not (available.sh)
+
 PATH=${PATH:-/bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 LC_ALL=C
 export PATH LC_ALL
 unset IFS
 umask 077
-have() { command -v "$1" >/dev/null 2>&1; }
-root=0
-[ "$(id -u)" != 0 ] || root=1
-# Test in the directory that real jobs use.
-jobs=${XDG_STATE_HOME:-${HOME:-/}/.local/state}/gridtui/jobs
-base=$(mkdir -p "$jobs" 2>/dev/null && mktemp -d "$jobs/probe.XXXXXX" 2>/dev/null) || base=$(mktemp -d) || exit 1
-trap 'rm -rf "$base"' EXIT
-trap 'exit 1' HUP INT TERM
-# Seconds after which a test counts as hung. Slow nodes get more.
-IFS=. read -r since seconds </proc/uptime
-seconds=60
-levels=$base/levels
 
-# try LEVEL: a minimal keeper. Succeeds if the test job does.
-try() {
-    key=try$((count = ${count:-0} + 1))
-    job=$base/spool/$key work=$base/spool/$key/work unit=gridtui-probe-$$-$key
-    mkdir -p "$work" && printf '%s\n' "$apart" >"$job/cmd" || return 1
-    (
-        "level_$1"
-        (launch) >"$job/out" 2>&1 </dev/null &
-        pid=$!
-        (
-            # $! is the sleep as soon as that has started, and the job before. A new child can lose a TERM, so KILL it.
-            trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
-            sleep $seconds &
-            wait $!
-            kill -s KILL "$pid"
-        ) >/dev/null 2>&1 &
-        alarm=$!
-        wait "$pid"
-        status=$?
-        kill "$alarm"
-        sweep
-        began && [ $status = 0 ] && exit
-        echo "ended with $status" >>"$job/out"
-        exit 1
-    ) 2>/dev/null && return
-    echo "$1: $(reason)" >&2
-    return 1
-}
-reason() { tail -n 3 "$job/out" 2>/dev/null | sed "s|$job/||g" | tr '\n' ' '; }
-# offer LEVEL: also report a failure, because jobs get these levels by default and it would go unnoticed.
-offer() {
-    try "$1" && echo "$1" && return
-    printf 'failed %s %s\n' "$1" "$(reason)"
-    return 1
-}
-
-# Choose how to enforce limits: a systemd scope, our own cgroups, or ulimit.
-apart='#!/bin/sh
+EMPTY_JOB='#!/bin/sh
 exit 0'
-limits='ulimit'
-find_limits
-if [ "$may_scope" ]; then
-    echo limits scope >"$levels"
-    if try plain; then limits=scope; else lacking=${lacking:-$(reason)}; fi
-fi
-if [ $limits = ulimit ] && [ $root = 1 ]; then
-    echo limits tree >"$levels"
-    ! try plain || limits=tree
-fi
-said="limits $limits"
-if [ $limits != ulimit ]; then
-    read -r held <<HELD
-$(sed -n 's/^held//p' "$job/box" | tr ' ' '\n' | sort -u | tr '\n' ' ')
-HELD
-    said="$said $held"
-fi
-said="${said% }
-version $(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
-printf '%s\n' "$said" | tee "$levels"
-[ -z "$lacking" ] || printf 'unlimited %s\n' "$lacking"
 
-if try plain; then echo plain; else printf 'failed plain %s\n' "$(reason)"; fi
-IFS=. read -r seconds each </proc/uptime
-seconds=$((20 + 10 * (seconds - since)))
-# From here on, check that only the job directory is writable and that the network is isolated.
+# This job checks that only its own directories are writable, and that it sees no network interface but `lo`.
+# The lines of /proc/net/dev with a bar are its heading.
 # shellcheck disable=SC2016
-apart='#!/bin/sh
+ISOLATED_JOB='#!/bin/sh
 echo >work.txt && echo >/tmp/tmp.txt || exit 11
 for place in / /etc /usr /var "$PWD/.." "$PWD/../../.."; do
-    if (echo >"$place/gridtui-probe") 2>/dev/null; then exit 12; fi
-done
-while read -r line; do case $line in *lo:* | *"|"*) ;; *) exit 13 ;; esac done </proc/net/dev
-exit 0'
-if have bwrap; then offer bwrap; fi
-if [ $root = 1 ] && [ -d /run/systemd/system ] && have systemd-run && offer systemd; then
-    if [ $limits != ulimit ]; then
-        echo holder >>"$levels"
-        ! try systemd || echo holder
-        for holder in "$base"/holder-*/holder; do read -r holder <"$holder" && kill "$holder"; done 2>/dev/null
-        printf '%s\n' "$said" >"$levels"
+    if (echo >"$place/gridtui-probe") 2>/dev/null; then
+        exit 12
     fi
-fi
+done
+while read -r line; do
+    case $line in
+        *lo:* | *"|"*) ;;
+        *) exit 13 ;;
+    esac
+done </proc/net/dev
+exit 0'
 
-# A hung container daemon must not block all other jobs.
-patience=''
-! timeout 5 true 2>/dev/null || patience="timeout $seconds"
+# The names that the idle process of rootless podman can have.
+PAUSE_NAMES='podman pause|catatonit'
 
-# Build a test image from the node's shell and its libraries.
-image() (
+# is_installed PROGRAM
+# Succeed if the program is in the PATH.
+is_installed() {
+    command -v "$1" >/dev/null 2>&1
+}
+
+# try_level LEVEL
+# Run the script test_job at this level, in a new directory below `base`. Succeeds if the job does.
+# Sets `job`, `work` and `unit`, which a launcher needs: the job's directory, where it runs, and its unique name.
+try_level() {
+    test_count=$((test_count + 1))
+    job=$base/spool/try$test_count
+    work=$job/work
+    unit=gridtui-probe-$$-try$test_count
+    mkdir -p "$work" || return 1
+    printf '%s\n' "$test_job" >"$job/cmd" || return 1
+
+    if (run_test_job "$1") 2>/dev/null; then
+        return 0
+    fi
+    echo "$1: $(print_reason)" >&2
+    return 1
+}
+
+# run_test_job LEVEL
+# Start the job, wait for it and clean up, as a keeper would. Exits with 0 if the job has succeeded, so use a subshell.
+run_test_job() {
+    "level_$1"
+    (launch) >"$job/out" 2>&1 </dev/null &
+    pid=$!
+    kill_if_hung >/dev/null 2>&1 &
+    alarm=$!
+
+    wait "$pid"
+    status=$?
+    kill "$alarm"
+    sweep
+    if began && [ $status = 0 ]; then
+        exit 0
+    fi
+    echo "ended with $status" >>"$job/out"
+    exit 1
+}
+
+# Kill the job `pid` after test_seconds. Run this in the background, and cancel it with SIGTERM.
+kill_if_hung() {
+    # $! is the sleep as soon as that has started, and the job before. A new child can lose a TERM, so KILL it.
+    trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
+    sleep "$test_seconds" &
+    wait $!
+    kill -s KILL "$pid"
+}
+
+# Print the last three lines of the latest test job's output as one line, without the path of its directory.
+print_reason() {
+    tail -n 3 "$job/out" 2>/dev/null | sed "s|$job/||g" | tr '\n' ' '
+}
+
+# report_level LEVEL
+# Test a level, and print its name or why it has failed. Jobs get these levels by default, so a failure would otherwise
+# go unnoticed. Succeeds if the level works.
+report_level() {
+    if try_level "$1" && echo "$1"; then
+        return 0
+    fi
+    printf 'failed %s %s\n' "$1" "$(print_reason)"
+    return 1
+}
+
+# Set `method` to the best way to enforce limits that works: a systemd scope, our own tree of cgroups, or ulimit.
+choose_limit_method() {
+    method='ulimit'
+    find_limits
+    if [ "$may_scope" ]; then
+        echo limits scope >"$levels"
+        if try_level plain; then
+            method=scope
+        else
+            lacking=${lacking:-$(print_reason)}
+        fi
+    fi
+    if [ $method = ulimit ] && [ "$is_root" ]; then
+        echo limits tree >"$levels"
+        if try_level plain; then
+            method=tree
+        fi
+    fi
+}
+
+# Print the lines `limits`, `version` and `unlimited`. Keep the first two in base_levels, and write them to `levels`.
+report_limits() {
+    local limits="limits $method" enforced version
+    if [ "$method" != ulimit ]; then
+        # The launcher of the latest test has written a line like `held memory tasks cpu`. Sort its words.
+        # `read` removes the spaces at both ends.
+        read -r enforced <<HELD
+$(sed -n 's/^held//p' "$job/box" | tr ' ' '\n' | sort -u | tr '\n' ' ')
+HELD
+        limits="$limits${enforced:+ $enforced}"
+    fi
+    version=$(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
+
+    base_levels="$limits
+version $version"
+    printf '%s\n' "$base_levels" | tee "$levels"
+    [ -z "$lacking" ] || printf 'unlimited %s\n' "$lacking"
+}
+
+# Test the level systemd, which needs root. If it works and we have cgroups, also test it with a holder.
+report_systemd() {
+    local file holder_pid
+    [ "$is_root" ] && [ -d /run/systemd/system ] && is_installed systemd-run || return 0
+    report_level systemd || return 0
+    [ "$method" != ulimit ] || return 0
+
+    echo holder >>"$levels"
+    if try_level systemd; then
+        echo holder
+    fi
+    for file in "$base"/holder-*/holder; do
+        read -r holder_pid <"$file" && kill "$holder_pid"
+    done 2>/dev/null
+    printf '%s\n' "$base_levels" >"$levels"
+}
+
+# import_image ENGINE
+# Build the image gridtui-probe from the node's shell and its libraries. with_timeout is a command prefix, or empty.
+import_image() (
     umask 022
     folder=$base/image
     shell=$(command -v busybox || readlink -f /bin/sh)
@@ -117,43 +181,96 @@ image() (
     for library in $(ldd "$shell" 2>/dev/null | grep -o '/[^ ]*'); do
         mkdir -p "$folder${library%/*}" && cp -L "$library" "$folder$library"
     done
-    tar -C "$folder" -c . | $patience "$1" import - gridtui-probe
+    tar -C "$folder" -c . | $with_timeout "$1" import - gridtui-probe
 ) >/dev/null 2>&1
 
-# list_processes PATTERN: print the ids of this login's processes with such a name.
+# try_container "ENGINE [OPTION]"
+# Test the level container in this way. If it works, print the lines `engine` and `container`. Otherwise fail.
+try_container() {
+    printf '%s\n' "$base_levels" "engine $1" >"$levels"
+    try_level container || return 1
+    printf 'engine %s\ncontainer\n' "$1"
+    return 0
+}
+
+# Test podman and then docker, until one works.
+report_container() {
+    local engine works=''
+    # A hung container daemon must not block all other jobs. Not every node has a working `timeout`.
+    with_timeout=''
+    if timeout 5 true 2>/dev/null; then
+        with_timeout="timeout $test_seconds"
+    fi
+
+    had_pause_process=$(list_processes "$PAUSE_NAMES")
+    for engine in podman docker; do
+        is_installed $engine || continue
+        import_image $engine || continue
+        # With this option, a container stays in the job's own cgroup.
+        if [ $engine = podman ] && try_container 'podman --cgroups=disabled'; then
+            works=1
+        elif try_container $engine; then
+            works=1
+        fi
+        $with_timeout $engine rmi --force gridtui-probe >/dev/null 2>&1
+        [ -z "$works" ] || break
+    done
+    if is_installed podman; then
+        end_pause_process
+    fi
+}
+
+# list_processes PATTERN
+# Print the PIDs of this login's processes whose name matches the regular expression.
 list_processes() {
-    grep -lsxE "$1" /proc/[0-9]*/comm | cut -d / -f 3 | while read -r pid; do
-        # Not the owner of its directory, which is root for a process that cannot be traced.
-        if grep -qs "^Uid:.$(id -u)[^0-9]" "/proc/$pid/status"; then echo "$pid"; fi
+    # grep prints /proc/PID/comm.
+    grep -lsxE "$1" /proc/[0-9]*/comm | cut -d / -f 3 | while read -r process; do
+        # The owner of its directory would not do: that is root for a process that cannot be traced.
+        if grep -qs "^Uid:.$(id -u)[^0-9]" "/proc/$process/status"; then
+            echo "$process"
+        fi
     done
 }
 
-# Rootless podman leaves an idle process behind that holds its namespaces. End the one of our test, unless podman is at work.
+# Rootless podman leaves an idle process behind that holds its namespaces. End the one that our test has caused, unless
+# podman is at work. had_pause_process is not empty if there was one before the test.
 end_pause_process() {
-    [ $root = 0 ] && [ -z "$had_pause_process" ] || return 0
+    local process
+    [ -z "$is_root" ] && [ -z "$had_pause_process" ] || return 0
     [ -z "$(list_processes 'podman|conmon')" ] || return 0
-    for pid in $(list_processes "$pause_names"); do
-        kill -s KILL "$pid"
+    for process in $(list_processes "$PAUSE_NAMES"); do
+        kill -s KILL "$process"
     done 2>/dev/null
 }
 
-pause_names='podman pause|catatonit'
-had_pause_process=$(list_processes "$pause_names")
-for engine in podman docker; do
-    have $engine || continue
-    image $engine || continue
-    set -- $engine
-    [ $engine = docker ] || set -- 'podman --cgroups=disabled' podman
-    for way; do
-        printf '%s\n' "$said" "engine $way" >"$levels"
-        if try container; then
-            printf 'engine %s\ncontainer\n' "$way"
-            engine=''
-            break
-        fi
-    done
-    $patience "${way%% *}" rmi --force gridtui-probe >/dev/null 2>&1
-    [ "$engine" ] || break
-done
-! have podman || end_pause_process
+is_root=''
+[ "$(id -u)" != 0 ] || is_root=1
+
+# Test in the directory that real jobs use, if possible.
+jobs=${XDG_STATE_HOME:-${HOME:-/}/.local/state}/gridtui/jobs
+if ! base=$(mkdir -p "$jobs" 2>/dev/null && mktemp -d "$jobs/probe.XXXXXX" 2>/dev/null); then
+    base=$(mktemp -d) || exit 1
+fi
+trap 'rm -rf "$base"' EXIT
+trap 'exit 1' HUP INT TERM
+levels=$base/levels
+test_count=0
+
+# A test counts as hung after test_seconds. The times are whole seconds since boot.
+IFS=. read -r started_at _ </proc/uptime
+test_seconds=60
+test_job=$EMPTY_JOB
+choose_limit_method
+report_limits
+report_level plain
+
+# The slower the node has been so far, the more time the other tests get.
+IFS=. read -r plain_tested_at _ </proc/uptime
+test_seconds=$((20 + 10 * (plain_tested_at - started_at)))
+test_job=$ISOLATED_JOB
+if is_installed bwrap; then
+    report_level bwrap
+fi
+report_systemd
+report_container
 exit 0

@@ -1,19 +1,25 @@
-"""Assemble the launcher: the POSIX sh functions that a keeper sources to run one attempt at one sandbox level.
+"""Assemble the launcher: the POSIX sh functions that run one attempt of a job at one sandbox level.
 
-The keeper sets `job`, `work`, `unit`, `uid`, `levels` (the file with the probe's output) and, once known, `pid`. The launcher defines:
+The launcher is joined from the `.sh` files in this directory, its fragments. The keeper, the process on the node that
+watches the attempt, sources it. The keeper sets `job`, `work`, `unit`, `uid`, `levels` and, once known, `pid`
+(see common.sh). The launcher defines:
 
     launch              become the job; called in a subshell, whose exit status is the job's
     began               succeed if the job's own command was started
     signal NAME         signal the job's processes, but not those of the sandbox
-    freeze, thaw
+    freeze, thaw        pause the job, and let it continue
     weight low|normal   fail if `low` cannot help other users; without a cgroup, only root can return to normal
-    usage               print `cpu SECONDS`, `throttled SECONDS` and `memory BYTES` if known; call it in the shell that waited for `launch`
+    usage               print `cpu SECONDS`, `throttled SECONDS` and `memory BYTES` if known; call it in the shell that
+                        waited for `launch`
     oom                 succeed after an OOM kill; call it after `usage`
     sweep               remove all processes, cgroups, units and containers; idempotent, and callable from any process.
                         Fails if processes remain
 
-All other names start with `box_`. It creates `began`, `refused`, `times`, `box`, `box.*` and `tmp/` in the attempt directory, and works in dash,
-bash, busybox and mksh with any IFS and glob setting.
+All its other global names start with `box_`. It creates `began`, `refused`, `times`, `box`, `box.*` and `tmp/` in the
+attempt directory, and works in dash, bash, busybox and mksh with any IFS and glob setting.
+
+Each keeper parses its whole launcher, so a job gets only the fragments that it needs. The probe (probe.sh) finds out
+which levels work on a node. The holder (holder.sh) is a systemd service that many jobs share.
 """
 
 from __future__ import annotations
@@ -21,74 +27,131 @@ from __future__ import annotations
 import hashlib
 import math
 import re
-from collections.abc import Mapping
-from functools import cache
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ..._base.compat import renamed_keywords
+from ..._base.scripts import read_stripped_script
 from ...ssh import quote
 from ..model import AttemptKey, JobId, Mount, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 
-BASE_TASKS, TASKS_PER_CPU = 512, 256
+BASE_TASKS = 512
+TASKS_PER_CPU = 256
 """Limit on processes and threads: enough for several threads per core, too few for a fork bomb to do harm."""
+
+_COMMON = ("common.sh", "counts.sh", "control.sh", "limits.sh")
+"""The fragments that every launcher has."""
+_CGROUP_CREATION = ("cgroup.sh", "scope.sh")
+"""The fragments with which a launcher creates the job's cgroups."""
+
+_Variables = dict[str, str | int]
 
 
 @renamed_keywords(order="request")
 def build_launcher(request: StartRequest, level: SandboxLevel) -> str:
     """Return the launcher. It is smaller than 27 kB unless there are many mounts."""
     variables, body = _build_parts(request, level)
-    return variables + _read_common() + body
+    shared = _read_fragments(_COMMON)
+    systemd_creates_cgroups = level is SandboxLevel.SYSTEMD and not _can_use_holder(request)
+    if not systemd_creates_cgroups:
+        shared += _read_fragments(_CGROUP_CREATION)
+    return variables + shared + body
 
 
 def _build_probe() -> bytes:
+    """Return probe.sh, after a function `level_NAME` for each level, which defines the launcher of a test job."""
     spec = Spec("true", needs=Needs(memory=1 << 28), sandbox=Sandbox(image="gridtui-probe"))
     request = StartRequest(AttemptKey("00000000", JobId(1), 1), spec)
-    functions = [f"level_shared() {{\n{_read_common()}}}\n"]
+
+    shared = _read_fragments(_COMMON + _CGROUP_CREATION)
+    text = f"level_shared() {{\n{shared}}}\n"
     for level in SandboxLevel:
         variables, body = _build_parts(request, level)
-        functions.append(f"level_{level.word}() {{\n{variables}level_shared\n{body}}}\n")
-    return ("".join(functions) + read_fragment("available.sh") + read_fragment("probe.sh")).encode()
+        text += f"level_{level.word}() {{\n{variables}level_shared\n{body}}}\n"
+    text += read_fragment("available.sh") + read_fragment("probe.sh")
+    return text.encode()
 
 
 def _build_parts(request: StartRequest, level: SandboxLevel) -> tuple[str, str]:
-    """Return the variable assignments and the level's own functions."""
+    """Return the variable assignments, and the functions that depend on the level or the job."""
     sandbox = request.spec.sandbox
     variables = compute_limits(request.spec.needs)
-    variables |= {"box_gpus": " ".join(map(str, request.gpus)), "box_network": int(sandbox.network)}
-    body = read_fragment(f"{level.word}.sh")
+    variables["box_gpus"] = " ".join(map(str, request.gpus))
+    variables["box_network"] = int(sandbox.network)
+
+    body = _read_fragments(_list_optional_fragments(request, level))
     if level is SandboxLevel.BWRAP:
-        places = "".join(map(_check_mount_point, sandbox.mounts))
-        targets = "".join(
-            f"case $1/ in {quote((mount.inside or mount.path).rstrip('/') + '/')}*) return ;; esac\n"
-            for mount in sandbox.mounts
-        )
-        mounts = "".join(map(_format_bwrap_mount, sandbox.mounts))
-        body = _fill_slots(body, {"places": places, "mounts": mounts, "targets": targets})
+        body += _build_bwrap(sandbox.mounts)
     elif level is SandboxLevel.SYSTEMD:
-        service = read_fragment("service.sh")
-        variables["box_stop"] = read_fragment("counts.sh") + read_fragment("stop.sh")
-        body = _fill_slots(body, {"mounts": "".join(map(_format_systemd_mount, sandbox.mounts))})
-        if not (sandbox.mounts or sandbox.network or request.gpus):
-            # A service per job costs 0.1 s of CPU, so these jobs share one, the holder. The hash gives each version its own.
-            holder = read_fragment("holder.sh")
-            held = read_fragment("held.sh")
-            version = hashlib.sha256((holder + held + service).encode()).hexdigest()[:8]
-            variables |= {"box_holder": holder, "box_mark": version}
-            body = f'if box_find holder "$levels"; then\n{held}else\n{body}fi\n'
-        body = service + body
+        systemd_variables, functions = _build_systemd(request)
+        variables |= systemd_variables
+        body += functions
     elif level is SandboxLevel.CONTAINER:
         variables["box_image"] = sandbox.image
-        mounts = "".join(map(_format_container_mount, sandbox.mounts))
-        if mounts:  # SELinux must not relabel the node's own directories
-            mounts += 'set -- "$@" --security-opt label=disable\n'
-        body = _fill_slots(body, {"mounts": mounts})
-    if request.spec.needs.memory:
-        body = read_fragment("memory.sh") + body
-    if level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD):
-        body = read_fragment("users.sh") + body
+        body += _build_container(sandbox.mounts)
+    else:
+        body += read_fragment("plain.sh")
+
+    assignments = [name + "=" + quote(str(value)) + "\n" for name, value in variables.items()]
+    return "".join(assignments), body
+
+
+def _list_optional_fragments(request: StartRequest, level: SandboxLevel) -> list[str]:
+    """Return the fragments that only some launchers need. They go before the level's own fragment."""
+    names = []
     if request.gpus:
-        body = read_fragment("gpus.sh") + body
-    return "".join(f"{name}={quote(str(value))}\n" for name, value in variables.items()), body
+        names.append("gpus.sh")
+    if level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD):
+        names.append("users.sh")
+    if level in (SandboxLevel.BWRAP, SandboxLevel.CONTAINER):
+        names.append("own.sh")
+    if request.spec.sandbox.mounts and level is not SandboxLevel.PLAIN:
+        names.append("mounts.sh")
+    if request.spec.needs.memory:
+        names.append("memory.sh")
+    return names
+
+
+def _build_bwrap(mounts: Sequence[Mount]) -> str:
+    """Return the functions of the level bwrap, for a job with these mounts."""
+    slots = {
+        "places": "".join(map(_format_mount_point_check, mounts)),
+        "mounts": "".join(map(_format_bwrap_mount, mounts)),
+        "targets": "".join(map(_format_target_test, mounts)),
+    }
+    return _fill_slots(read_fragment("bwrap.sh"), slots)
+
+
+def _can_use_holder(request: StartRequest) -> bool:
+    """Whether the job can run in the holder. A service of its own costs 0.1 s of CPU, but can show more of the node."""
+    sandbox = request.spec.sandbox
+    return not (sandbox.mounts or sandbox.network or request.gpus)
+
+
+def _build_systemd(request: StartRequest) -> tuple[_Variables, str]:
+    """Return the further variables and the functions of the level systemd."""
+    variables: _Variables = {"box_stop": read_fragment("counts.sh") + read_fragment("stop.sh")}
+    service = read_fragment("service.sh")
+    mounts = "".join(map(_format_systemd_mount, request.spec.sandbox.mounts))
+    own_service = _fill_slots(read_fragment("systemd.sh"), {"mounts": mounts})
+    if not _can_use_holder(request):
+        return variables, service + own_service
+
+    holder = read_fragment("holder.sh")
+    held = read_fragment("held.sh")
+    variables["box_holder"] = holder
+    # The hash gives each version of these scripts its own holder.
+    variables["box_mark"] = hashlib.sha256((holder + held + service).encode()).hexdigest()[:8]
+    either = _fill_slots(read_fragment("either.sh"), {"held": held, "systemd": own_service})
+    return variables, service + either
+
+
+def _build_container(mounts: Sequence[Mount]) -> str:
+    """Return the functions of the level container, for a job with these mounts."""
+    options = "".join(map(_format_container_mount, mounts))
+    if mounts:  # SELinux must not relabel the node's own directories
+        options += 'set -- "$@" --security-opt label=disable\n'
+    return _fill_slots(read_fragment("container.sh"), {"mounts": options})
 
 
 def compute_limits(needs: Needs) -> dict[str, str | int]:
@@ -101,52 +164,84 @@ def compute_limits(needs: Needs) -> dict[str, str | int]:
     }
 
 
-@cache
 def read_fragment(name: str) -> str:
-    """Return a shell file without comments and indentation. Its here-documents and strings must not depend on either."""
-    lines = (line.strip() for line in Path(__file__).with_name(name).read_text(encoding="utf-8").splitlines())
-    return "".join(f"{line}\n" for line in lines if line and not line.startswith("#"))
+    """Return a shell file of this directory, without comment lines and indentation."""
+    return read_stripped_script(Path(__file__).with_name(name))
 
 
-def _read_common() -> str:
-    return "".join(map(read_fragment, ("common.sh", "counts.sh", "cgroup.sh", "limits.sh")))
+def _read_fragments(names: Sequence[str]) -> str:
+    return "".join(map(read_fragment, names))
 
 
 def _fill_slots(text: str, slots: Mapping[str, str]) -> str:
     """Replace each line `: NAME`. Uses a single pass, because an inserted path could contain such a line."""
-    return re.sub(rf"^: ({'|'.join(slots)})\n", lambda match: slots[match[1]], text, flags=re.MULTILINE)
+    names = "|".join(slots)
+    return re.sub(rf"^: ({names})\n", lambda match: slots[match[1]], text, flags=re.MULTILINE)
 
 
-def _check_source(mount: Mount) -> str:
-    exists = f"[ -e {quote(mount.path)} ] || box_refuse {quote(f'cannot mount {mount.path}: not found')}\n"
-    return exists + f"box_check {quote(mount.path)}\n" * (mount.inside in ("", mount.path))
+def _get_mount_point(mount: Mount) -> str:
+    return mount.inside or mount.path
 
 
-def _check_mount_point(mount: Mount) -> str:
-    inside = mount.inside or mount.path
-    reason = f"cannot create the mount point {inside}"
-    return f"{_check_source(mount)}box_place {quote(inside)} || box_refuse {quote(reason)}\n"
+def _format_source_check(mount: Mount) -> str:
+    """Return the commands that refuse the job if it cannot use the node's directory."""
+    path = quote(mount.path)
+    reason = quote(f"cannot mount {mount.path}: not found")
+    commands = f"[ -e {path} ] || box_refuse {reason}\n"
+    if _get_mount_point(mount) == mount.path:
+        commands += f"box_check_access {path}\n"
+    return commands
+
+
+def _format_mount_point_check(mount: Mount) -> str:
+    """Return the commands that refuse the job if bubblewrap cannot mount the directory at its place."""
+    mount_point = _get_mount_point(mount)
+    reason = quote(f"cannot create the mount point {mount_point}")
+    return _format_source_check(mount) + f"box_can_mount {quote(mount_point)} || box_refuse {reason}\n"
+
+
+def _format_target_test(mount: Mount) -> str:
+    """Return the line of `box_is_mounted` (bwrap.sh) that succeeds for a path inside this mount."""
+    prefix = quote(_get_mount_point(mount).rstrip("/") + "/")
+    return f'box_begins_with "$1/" {prefix} && return\n'
 
 
 def _format_bwrap_mount(mount: Mount) -> str:
+    """Return the command that adds the mount to the options of bubblewrap."""
     option = "--bind" if mount.writable else "--ro-bind"
-    return f'set -- "$@" {option} {quote(mount.path, mount.inside or mount.path)}\n'
+    paths = quote(mount.path, _get_mount_point(mount))
+    return f'set -- "$@" {option} {paths}\n'
 
 
 def _format_systemd_mount(mount: Mount) -> str:
-    option = "BindPaths" if mount.writable else "BindReadOnlyPaths"
-    # Backslashes, whitespace, colons and quotes are special in path lists (systemd.exec(5)).
-    paths = ":".join(re.sub(r"""([\\ \t:"'])""", r"\\\1", path) for path in (mount.path, mount.inside or mount.path))
-    return f'{_check_source(mount)}set -- "$@" -p {quote(f"{option}={paths}")}\n'
+    """Return the commands that check the mount, and add it to the options of systemd-run."""
+    name = "BindPaths" if mount.writable else "BindReadOnlyPaths"
+    source = _escape_for_systemd(mount.path)
+    destination = _escape_for_systemd(_get_mount_point(mount))
+    setting = quote(f"{name}={source}:{destination}")
+    return _format_source_check(mount) + f'set -- "$@" -p {setting}\n'
+
+
+def _escape_for_systemd(path: str) -> str:
+    """Put a backslash before backslashes, whitespace, colons and quotes, which are special in systemd.exec(5)."""
+    return re.sub(r"""([\\ \t:"'])""", r"\\\1", path)
 
 
 def _format_container_mount(mount: Mount) -> str:
-    # --mount takes CSV (RFC 4180), whereas --volume cannot handle colons in paths.
-    fields = ["type=bind", f"source={mount.path}", f"destination={mount.inside or mount.path}"]
+    """Return the commands that check the mount, and add it to the options of podman or docker."""
+    # --mount takes CSV, whereas --volume cannot handle colons in paths.
+    fields = ["type=bind", f"source={mount.path}", f"destination={_get_mount_point(mount)}"]
     if not mount.writable:
         fields.append("readonly")
-    line = ",".join('"' + field.replace('"', '""') + '"' if set(field) & set(',"\n') else field for field in fields)
-    return f'{_check_source(mount)}set -- "$@" --mount {quote(line)}\n'
+    value = quote(",".join(map(_quote_for_csv, fields)))
+    return _format_source_check(mount) + f'set -- "$@" --mount {value}\n'
+
+
+def _quote_for_csv(field: str) -> str:
+    """Quote a field that has a comma, a quote or a line break (RFC 4180)."""
+    if set(field).isdisjoint(',"\n'):
+        return field
+    return '"' + field.replace('"', '""') + '"'
 
 
 FIND_LIMITS = read_fragment("available.sh") + 'find_limits; echo "limits tree$available"; echo "unlimited $lacking"'

@@ -1,72 +1,139 @@
-# shellcheck shell=sh disable=SC2034,SC2154,SC2016 # variables are shared with the keeper and the other fragments
-# Level systemd, one service per job: a dynamic user, a read-only system, hidden homes and other jobs, a system call filter, cgroup limits.
-box_service=/grid.slice/$unit.service
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# shellcheck disable=SC2016 # the inner shells expand their own scripts
+# The sandbox level systemd, with one service per job: a dynamic user, a read-only system, hidden homes and other jobs,
+# a system call filter, and cgroup limits.
+#
+# This is a part of a launcher. script.py replaces the line `: mounts` with options for the job's mounts. It sets
+# box_network (1 or 0), box_stop (the text of stop.sh) and the limits, where 0 means unlimited: box_memory in bytes,
+# box_cpus in hundredths, box_disk in KiB per file, and box_tasks.
+#
+# The keeper, the process that watches the job, calls the functions without `box_`. It sets `job` (ALL_JOBS/spool/KEY,
+# with the command `cmd`), `work` (where the job runs) and `unit` (its unique name). These come from the other parts:
+#   box_mount, box_unified           where all cgroups are mounted, and where those of version 2 are
+#   box_reset                        restores the shell's defaults, and sets box_v2 and box_v1 to the job's cgroups
+#   box_begin                        sets the job's environment, and box_selection (variables that select the GPUs)
+#   box_devices, box_device_groups   print the paths of the job's GPU devices, and the groups that own them
+#   box_has_systemd VERSION          succeeds if systemd is that new, after box_read_version
+#   box_start_service                runs systemd-run with the restrictions of this level
+#   box_find WORD FILE               sets box_rest to the rest of the line that starts with WORD, or fails
+#   box_sweep, box_fail              kill the processes in the job's cgroups; exit with a message
+#
+# sh has only one list, "$@". So each step of `launch` adds its options to that, and passes it on to the next step.
+
+# Run the job, and exit with its status. This first step chooses its user, variables and limits.
 launch() {
+    local variable
     box_reset
     box_begin
     box_join
     # Every user can read these settings, so the job's own environment is in cmd.
     set -- --wait --pipe --unit="$unit" --description="Job $unit" \
         --setenv=TMPDIR=/tmp --setenv=HOME="$work" --setenv=GRIDTUI_UNIT="$unit" \
-        -p DynamicUser=yes -p ProtectHome=tmpfs -p CapabilityBoundingSet= -p RestrictNamespaces=yes -p PrivateUsers=yes \
-        -p KeyringMode=private -p KillSignal=SIGKILL -p TasksMax="$box_tasks"
-    for box_word in $box_selection; do set -- "$@" --setenv="$box_word"; done
-    # Newer systemd gives the empty /root mode 0700, and the job cannot reach its folder below. ProtectHome=tmpfs must stay:
-    # without it DynamicUser implies read-only, which overrides this mount and shows the real homes.
-    [ ! -d /root ] || set -- "$@" -p TemporaryFileSystem=/root:ro,mode=0755
-    box_version=0
-    if box_find version "$levels"; then box_version=${box_rest:-0}; fi
-    for box_word in 243:OOMPolicy=kill 247:ProtectProc=invisible 248:PrivateIPC=yes; do
-        [ "$box_version" -lt "${box_word%%:*}" ] || set -- "$@" -p "${box_word#*:}"
+        -p DynamicUser=yes -p ProtectHome=tmpfs -p CapabilityBoundingSet= -p RestrictNamespaces=yes \
+        -p PrivateUsers=yes -p KeyringMode=private -p KillSignal=SIGKILL -p TasksMax="$box_tasks"
+    for variable in $box_selection; do
+        set -- "$@" --setenv="$variable"
     done
+    # Newer systemd gives the empty /root mode 0700, and the job cannot reach its folder below. ProtectHome=tmpfs must
+    # stay: without it, DynamicUser implies read-only, which overrides this mount and shows the real homes.
+    [ ! -d /root ] || set -- "$@" -p TemporaryFileSystem=/root:ro,mode=0755
+
+    box_read_version
+    box_has_systemd 243 && set -- "$@" -p OOMPolicy=kill
+    box_has_systemd 247 && set -- "$@" -p ProtectProc=invisible
+    box_has_systemd 248 && set -- "$@" -p PrivateIPC=yes
+
     [ "$box_memory" = 0 ] || set -- "$@" -p MemoryMax="$box_memory" -p MemorySwapMax=0
     [ "$box_cpus" = 0 ] || set -- "$@" -p CPUQuota="$box_cpus%"
     [ "$box_disk" = 0 ] || set -- "$@" -p LimitFSIZE="${box_disk}K"
+    box_add_access "$@"
+}
+
+# box_add_access OPTION...
+# The second step: choose the network, the devices and the files that the job sees. A path after a minus may be missing.
+box_add_access() {
+    local device group
     if [ "$box_network" = 1 ]; then
         set -- "$@" -p BindReadOnlyPaths=-/run/systemd/resolve
     else
         set -- "$@" -p PrivateNetwork=yes
     fi
-    for box_path in $(box_devices); do
-        set -- "$@" -p DeviceAllow="$box_path rw" -p BindPaths="$box_path"
+    for device in $(box_devices); do
+        set -- "$@" -p DeviceAllow="$device rw" -p BindPaths="$device"
     done
-    for box_group in $(box_shared); do set -- "$@" -p SupplementaryGroups="$box_group"; done
-    set -- "$@" -p TemporaryFileSystem=/run:ro -p TemporaryFileSystem=/dev/shm:mode=1777 -p "TemporaryFileSystem=${job%/*/*}:ro" \
+    for group in $(box_device_groups); do
+        set -- "$@" -p SupplementaryGroups="$group"
+    done
+
+    # Hide /run and ALL_JOBS, and then show the job's own files.
+    set -- "$@" -p TemporaryFileSystem=/run:ro -p TemporaryFileSystem=/dev/shm:mode=1777 \
+        -p "TemporaryFileSystem=${job%/*/*}:ro" \
         -p BindPaths="$work" -p BindPaths="$job/tmp:/tmp" -p BindPaths="$job/tmp:/var/tmp" \
         -p BindReadOnlyPaths="$job/cmd" -p BindReadOnlyPaths="-$job/script" \
         -p BindReadOnlyPaths="$job/box.start" -p BindReadOnlyPaths="$job/box.stop" -p BindPaths="$job/box.end" \
         -p BindReadOnlyPaths=/run/systemd/dynamic-uid
     : mounts
-    # `+` runs as root within the job's mounts: first chown the directory, and at the end read the counters before the cgroup is removed.
+    box_run_service "$@"
+}
+
+# box_run_service OPTION...
+# The last step: run the service, and exit with the job's status.
+box_run_service() {
+    local status
+    # box.start gives the job's directories to its dynamic user. box.stop writes the status and the counters to box.end.
     printf '%s\n' 'user=$(readlink "/run/systemd/dynamic-uid/direct:$USER") || user=$(id -u "$USER") || exit' \
         'chown -R -h "$user:$user" "$@"' >"$job/box.start"
-    box_readable
+    box_share_command
     printf '%s\n' "job='$job'" "box_v2='$box_v2'" "box_v1='$box_v1'" "$box_stop" >"$job/box.stop"
     : >"$job/box.end"
-    set -- "$@" -p "ExecStartPre=+/bin/sh \"$job/box.start\" \"$work\" /tmp" -p "ExecStopPost=+/bin/sh \"$job/box.stop\""
-    box_unit "$@" /bin/sh -c 'cd "$1" || exit 70; echo began >&0; exec /bin/sh "$0" </dev/null' "$job/cmd" "$work" 0<>"$job/began"
-    box_status=$?
-    # Ignore systemd-run's status: it hides signals, treats SIGTERM as success, and is meaningless after losing the bus.
-    if box_find status "$job/box.end"; then exit "$box_rest"; fi
-    began || exit "$box_status"
+
+    # With `+`, these two run as root, within the job's mounts.
+    # The service's shell enters the directory $1, writes to the file `began` (fd 0), and becomes the job's command $0.
+    box_start_service "$@" \
+        -p "ExecStartPre=+/bin/sh \"$job/box.start\" \"$work\" /tmp" -p "ExecStopPost=+/bin/sh \"$job/box.stop\"" \
+        /bin/sh -c 'cd "$1" || exit 70; echo began >&0; exec /bin/sh "$0" </dev/null' "$job/cmd" "$work" 0<>"$job/began"
+    status=$?
+
+    # Prefer box.end. The status of systemd-run hides signals, treats SIGTERM as success, and is meaningless after it
+    # has lost the bus.
+    box_find status "$job/box.end" && exit "$box_rest"
+    began || exit $status
+    # The end is unknown. Clear `began`, so that this counts as the node's failure and not as the job's.
     : >"$job/began"
-    box_fail "systemd did not report how the job ended ($box_status)"
+    box_fail "systemd did not report how the job ended ($status)"
 }
+
+# Set box_v2 and box_v1 to the cgroups that systemd will create for the service, and note them in the file $job/box.
 box_join() {
-    [ ! -e "$box_unified/cgroup.procs" ] || box_v2=$box_unified$box_service
-    for box_path in freezer memory cpuacct cpu,cpuacct cpu pids; do
-        [ ! -e "$box_mount/$box_path/cgroup.procs" ] || box_v1="$box_v1${box_v1:+ }$box_mount/$box_path$box_service"
+    local service="/grid.slice/$unit.service" controller
+    [ ! -e "$box_unified/cgroup.procs" ] || box_v2=$box_unified$service
+    for controller in freezer memory cpuacct cpu,cpuacct cpu pids; do
+        [ ! -e "$box_mount/$controller/cgroup.procs" ] || box_v1="${box_v1:+$box_v1 }$box_mount/$controller$service"
     done
     printf 'v2 %s\nv1 %s\n' "$box_v2" "$box_v1" >"$job/box"
 }
+
+# Print what the job has used, as lines like `cpu SECONDS`.
 usage() {
-    while read -r box_word box_rest; do case $box_word in cpu | memory | throttled) echo "$box_word $box_rest" ;; esac done <"$job/box.end"
+    local name value
+    while read -r name value; do
+        case $name in
+            cpu | memory | throttled) echo "$name $value" ;;
+        esac
+    done <"$job/box.end"
 } 2>/dev/null
-oom() { box_find oom "$job/box.end"; }
-# Stopping the unit kills its whole cgroup. A job started before the last probe may belong to a holder instead.
+
+# Succeed if the kernel has killed a process of the job for lack of memory.
+oom() {
+    box_find oom "$job/box.end"
+}
+
+# Stop the service, which kills its whole cgroup. Fails if processes remain.
 sweep() (
     [ ! -e "/run/systemd/transient/$unit.service" ] || systemctl stop "$unit.service"
+    # A job that was started before the last probe may belong to a holder (held.sh) instead. Then its cgroups remain.
     box_reset
-    set -- "$box_v2" "${box_v1%% *}"
-    if [ -e "$1" ] || [ -e "$2" ]; then box_sweep; fi
+    if [ -e "$box_v2" ] || [ -e "${box_v1%% *}" ]; then
+        box_sweep
+    fi
 ) 2>/dev/null

@@ -1,13 +1,27 @@
 # shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
-# Write copies of /etc/passwd and /etc/group that name the UIDs of root's jobs, to $box_names_in. Many programs fail for a user without a name.
-box_names_in=${levels%/*}
+# Give names to the users of root's jobs, because many programs fail for a user without one. This is a part of a
+# launcher.
+#
+# The copies of /etc/passwd and /etc/group with these names go to the directory of this boot, which has the file
+# `levels`.
+box_users=${levels%/*}
+
+# Write both copies, unless they are up to date.
 box_name_users() {
-    read -r box_pid box_rest </proc/self/stat
-    for box_word in passwd:%d::/tmp:/bin/sh group:; do
-        box_path=$box_names_in/${box_word%%:*}
-        # shellcheck disable=SC3013 # supported by dash, bash and busybox
-        [ ! -s "$box_path" ] || [ "/etc/${box_word%%:*}" -nt "$box_path" ] || continue
-        awk -v rest="${box_word#*:}" '1; END { for (id = 61184; id < 65520; id++) printf "gridtui-%d:x:%d:" rest "\n", id, id, id }' \
-            "/etc/${box_word%%:*}" >"$box_path.$box_pid" && chmod 644 "$box_path.$box_pid" && mv -f "$box_path.$box_pid" "$box_path"
-    done
+    box_extend_file passwd %d::/tmp:/bin/sh
+    box_extend_file group ''
+}
+
+# box_extend_file passwd|group FIELDS
+# Copy that file from /etc, with a line `gridtui-ID:x:ID:FIELDS` for each id that systemd has for dynamic users.
+# %d in FIELDS is the id too. The copy is replaced atomically, because other jobs may be doing the same.
+box_extend_file() {
+    local original="/etc/$1" copy="$box_users/$1" self
+    # shellcheck disable=SC3013 # supported by dash, bash and busybox
+    [ ! -s "$copy" ] || [ "$original" -nt "$copy" ] || return 0
+    read -r self _ </proc/self/stat
+    awk -v fields="$2" '
+        { print }
+        END { for (id = 61184; id < 65520; id++) printf "gridtui-%d:x:%d:" fields "\n", id, id, id }
+    ' "$original" >"$copy.$self" && chmod 644 "$copy.$self" && mv -f "$copy.$self" "$copy"
 }

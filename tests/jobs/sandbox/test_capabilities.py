@@ -16,7 +16,10 @@ C = SandboxLevel.CONTAINER
 
 
 def test_full_probe_output() -> None:
-    output = "limits scope cpu memory tasks\nversion 252\nplain\nbwrap\nsystemd\nholder\nengine podman --cgroups=disabled\ncontainer\n"
+    output = (
+        "limits scope cpu memory tasks\nversion 252\nplain\nbwrap\nsystemd\nholder\n"
+        "engine podman --cgroups=disabled\ncontainer\n"
+    )
     assert sandbox.parse_capabilities(output) == sandbox.SandboxCapabilities(
         frozenset(SandboxLevel), "scope", frozenset({"cpu", "memory", "tasks"}), "podman"
     )

@@ -84,7 +84,7 @@ def test_a_mount_arrives_as_it_was_written(
     levels = "limits ulimit\nengine podman\n"
 
     # Skip the check that the mount point can be created.
-    text = sandbox.build_launcher(build_request(box=box), SandboxLevel.BWRAP) + "box_place() { :; }\n"
+    text = sandbox.build_launcher(build_request(box=box), SandboxLevel.BWRAP) + "box_can_mount() { :; }\n"
     words = keep(folder / "bwrap", text, "true", path=programs, levels=levels).out.split("\0")
     at = words.index(str(source))
     assert words[at - 1 : at + 2] == ["--bind" if writable else "--ro-bind", str(source), inside]
@@ -165,7 +165,10 @@ def test_a_plain_job_freezes_and_resumes(shell: str, tmp_path: Path) -> None:
 
 
 def test_a_job_that_needs_more_of_the_node_has_a_service_of_its_own() -> None:
-    """A holder sees neither the network nor devices, and what is mounted for one job would have to be checked against all others."""
+    """A holder sees neither the network nor devices.
+
+    What is mounted for one job would have to be checked against all others.
+    """
     assert "box_hall" in sandbox.build_launcher(
         build_request(Needs(cpus=2, memory=1 << 30, disk=1 << 30)), SandboxLevel.SYSTEMD
     )
@@ -211,7 +214,10 @@ def test_a_request_that_is_lost_with_its_holder_goes_to_the_next(
     text += """
     box_enter() { :; }
     chown() { :; }
-    box_hire() { box_last=$((${box_last:-0} + 1)); until [ "$(wc -l <"$box_hall/turns")" -ge $box_last ]; do sleep 0.02; done; } 2>/dev/null
+    box_await_holder() {
+        box_holder_pid=$((${box_holder_pid:-0} + 1))
+        until [ "$(wc -l <"$box_hall/turns")" -ge $box_holder_pid ]; do sleep 0.02; done
+    } 2>/dev/null
     """
     with subprocess.Popen(["sh", "-c", HOLDER.replace("END", end)], cwd=hall) as holder:
         result = keep(tmp_path, text, "", shell=shell, levels="limits scope\nholder\n", driver="sweep() { :; }\n")
@@ -275,7 +281,8 @@ def test_gpus_are_named_by_uuid_without_nvidia_smi(tmp_path: Path) -> None:
         folder = tmp_path / "gpus" / bus
         folder.mkdir(parents=True)
         (folder / "information").write_text(
-            f"Model: \t\t NVIDIA H200\nIRQ:   \t\t 255\nGPU UUID: \t {uuid}\nBus Location: \t {bus}\nDevice Minor: \t {minor}\n"
+            f"Model: \t\t NVIDIA H200\nIRQ:   \t\t 255\nGPU UUID: \t {uuid}\n"
+            f"Bus Location: \t {bus}\nDevice Minor: \t {minor}\n"
         )
     text = f"box_nvidia='{tmp_path}/gpus'\n" + sandbox.build_launcher(build_request(gpus=(1,)), SandboxLevel.PLAIN)
     command = 'echo "$CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER"'
@@ -358,7 +365,13 @@ def test_a_scope_that_another_keeper_just_asked_for_is_waited_for(tmp_path: Path
         f"""#!/bin/sh
 mkdir {tmp_path}/asked 2>/dev/null && {{
     exec >/dev/null
-    (sleep 0.3; mkdir -p {scope}/gridtui-{tmp_path.name}; cd {scope}; : >gridtui-{tmp_path.name}/cgroup.procs; : >cgroup.procs) 2>/dev/null &
+    (
+        sleep 0.3
+        mkdir -p {scope}/gridtui-{tmp_path.name}
+        cd {scope}
+        : >gridtui-{tmp_path.name}/cgroup.procs
+        : >cgroup.procs
+    ) 2>/dev/null &
 }}
 echo 'Call failed: Unit gridtui-jobs.scope was already loaded or has a fragment file.' >&2
 exit 1

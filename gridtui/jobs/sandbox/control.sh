@@ -1,0 +1,296 @@
+# shellcheck shell=sh disable=SC2034,SC2154 # variables are shared with the keeper and the other fragments
+# Control a running job's processes as a group: list, signal, freeze, slow down, measure and remove them.
+# This uses the job's cgroups, or searches /proc if it has none. It is a part of a launcher (script.py).
+#
+# The keeper, the process that watches the job, calls the functions without `box_`. They run in subshells, so that they
+# do not change its settings. It sets `job` (the job's directory), `unit` (its unique name) and `pid` (its first
+# process, which leads its session). These come from the other parts:
+#   box_cpus             the job's limit in hundredths of a CPU, or 0
+#   box_find WORD FILE   sets box_rest to the rest of the line that starts with WORD, or fails
+#   box_counts           prints the counters of the cgroups, and `oom` after a kill for lack of memory
+#   box_nap              waits 20 ms
+
+# Where all cgroups are mounted, and where those of version 2 are. Tests set box_mount.
+: "${box_mount:=/sys/fs/cgroup}"
+box_unified=$box_mount
+[ -e "$box_mount/cgroup.procs" ] || box_unified=$box_mount/unified
+
+# The path of the job's cgroup of version 2, and a list of those of version 1. Both may be empty.
+box_v2=''
+box_v1=''
+
+# A level sets this to 1 if its jobs have their own PID namespace.
+box_nested=0
+
+# Undo the keeper's settings for splitting and globbing, and set box_v2 and box_v1 from the file $job/box.
+box_reset() {
+    unset IFS
+    set +f
+    [ -s "$job/box" ] || return 0
+    box_find v2 "$job/box" && box_v2=$box_rest
+    box_find v1 "$job/box" && box_v1=$box_rest
+    return 0
+}
+
+# --- listing
+
+# Print the job's PIDs, one per line.
+box_members() {
+    if [ -n "$box_v2" ]; then
+        box_list_cgroup "$box_v2"
+    elif [ -n "$box_v1" ]; then
+        # All cgroups of the list have the same processes, so take the last.
+        box_list_cgroup "${box_v1##* }"
+    else
+        box_search_proc
+    fi
+}
+
+# box_list_cgroup CGROUP
+# Print the PIDs in a cgroup. A process outside our namespace is listed as 0, and `kill 0` would hit our own group.
+box_list_cgroup() {
+    local process
+    while read -r process; do
+        [ "$process" -le 1 ] || echo "$process"
+    done <"$1/cgroup.procs"
+} 2>/dev/null
+
+# Print the job's PIDs without the help of a cgroup: the processes in its session, those with its GRIDTUI_UNIT in their
+# environment, and all their descendants.
+box_search_proc() {
+    # awk gets `PID (NAME) STATE PARENT GROUP SESSION ...` for each process, and `mark PID` for each with the variable.
+    {
+        cat /proc/[0-9]*/stat
+        grep -lsz "^GRIDTUI_UNIT=$unit\$" /proc/[0-9]*/environ | sed 's,/proc/\([0-9]*\)/.*,mark \1,'
+    } 2>/dev/null | awk -v root="${pid:-0}" -v keeper="$$" '
+        $1 == "mark" { mine[$2] = 1; next }
+        {
+            id = $1
+            # Remove the PID and the name. The kernel escapes newlines in names, so the last bracket is the right one.
+            sub(/.*\) /, "")
+            if ($1 == "Z") next
+            parent[id] = $2
+            if (root > 1 && ($4 == root || id == root)) mine[id] = 1
+        }
+        END {
+            # Add children until there are no more.
+            do {
+                added = 0
+                for (id in parent) if (!(id in mine) && (parent[id] in mine)) { mine[id] = 1; added = 1 }
+            } while (added)
+            for (id in mine) if ((id in parent) && id != keeper && id > 1) print id
+        }'
+}
+
+# box_is_inside PID
+# Succeed if the process is in a deeper PID namespace than this shell. NSpid lists its PID in each namespace.
+# shellcheck disable=SC2046 # split the lists to count their words
+box_is_inside() {
+    local depth
+    set -- $(sed -n 's/^NSpid://p' "/proc/$1/status" 2>/dev/null)
+    depth=$#
+    set -- $(sed -n 's/^NSpid://p' /proc/self/status)
+    [ $depth -gt $# ]
+}
+
+# --- signals and freezing
+
+# signal NAME
+# Send a signal to all processes of the job. If it has a PID namespace, skip those outside: they belong to the sandbox,
+# and their exit would kill the job.
+signal() (
+    local process
+    box_reset
+    if [ "$1" = KILL ]; then
+        sweep
+    else
+        for process in $(box_members); do
+            if [ $box_nested = 0 ] || box_is_inside "$process"; then
+                kill -s "$1" "$process" 2>/dev/null
+            fi
+        done
+    fi
+    :
+)
+
+# Pause the job, and let it continue.
+freeze() (box_reset && box_freeze 1)
+thaw() (box_reset && box_freeze 0)
+
+# box_freeze 1|0
+# Pause the job (1) or let it continue (0), with cgroup v2, v1 or SIGSTOP. A process can detect SIGSTOP but not block
+# it. With version 1, this also changes box_cgroup, the loop variable of box_remove_cgroups.
+box_freeze() {
+    local frozen="$1" state=FROZEN process
+    if [ "$frozen" = 0 ]; then
+        state=THAWED
+        # A job that was frozen before it had a cgroup was stopped by signal, and needs SIGCONT.
+        [ ! -e "$job/box.stopped" ] || box_continue
+    fi
+
+    if [ -e "$box_v2/cgroup.freeze" ]; then
+        echo "$frozen" >"$box_v2/cgroup.freeze"
+        return
+    fi
+    for box_cgroup in $box_v1; do
+        if [ -e "$box_cgroup/freezer.state" ]; then
+            echo $state >"$box_cgroup/freezer.state"
+            return
+        fi
+    done
+
+    if [ "$frozen" = 1 ]; then
+        # If the disk is full, `: >FILE` would end this shell.
+        printf '' >"$job/box.stopped"
+        for process in $(box_members); do
+            kill -s STOP "$process" 2>/dev/null
+        done
+    else
+        box_continue
+    fi
+}
+
+# Send SIGCONT to the job's processes, including those that are not in its cgroup yet.
+box_continue() {
+    local process
+    for process in $(
+        box_members
+        box_search_proc
+    ); do
+        kill -s CONT "$process" 2>/dev/null
+    done
+    rm -f "$job/box.stopped"
+}
+
+# --- CPU share and usage
+
+# weight low|normal
+# Give the job little CPU time, or its normal share. Fails if `low` cannot help other users.
+weight() (
+    # A cgroup's weight counts only against its siblings, so lower its quota: the microseconds in each period of 100000.
+    local nice=0 quota=$((box_cpus * 1000)) cgroup process
+    box_reset
+    if [ "$1" != normal ]; then
+        nice=19
+        # This is a twentieth, but at least the kernel's minimum.
+        quota=$((box_cpus < 20 ? 1000 : box_cpus * 50))
+    fi
+    # "Unlimited" is `max` in version 2, and -1 in version 1.
+    [ $quota != 0 ] || quota=''
+    for cgroup in $box_v2 $box_v1; do
+        [ -e "$cgroup/cpu.max" ] && echo "${quota:-max} 100000" >"$cgroup/cpu.max" && return
+        [ -e "$cgroup/cpu.cfs_quota_us" ] && echo "${quota:--1}" >"$cgroup/cpu.cfs_quota_us" && return
+    done
+
+    # Only nice is left. It is useless if users have the cpu controller: the kernel then gives each an equal share.
+    grep -qsw cpu "$box_unified/user.slice/cgroup.subtree_control" && return 1
+    grep -Eq '[:,]cpu[:,].*/user-' /proc/self/cgroup && return 1
+    for process in $(box_members); do
+        # With autogroup scheduling, nice applies only within the session.
+        echo $nice >"/proc/$process/autogroup"
+        renice -n $nice -p "$process" >/dev/null
+    done 2>/dev/null
+    :
+)
+
+# Print what the job has used, as lines like `cpu SECONDS`. Without a cgroup it prints nothing; the keeper uses `times`.
+usage() (
+    local name value
+    box_reset
+    [ -n "$box_v2$box_v1" ] || exit 0
+    box_counts >"$job/box.counts"
+    while read -r name value; do
+        [ "$name" = oom ] || echo "$name $value"
+    done <"$job/box.counts"
+) 2>/dev/null
+
+# Succeed if the kernel has killed a process of the job for lack of memory. Call `usage` first.
+oom() {
+    box_find oom "$job/box.counts"
+}
+
+# --- removing
+
+# Kill the job's processes, and remove its cgroups. Fails if processes remain. Some levels replace this function.
+sweep() (
+    box_reset
+    box_sweep
+) 2>/dev/null
+
+# The part of `sweep` that all levels share. Fails if processes remain.
+box_sweep() {
+    local tries=0
+    if [ -n "$box_v2$box_v1" ]; then
+        box_remove_cgroups
+    elif box_may_have_processes; then
+        until box_kill_all || [ $tries -ge 20 ]; do
+            tries=$((tries + 1))
+            box_nap
+        done
+        [ $tries -lt 20 ]
+    fi
+}
+
+# Kill the processes in the job's cgroups, and remove these. Fails if that takes more than about five seconds.
+# shellcheck disable=SC2046,SC2086 # the lists are split on purpose
+box_remove_cgroups() {
+    local tries=0
+    # Usually, they are empty.
+    rmdir $box_v1 $box_v2 && return
+
+    [ ! -e "$box_v2/cgroup.kill" ] || echo 1 >"$box_v2/cgroup.kill"
+    for box_cgroup in $box_v1 $box_v2; do
+        while [ -e "$box_cgroup" ] && ! rmdir "$box_cgroup" && [ $tries -lt 250 ]; do
+            tries=$((tries + 1))
+            # Linux before 5.14 has no cgroup.kill, so freeze the job first, to keep it from forking.
+            box_freeze 1
+            kill -s KILL $(box_list_cgroup "$box_cgroup")
+            box_freeze 0
+            box_nap
+        done
+    done
+    [ $tries -lt 250 ]
+}
+
+# Succeed if a process of the job may remain. Usually none does, and this finds that out without forking.
+# Such a process has a PID between the job's and the newest one, and a session that is no older than the job.
+box_may_have_processes() {
+    local newest process stat
+    read -r _ _ _ _ newest </proc/loadavg
+    case ${pid-} in
+        '' | *[!0-9]*) return 0 ;;
+    esac
+    # The PIDs have wrapped around, or there are so many that a full search is cheaper.
+    if [ "$newest" -lt "$pid" ] || [ $((newest - pid)) -gt 4000 ]; then
+        return 0
+    fi
+
+    process=$pid
+    while [ "$process" -le "$newest" ]; do
+        if read -r stat <"/proc/$process/stat"; then
+            # After `PID (NAME) `, $1 is the state (Z for a zombie) and $4 the session.
+            # shellcheck disable=SC2086
+            set -- ${stat##*') '}
+            [ "$1" = Z ] || [ "$4" -lt "$pid" ] || return 0
+        fi
+        process=$((process + 1))
+    done
+    return 1
+} 2>/dev/null
+
+# Kill the processes of a job without a cgroup. Succeeds if there were none.
+# It first stops them, until it finds no new ones, so that they cannot fork.
+# shellcheck disable=SC2086 # the lists are split on purpose
+box_kill_all() {
+    local stopped='' found tries=0
+    while [ $tries -lt 50 ]; do
+        tries=$((tries + 1))
+        found=$(box_search_proc)
+        [ "$found" != "$stopped" ] || break
+        [ -z "$found" ] || kill -s STOP $found 2>/dev/null
+        stopped=$found
+    done
+    [ -n "$stopped" ] || return 0
+    kill -s KILL $stopped 2>/dev/null
+    return 1
+}
