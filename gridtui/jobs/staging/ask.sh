@@ -1,4 +1,15 @@
-# Print the cache's location and its objects. $1: its path relative to the state directory.
+# Create a node's input cache if needed. Print its absolute path, and then the digest of each object in it.
+#
+# node_cache.py runs this on the node. $1 is the cache's path, relative to the login's state directory.
 umask 077
-case ${XDG_STATE_HOME:-} in /*) root=$XDG_STATE_HOME ;; *) root=${HOME:?}/.local/state ;; esac
-cd / && mkdir -p "$root/$1/objects" "$root/$1/incoming/small" "$root/$1/incoming/large" && cd "$root/$1" && pwd -P && exec ls objects
+case ${XDG_STATE_HOME:-} in
+    /*) state=$XDG_STATE_HOME ;;
+    *) state=${HOME:?}/.local/state ;;
+esac
+cache=$state/$1
+
+cd / || exit
+mkdir -p "$cache/objects" "$cache/incoming/small" "$cache/incoming/large" || exit
+cd "$cache" || exit
+pwd -P || exit
+exec ls objects

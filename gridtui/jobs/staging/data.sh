@@ -1,17 +1,56 @@
-# Build a read-only data set from hard links to its verified objects. Run in the data directory. $1: its name; $2: the digest of its index.
+# Build a read-only data set on a node, from hard links to the verified objects in the cache of data sets.
+#
+# ../workspaces/sender.py runs this in that cache's directory, which has `objects/` and `sets/`. $1 is the set's name,
+# and $2 the digest of its index, the archive that lays out the files (index.py). set_times comes from times.sh. The
+# result is sets/NAME, with the file `complete` in it. The time of sets/NAME.used says when a job last needed it.
+name=$1
+index_digest=$2
+index=objects/$index_digest
 umask 077
-if [ "$(sha256sum <"objects/$2")" != "$2  -" ]; then
-    rm -f "objects/$2"
+
+# Print the index as a plain tar archive. Only a large one is compressed.
+print_index() {
+    gzip -dc <"$index" 2>/dev/null || cat "$index"
+}
+
+# In the new tree, give the files their times and modes, and make the directories read-only. Exits if that fails.
+set_attributes() {
+    local list
+    if [ -e ../times ]; then
+        set_times "$new/times" || exit
+    fi
+    # Each list is named after the mode of its files.
+    for list in ../modes/*; do
+        [ -f "$list" ] || continue
+        xargs -0 chmod "${list##*/}" <"$list" || exit
+    done
+    find . -mindepth 1 -type d -exec chmod 555 {} + || exit
+}
+
+if [ "$(sha256sum <"$index")" != "$index_digest  -" ]; then
+    rm -f "$index"
     echo "its index was damaged in the node's cache" >&2
+    # This is EX_NOINPUT (sysexits.h).
     exit 66
 fi
-new=$PWD/$(mktemp -d sets/new.XXXXXX) && ln -s ../../objects "$new/o" || exit
+
+# Each file in the index is a hard link to o/DIGEST.
+new=$PWD/$(mktemp -d sets/new.XXXXXX) || exit
+ln -s ../../objects "$new/o" || exit
 trap 'find "$new" -type d -exec chmod u+w {} +; rm -rf "$new"' EXIT
-{ gzip -dc <"objects/$2" 2>/dev/null || cat "objects/$2"; } | tar -xopmf - -C "$new" || exit
+print_index | tar -xopmf - -C "$new" || exit
 cd "$new/tree" || exit
-[ ! -e ../times ] || set_times "$new/times" || exit
-for list in ../modes/*; do [ ! -f "$list" ] || xargs -0 chmod "${list##*/}" <"$list" || exit; done
-find . -mindepth 1 -type d -exec chmod 555 {} + && cd ../.. || exit
-for stamp in */complete; do [ ! -e "$stamp" ] || touch "$stamp"; done # other sets share files whose times were just set
+set_attributes
+
+# Go to sets/. Other sets share files whose times were just set, and that must not look like a change by a job.
+cd ../.. || exit
+for stamp in */complete; do
+    [ ! -e "$stamp" ] || touch "$stamp"
+done
+
 # Another controller of this login may have been faster.
-[ -d "$1" ] || { : >"$new/tree/complete" && mv "$new/tree" "$1"; } && : >"$1.used"
+if [ ! -d "$name" ]; then
+    : >"$new/tree/complete" || exit
+    mv "$new/tree" "$name" || exit
+fi
+: >"$name.used"

@@ -1,4 +1,7 @@
-"""Recognise the files of an SQLite database. Without its journal, rows are missing or half written, so they travel together."""
+"""Recognise the files of an SQLite database.
+
+A database may have journals beside it. Without them, rows are missing or half written, so they travel together.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +11,25 @@ import re
 from pathlib import Path
 
 _JOURNAL_SUFFIXES = ("-wal", "-journal", "-shm")
+_JOURNAL_SUFFIX = re.compile("(" + "|".join(_JOURNAL_SUFFIXES) + ")$")
+_HEADER = b"SQLite format 3\0"
 
 
 def strip_journal_suffix(name: str) -> str:
-    return re.sub(f"({'|'.join(_JOURNAL_SUFFIXES)})$", "", name)
+    """Return `a.db` for `a.db-wal`. The name of a file that is no journal stays as it is."""
+    return _JOURNAL_SUFFIX.sub("", name)
 
 
 def list_journals(path: Path) -> list[Path]:
-    """Return the files that belong to an SQLite database. They have its newest rows, and would damage another of its name."""
-    journals = [journal for suffix in _JOURNAL_SUFFIXES if os.path.isfile(journal := Path(f"{path}{suffix}"))]
-    return journals if journals and _is_database(path) else []
+    """Return the journals of a file, if it is an SQLite database.
+
+    They have its newest rows, and would damage another database of the same name.
+    """
+    candidates = [Path(f"{path}{suffix}") for suffix in _JOURNAL_SUFFIXES]
+    journals = [journal for journal in candidates if os.path.isfile(journal)]
+    if journals and _is_database(path):
+        return journals
+    return []
 
 
 def list_database(folder: Path, name: str) -> list[str]:
@@ -29,5 +41,5 @@ def list_database(folder: Path, name: str) -> list[str]:
 def _is_database(path: Path) -> bool:
     if os.path.isfile(path):
         with contextlib.suppress(OSError), path.open("rb") as stream:
-            return stream.read(16) == b"SQLite format 3\0"
+            return stream.read(len(_HEADER)) == _HEADER
     return False

@@ -1,7 +1,7 @@
-"""List an attempt's outputs on its node and fetch exactly those with rsync.
+"""List the outputs of a job's attempt on its node, and fetch exactly those with rsync.
 
-The node is untrusted: names are matched again, links are not followed, pipes and devices are skipped, and received files are checked before
-they are moved into place.
+The node is untrusted: names are matched again, links are not followed, pipes and devices are skipped, and received
+files are checked before they are moved into place.
 """
 
 from __future__ import annotations
@@ -23,13 +23,15 @@ from ...push.command import install_hint
 from ...push.rsync import Rsync, RsyncMissingError
 from ...ssh.masters import MasterConnection
 from . import sessions
-from .index import read_script
+from .index import read_node_script
 from .model import FetchedOutputs
 from .outputs import MAX_ERRORS, place_outputs
 from .patterns import OutputPattern, build_find_arguments
 
 _EXIT_FILE_IO = 11
 """rsync's exit status for a file I/O error, here on the receiving side (rsync(1), EXIT VALUES)."""
+_EXIT_NO_DIRECTORY = 66
+"""The exit status of list.sh if the job's directory is gone."""
 STALL_TIMEOUT = 60
 """Seconds without data before rsync aborts."""
 _TEMP_PREFIX = ".gridtui-fetch-"
@@ -40,7 +42,7 @@ _TIMEOUT = 120.0
 
 @dataclass(frozen=True, slots=True)
 class OutputLimits:
-    """Limits per attempt."""
+    """The limits on the outputs of one attempt."""
 
     files: int = 100_000
     """Further files stay on the node."""
@@ -51,10 +53,15 @@ class OutputLimits:
 async def fetch(
     link: MasterConnection, folder: str, patterns: Sequence[OutputPattern], into: Path, limits: OutputLimits
 ) -> FetchedOutputs:
-    """Fetch matching files to `into`. Raises SshError, StagingError, OutputError."""
-    names, errors = await _list_outputs(link, folder, patterns, limits)
-    fetched = await fetch_names(link, folder, names, into, limits) if names else FetchedOutputs()
-    troubles = (*errors, *fetched.troubles) if fetched.ok else (*fetched.troubles, *errors)
+    """Fetch the matching files from the node's `folder` to `into`. Raises SshError, StagingError or OutputError."""
+    names, listing_errors = await _list_outputs(link, folder, patterns, limits)
+    fetched = FetchedOutputs()
+    if names:
+        fetched = await fetch_names(link, folder, names, into, limits)
+
+    troubles = (*listing_errors, *fetched.troubles)
+    if not fetched.ok:  # then the reason comes first
+        troubles = (*fetched.troubles, *listing_errors)
     return replace(fetched, troubles=troubles[:MAX_ERRORS])
 
 
@@ -66,12 +73,16 @@ async def fetch_names(
     limits: OutputLimits,
     basis: Path | None = None,
 ) -> FetchedOutputs:
-    """The node gets checksums of the files of these names in `basis`. Raises like `fetch`."""
-    incoming = into / (
-        _TEMP_PREFIX + hashlib.sha256(f"{link.node.name}\0{folder}".encode("utf-8", "replace")).hexdigest()[:16]
-    )
+    """Fetch the named files from the node's `folder` to `into`. Raises like `fetch`.
+
+    If the local directory `basis` has a file of the same name, only the difference is transferred. For that, the node
+    gets checksums of the local file.
+    """
+    # A retry must find the same temporary directory.
+    origin = f"{link.node.name}\0{folder}".encode("utf-8", "replace")
+    incoming = into / (_TEMP_PREFIX + hashlib.sha256(origin).hexdigest()[:16])
     try:
-        await asyncio.to_thread(incoming.mkdir, 0o700, True, True)
+        await asyncio.to_thread(incoming.mkdir, 0o700, parents=True, exist_ok=True)
         _make_private(incoming)
         transfer = await _run_rsync(link, folder, names, incoming, limits, basis)
         if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
@@ -82,42 +93,55 @@ async def fetch_names(
         placed = await asyncio.to_thread(place_outputs, _locate_received(incoming, link), into, names)
     except OSError as error:
         name = error.filename if isinstance(error.filename, str | bytes) else str(into)
-        raise OutputError(f"{clean(name, 300)}: {(error.strerror or str(error)).lower()}") from None
+        reason = (error.strerror or str(error)).lower()
+        raise OutputError(f"{clean(name, 300)}: {reason}") from None
     await asyncio.to_thread(shutil.rmtree, incoming, ignore_errors=True)
+
     if transfer.ok:
         errors = tuple(f"{clean(name, 300)}: missing or too large" for name in placed.missing[:MAX_ERRORS])
     else:
         errors = (transfer.error,)
-    return FetchedOutputs(placed.names, (*errors, *placed.errors)[:MAX_ERRORS], placed.size, transfer.ok and placed.ok)
+    troubles = (*errors, *placed.errors)[:MAX_ERRORS]
+    return FetchedOutputs(placed.names, troubles, placed.size, ok=transfer.ok and placed.ok)
 
 
 async def _list_outputs(
     link: MasterConnection, folder: str, patterns: Sequence[OutputPattern], limits: OutputLimits
 ) -> tuple[list[bytes], tuple[str, ...]]:
     """Return the names to fetch, and messages about skipped files."""
-    args = build_find_arguments(patterns)
+    # One more name shows whether the limit is exceeded.
+    max_names = limits.files + 1
+    arguments = [folder, str(max_names), *build_find_arguments(patterns)]
     reply = await sessions.run_script(
-        link, read_script("list"), folder, str(limits.files + 1), *args, limit=_MAX_REPLY_BYTES, timeout=_TIMEOUT
+        link, read_node_script("list.sh"), *arguments, limit=_MAX_REPLY_BYTES, timeout=_TIMEOUT
     )
-    if reply.code == 66:
+    if reply.code == _EXIT_NO_DIRECTORY:
         raise StagingError(f"{link.node.name}: the job directory no longer exists")
     if reply.code:
-        raise StagingError(f"{link.node.name}: cannot list outputs: {reply.error or f'exit status {reply.code}'}")
+        reason = reply.error or f"exit status {reply.code}"
+        raise StagingError(f"{link.node.name}: cannot list outputs: {reason}")
+
     # Usually an unreadable directory.
     errors = [reply.error] if reply.error else []
     # Limit the split: a hostile node could send only NULs.
-    listing = reply.output.split(b"\0", limits.files + 1)
-    if len(listing) > limits.files + 1:
+    listing = reply.output.split(b"\0", max_names)
+    if len(listing) > max_names:
         errors.append(f"more than {limits.files} files match: the rest was left on {link.node.name}")
         del listing[limits.files :]
+
     names = await asyncio.to_thread(_filter_names, listing, patterns, errors)
     return names, tuple(errors)
 
 
 def _filter_names(listing: Sequence[bytes], patterns: Sequence[OutputPattern], errors: list[str]) -> list[bytes]:
+    """Return the safe names in the output of list.sh that match a pattern. Adds special files to `errors`.
+
+    Each item of the listing is a letter for the type, followed by `./NAME`.
+    """
     names: list[bytes] = []
     for item in listing:
-        kind, name = item[:1], item[1:].removeprefix(b"./")  # the item after the last NUL is empty
+        kind = item[:1]
+        name = item[1:].removeprefix(b"./")  # the item after the last NUL is empty
         parts = name.split(b"/")
         if not name or b".." in parts or b"" in parts or b"." in parts:
             continue  # a real find never prints these
@@ -138,32 +162,24 @@ async def _run_rsync(
     limits: OutputLimits,
     basis: Path | None,
 ) -> TransferResult:
+    """Copy the named files to a directory below `incoming`. Stops if they exceed the limit on bytes."""
     listed = incoming / "names"
     # Prefix ./ because a line that starts with # or ; is a comment (rsync(1), --files-from).
     await asyncio.to_thread(listed.write_bytes, b"".join(b"./" + name + b"\0" for name in names))
-    options = TransferOptions(
-        timeout=STALL_TIMEOUT,
-        more=(
-            "--no-perms",
-            "--no-owner",
-            "--no-group",
-            "--no-D",
-            "--executability",
-            "--omit-dir-times",
-            f"--max-size={limits.bytes}",
-            *([f"--copy-dest={basis}"] if basis else ()),
-            "--from0",
-            f"--files-from={listed}",
-        ),
-    )
-    plan = _build_plan(folder, incoming, options)
+
+    options = ["--no-perms", "--no-owner", "--no-group", "--no-D", "--executability", "--omit-dir-times"]
+    options.append(f"--max-size={limits.bytes}")
+    if basis:
+        options.append(f"--copy-dest={basis}")
+    options += ["--from0", f"--files-from={listed}"]
+    plan = _build_plan(folder, incoming, TransferOptions(timeout=STALL_TIMEOUT, more=tuple(options)))
 
     def on_progress(progress: TransferProgress) -> None:
         if progress.bytes > limits.bytes:
             rsync.interrupt(TransferStatus.FAILED, f"the outputs exceed {size(limits.bytes)}")
 
     rsync = Rsync(plan, link, on_progress=on_progress)
-    await asyncio.to_thread(_locate_received(incoming, link).mkdir, 0o700, True, True)
+    await asyncio.to_thread(_locate_received(incoming, link).mkdir, 0o700, parents=True, exist_ok=True)
     try:
         return await rsync.finish()
     except RsyncMissingError as missing:
@@ -178,7 +194,8 @@ def _build_plan(folder: str, incoming: Path, options: TransferOptions) -> Transf
 
 def _locate_received(incoming: Path, link: MasterConnection) -> Path:
     """Return the directory that rsync writes to."""
-    return Path(rsync_command.pull_directory(_build_plan("work", incoming, TransferOptions()), link.node.name))
+    plan = _build_plan("work", incoming, TransferOptions())  # the source does not matter
+    return Path(rsync_command.pull_directory(plan, link.node.name))
 
 
 def _make_private(folder: Path) -> None:

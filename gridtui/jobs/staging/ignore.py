@@ -1,7 +1,13 @@
 """List the files of a project that go to nodes.
 
-`.gridtuiignore` decides first. Then files that git tracks go along, and environments and byte code do not. In a repository, git judges
-the rest; elsewhere, the `.gitignore` files do. Patterns are those of gitignore(5).
+The first of these rules that applies decides about a file:
+
+    1. The patterns in `.gridtuiignore`.
+    2. A file that git tracks goes along.
+    3. Environments, byte code and `.git` stay here.
+    4. In a repository, git says whether it ignores the file. Elsewhere, we read the `.gitignore` files.
+
+Patterns are those of gitignore(5).
 """
 
 from __future__ import annotations
@@ -12,7 +18,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -25,7 +31,7 @@ if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec
 
 _Patterns = tuple[tuple[str, "GitIgnoreSpec"], ...]
-"""Each directory's patterns, the most important first."""
+"""Pairs of a directory and its patterns, the most important first."""
 _HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")
 """Set for git's hooks, and wrong in any other folder."""
 _VARIABLES = {"LC_ALL": "C", "GIT_OPTIONAL_LOCKS": "0", "GIT_ALLOW_PROTOCOL": "", "GIT_NO_LAZY_FETCH": "1"}
@@ -39,21 +45,29 @@ def is_environment(directory: str | Path) -> bool:
 
 
 def is_sent(project: str) -> bool:
-    """The home directory and its parents are not sent, and get no files back: they have keys and profiles."""
-    return not Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(os.path.realpath(project))
+    """Whether a project's directory may go to nodes, and get files back.
+
+    The home directory and its parents may not, because they have keys and profiles.
+    """
+    home = Path(os.path.realpath(os.path.expanduser("~")))
+    return not home.is_relative_to(os.path.realpath(project))
 
 
 def find_repository(folder: Path) -> Path | None:
-    """Return the top of the git repository that contains a folder."""
-    return next((parent for parent in (folder, *folder.parents) if os.path.exists(parent / ".git")), None)
+    """Return the top of the git repository that contains a folder, or None."""
+    for candidate in (folder, *folder.parents):
+        if os.path.exists(candidate / ".git"):
+            return candidate
+    return None
 
 
 def walk_project(
     root: str, on_ignored: Callable[[str], None] = lambda path: None, withheld: Container[str] = ()
 ) -> Iterator[tuple[str, os.DirEntry[str]]]:
-    """Yield the relative name and entry of each directory, file and link that is not ignored or `withheld`, parents first.
+    """Yield the relative name and the entry of each directory, file and link that goes to nodes, parents first.
 
-    `on_ignored` gets the paths that stay only because of git's rules. Raises OSError, or InputError if git fails.
+    The paths in `withheld` are left out. `on_ignored` gets the paths that stay only because of git's rules.
+    Raises OSError, or InputError if git fails.
     """
     rules = _Rules()
     tracked = None
@@ -61,13 +75,15 @@ def walk_project(
     if top:
         tracked = list_tracked(root)
         for parent in reversed(Path(root).parents):
-            rules = rules.extend(str(parent), tracked is None) if parent.is_relative_to(top) else rules
+            if parent.is_relative_to(top):
+                rules = rules.extend(str(parent), reads_gitignore=tracked is None)
+
     # The rules of the parents do not count if they ignore the whole project.
-    rules = _Rules(
-        () if _match(rules.own, f"{root}/") else rules.own,
-        () if _match(rules.git, f"{root}/") else rules.git,
-        rules.exceptions,
-    )
+    if _match(rules.own, f"{root}/"):
+        rules = replace(rules, own=())
+    if _match(rules.git, f"{root}/"):
+        rules = replace(rules, git=())
+
     for entry in _walk(root, rules, tracked, on_ignored, withheld):
         yield entry.path[len(root) :].lstrip("/"), entry
 
@@ -75,89 +91,128 @@ def walk_project(
 def _walk(
     root: str, rules: _Rules, tracked: set[str] | None, on_ignored: Callable[[str], None], withheld: Container[str]
 ) -> Iterator[os.DirEntry[str]]:
-    """Go down level by level, so that one call of git judges many folders. `tracked` is None outside a repository."""
-    folders = [(root, rules, False)]
+    """Yield the entries below `root` that go to nodes. `tracked` has git's paths, and is None outside a repository.
+
+    This goes down level by level, so that one call of git judges many folders.
+    """
+    folders = [(root, rules, False)]  # each with the rules that it inherits, and whether it is ignored
     while folders:
-        children = []
-        for folder, inherited, is_in_ignored in folders:
-            rules = inherited.extend(folder, tracked is None)
-            with os.scandir(folder) as scan:
-                entries = sorted(scan, key=attrgetter("name"))
-            children += [
-                (entry, rules, is_in_ignored)
-                for entry in entries
-                if not is_set_aside(entry.name) and entry.path not in withheld
-            ]
-        folders = []
-        ignored = set()
+        children = _list_children(folders, withheld, reads_gitignore=tracked is None)
+        ignored_by_git = set()
         if tracked is not None:
-            ignored = _find_ignored(root, [entry.path for entry, _, _ in children if entry.path not in tracked])
+            untracked = [entry.path for entry, _, _ in children if entry.path not in tracked]
+            ignored_by_git = _find_ignored(root, untracked)
+
+        folders = []
         for entry, rules, is_in_ignored in children:
             if tracked and not rules.own and entry.path in tracked and entry.is_file():
-                yield entry  # as most are
+                yield entry  # a shortcut for most files
                 continue
+
             is_directory = entry.is_dir(follow_symlinks=False)
-            path = entry.path + "/" * is_directory
-            is_tracked = False
-            verdict = _match(rules.own, path) if rules.own else None
-            is_ignored = verdict
-            if is_ignored is None:
-                is_tracked = entry.path in (tracked or ())
-                git_ignores = bool(rules.git and _match(rules.git, path)) if tracked is None else entry.path in ignored
+            path = f"{entry.path}/" if is_directory else entry.path  # as patterns expect it
+            own_verdict = _match(rules.own, path) if rules.own else None
+            if own_verdict is not None:
+                is_ignored = own_verdict
+                is_kept_by_git = False
+            else:
+                git_ignores = bool(_match(rules.git, path)) if tracked is None else entry.path in ignored_by_git
                 is_ignored = is_in_ignored or git_ignores or is_local_only(entry)
-            if is_ignored and not is_tracked and not (is_directory and entry.path in rules.exceptions):
-                if verdict is None and not is_local_only(entry):
+                is_kept_by_git = tracked is not None and entry.path in tracked
+            leads_to_exception = is_directory and entry.path in rules.exceptions
+
+            if is_ignored and not is_kept_by_git and not leads_to_exception:
+                if own_verdict is None and not is_local_only(entry):
                     on_ignored(entry.path)
-                continue
-            if is_directory or entry.is_symlink() or entry.is_file():
-                yield entry
-            is_nested = is_directory and not is_ignored and os.path.exists(f"{path}.git")
-            if is_nested and (nested := list_tracked(entry.path)) is not None:
-                yield from _walk(entry.path, rules, nested, on_ignored, withheld)
             elif is_directory:
-                folders.append((entry.path, rules, is_ignored))
+                yield entry
+                nested_tracked = None if is_ignored else _list_nested_repository(entry.path)
+                if nested_tracked is None:
+                    folders.append((entry.path, rules, is_ignored))
+                else:
+                    yield from _walk(entry.path, rules, nested_tracked, on_ignored, withheld)
+            elif entry.is_symlink() or entry.is_file():
+                yield entry
+
+
+def _list_children(
+    folders: Iterable[tuple[str, _Rules, bool]], withheld: Container[str], reads_gitignore: bool
+) -> list[tuple[os.DirEntry[str], _Rules, bool]]:
+    """Return the entries of several folders, each with the rules that apply to it, and whether its folder is ignored.
+
+    Each folder is given as its path, the rules that it inherits, and whether it is ignored.
+    """
+    children = []
+    for folder, inherited, is_ignored in folders:
+        rules = inherited.extend(folder, reads_gitignore)
+        with os.scandir(folder) as scan:
+            entries = sorted(scan, key=attrgetter("name"))
+        for entry in entries:
+            if is_set_aside(entry.name) or entry.path in withheld:
+                continue
+            children.append((entry, rules, is_ignored))
+    return children
+
+
+def _list_nested_repository(folder: str) -> set[str] | None:
+    """Return the tracked paths of a folder that is a repository of its own, or else None."""
+    if not os.path.exists(f"{folder}/.git"):
+        return None
+    return list_tracked(folder)
 
 
 def is_local_only(entry: os.DirEntry[str]) -> bool:
+    """Whether an entry is of use only on this machine: `.git`, byte code, our temporary files, or an environment."""
     if entry.name in (".git", "__pycache__") or entry.name.startswith(".gridtui-"):
         return True
     return entry.is_dir(follow_symlinks=False) and is_environment(entry.path)
 
 
 def list_tracked(folder: str) -> set[str] | None:
-    """Return the paths of tracked files and their parents. None if git is missing, sees no repository, or ignores the whole folder."""
-    if not shutil.which("git") or (names := _list_names(folder, ["ls-files", "-z"])) is None:
+    """Return the paths of the files that git tracks below a folder, and of their parents.
+
+    Returns None if git is missing, sees no repository, or ignores the whole folder.
+    """
+    if not shutil.which("git"):
+        return None
+    names = _list_names(folder, ["ls-files", "-z"])
+    if names is None:
         return None
     if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
         return None
+
     paths = {f"{folder}/{name}".rstrip("/") for name in names}  # a sparse index has directories
-    for path in {path.rpartition("/")[0] for path in paths}:
-        while len(path) > len(folder) and path not in paths:
-            paths.add(path)
-            path = path.rpartition("/")[0]
+    for parent in {path.rpartition("/")[0] for path in paths}:
+        while len(parent) > len(folder) and parent not in paths:
+            paths.add(parent)
+            parent = parent.rpartition("/")[0]
     return paths | {folder}
 
 
 def _find_ignored(folder: str, paths: Sequence[str]) -> set[str]:
-    names = {
-        f"./{path[len(folder) :].lstrip('/')}": path for path in paths
-    }  # a leading colon would be a pathspec's magic
-    ignored = _list_names(folder, ["check-ignore", "-z", "--stdin", "--no-index"], names) if names else None
-    return {names[name] for name in ignored or ()}
+    """Return those of the paths below `folder` that git ignores."""
+    if not paths:
+        return set()
+    # Without ./, a leading colon would be a pathspec's magic.
+    paths_by_name = {"./" + path[len(folder) :].lstrip("/"): path for path in paths}
+    ignored = _list_names(folder, ["check-ignore", "-z", "--stdin", "--no-index"], paths_by_name)
+    return {paths_by_name[name] for name in ignored or ()}
 
 
 def _list_names(folder: str, arguments: Sequence[str], names: Iterable[str] = ()) -> list[str] | None:
+    """Run a git command that reads and prints names, each with a NUL. Returns None outside a repository."""
     output = run_git(folder, arguments, b"".join(os.fsencode(name) + b"\0" for name in names))
     return None if output is None else os.fsdecode(output).split("\0")[:-1]
 
 
 def run_git(folder: str, arguments: Sequence[str], content: bytes = b"") -> bytes | None:
-    """Return what git prints; None outside a repository. Raises InputError."""
+    """Run git with `content` as its input, and return its output, or None outside a repository. Raises InputError."""
+    variables = {name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES}
     done = subprocess.run(
         # A repository from a node must start no program here.
         ["git", "-c", "core.fsmonitor=", "-c", f"core.hooksPath={os.devnull}", *arguments],
         cwd=folder,
-        env={name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES} | _VARIABLES,
+        env=variables | _VARIABLES,
         input=content,
         capture_output=True,
         check=False,
@@ -172,26 +227,39 @@ def run_git(folder: str, arguments: Sequence[str], content: bytes = b"") -> byte
 
 @dataclass(frozen=True, slots=True)
 class _Rules:
+    """The patterns that apply in a folder: its own, and those of its parents."""
+
     own: _Patterns = ()
+    """From `.gridtuiignore`."""
     git: _Patterns = ()
+    """From git's files. Empty in a repository, where we ask git itself."""
     exceptions: frozenset[str] = frozenset()
     """The folders on the way to a file that `.gridtuiignore` asks for, as in `!data/small.csv`."""
 
     def extend(self, folder: str, reads_gitignore: bool) -> _Rules:
+        """Return these rules together with those in the files of a folder."""
         own = _read_lines(folder, ".gridtuiignore")
         git = _read_lines(folder, ".git/info/exclude", ".gitignore") if reads_gitignore else []
-        wanted = (Path(re.sub(r"\\(.)", r"\1", line[1:].lstrip("/"))) for line in own if line.startswith("!"))
-        exceptions = self.exceptions.union(str(folder / parent) for path in wanted for parent in path.parents)
-        return _Rules(_parse(folder, own) + self.own, _parse(folder, git) + self.git, exceptions)
+
+        exceptions: set[str] = set()
+        for line in own:
+            if line.startswith("!"):
+                unescaped = re.sub(r"\\(.)", r"\1", line[1:].lstrip("/"))
+                exceptions.update(str(folder / parent) for parent in Path(unescaped).parents)
+        return _Rules(_parse(folder, own) + self.own, _parse(folder, git) + self.git, self.exceptions | exceptions)
 
 
 def _match(rules: _Patterns, path: str) -> bool | None:
-    """None if no pattern applies."""
-    results = (patterns.check_file(path[len(folder) :].lstrip("/")).include for folder, patterns in rules)
-    return next((result for result in results if result is not None), None)
+    """Return True if the patterns ignore a path, False if one with `!` asks for it, and None if none applies."""
+    for folder, patterns in rules:
+        verdict = patterns.check_file(path[len(folder) :].lstrip("/")).include
+        if verdict is not None:
+            return verdict
+    return None
 
 
 def _read_lines(folder: str, *names: str) -> list[str]:
+    """Return the lines of those of the named files that the folder has."""
     lines: list[str] = []
     for name in names:
         with contextlib.suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError):
@@ -203,6 +271,7 @@ def _read_lines(folder: str, *names: str) -> list[str]:
 
 
 def _parse(folder: str, lines: Sequence[str]) -> _Patterns:
+    """Compile the lines of a folder's ignore files. The result is empty if they have no patterns."""
     if not lines:
         return ()
     from pathspec import GitIgnoreSpec  # takes 50 ms, and most repositories leave it to git

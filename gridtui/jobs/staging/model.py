@@ -1,6 +1,8 @@
-"""Value types for staging.
+"""Value types for staging, which is the transfer of a job's inputs and outputs.
 
-File names are `str`, with surrogates for bytes that are not UTF-8 (PEP 383). A digest is a SHA-256 in hexadecimal.
+File names are `str`, with surrogates for bytes that are not UTF-8 (PEP 383). A digest is a SHA-256 in hexadecimal. An
+object is a file's content in a node's cache, named by its digest. The index is the archive that lays out a job's inputs
+from such objects (index.py).
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ INCOMPLETE_SUFFIX = ".gridtui-incomplete"
 
 @dataclass(frozen=True, slots=True)
 class InputFile:
+    """A regular file among a job's inputs."""
+
     name: str
     """Relative to the job directory."""
     mode: int
@@ -39,6 +43,8 @@ class InputFile:
 
 @dataclass(frozen=True, slots=True)
 class InputDirectory:
+    """A directory among a job's inputs."""
+
     name: str
     mode: int
 
@@ -75,8 +81,13 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True)
 class FetchedOutputs:
+    """The result of fetching a job's outputs from its node."""
+
     names: tuple[str, ...] = ()
-    """Files, links and empty directories (with a trailing slash), relative to the destination. Sanitise them before display."""
+    """Files, links and empty directories (with a trailing slash), relative to the destination.
+
+    Sanitise them before display.
+    """
     troubles: tuple[str, ...] = ()
     """A sanitised message for each skipped file, up to 100."""
     size: int = 0
@@ -93,18 +104,20 @@ def is_set_aside(name: str) -> bool:
 def link_stays_inside(name: str, target: str) -> bool:
     """Return whether the symbolic link `name`, relative to the root, stays inside the root.
 
-    The target must be relative, and may climb only at its start and no higher than the root. Any chain of such links then stays inside too.
-    A `..` after a name is rejected, because that name could itself be a link.
+    The target must be relative, and may climb only at its start and no higher than the root. Any chain of such links
+    then stays inside too. A `..` after a name is rejected, because that name could itself be a link.
     """
     if not target or target.startswith("/"):
         return False
-    depth = len([part for part in name.split("/") if part not in ("", ".")]) - 1
-    down = False
+
+    components = [part for part in name.split("/") if part not in ("", ".")]
+    depth = len(components) - 1
+    has_descended = False
     for part in target.split("/"):
         if part == "..":
-            if down or depth == 0:
+            if has_descended or depth == 0:
                 return False
             depth -= 1
         elif part not in ("", "."):
-            down = True
+            has_descended = True
     return True

@@ -1,8 +1,11 @@
 """Track and fill the input cache of one node.
 
-Files arrive in `incoming/` and are renamed to `objects/<digest>` once their hash is verified. Concurrent requests share one rsync; later
-ones share the next. Large inputs use a separate lane, so that a script does not wait for a disk image. Two controllers with the same login
-wait for each other (flock) and may send the same object twice.
+The cache has each content as an object, which is named by its digest (SHA-256). A manifest lists the objects that a job
+needs. Files arrive in `incoming/` and are renamed to `objects/<digest>` once their hash is verified.
+
+Concurrent requests share one rsync, a batch; later ones share the next. A lane is a queue of such batches. Large inputs
+use a separate lane, so that a script does not wait for a disk image. Two controllers with the same login wait for each
+other (flock) and may send the same object twice.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,7 +29,7 @@ from ...push.command import install_hint
 from ...push.rsync import Rsync, RsyncMissingError
 from ...ssh.masters import MasterConnection
 from . import sessions
-from .index import read_script
+from .index import read_node_script
 from .model import CACHE, Manifest
 
 _PREFIX = "gridtui-stage-"
@@ -47,11 +50,16 @@ _LOCK_TIMEOUT = 3600.0
 """Seconds to wait while another controller sends to the same node and login."""
 _MIN_PROGRESS_BYTES = 8 << 20
 """Smaller transfers report no progress, because rsync then prints a line per file."""
-_RATE_BYTES, _RATE_SECONDS = 32 << 20, 1.0
-"""A transfer below both says more about latency than about the link's rate."""
+_RATE_SECONDS = 1.0
+_RATE_BYTES_IF_SHORT = 32 << 20
+_RATE_BYTES_IF_LONG = 256 << 10
+"""A transfer with fewer bytes says more about latency than about the link's rate. Short means below `_RATE_SECONDS`."""
+_CACHE_PATH_IN_ERROR = re.compile(r": \S*/incoming/\S*( \(and \d+ more\))?$")
+"""Matches the end of an error of rsync, such as `: /.../incoming/small/DIGEST (and 2 more)`."""
 
 _CONFLICT_EXITS = (2, 23, 24)
-"""rsync exit statuses that occur when another controller moves the files being sent (rsync(1), EXIT VALUES). Retried once."""
+"""The exit statuses of rsync when another controller moves the files being sent (rsync(1), EXIT VALUES)."""
+
 ProgressCallback = Callable[[str], None]
 OpenSession = Callable[[bool], AbstractAsyncContextManager[MasterConnection]]
 Failures = dict[str, GridtuiError]
@@ -60,7 +68,10 @@ Failures = dict[str, GridtuiError]
 
 @contextmanager
 def _make_link_directory(sources: Mapping[str, str | bytes]) -> Iterator[Path]:
-    """Create a temporary directory for rsync, with a link to a path or a file of bytes for each name. Blocks for 0.1 s per 10,000 links."""
+    """Yield a temporary directory for rsync, with an entry for each name in `sources`.
+
+    A path becomes a link, and bytes become a file. Blocks for 0.1 s per 10,000 links.
+    """
     _remove_stale_directories()
     folder = Path(tempfile.mkdtemp(prefix=f"{_PREFIX}{os.getpid()}-"))
     try:
@@ -98,16 +109,21 @@ class _UploadRequest:
 
 @dataclass(slots=True)
 class _UploadLane:
+    """A queue of requests, which are sent in batches, one batch at a time."""
+
     name: str
     waiting: list[_UploadRequest] = field(default_factory=list)
     active: list[_UploadRequest] = field(default_factory=list)
     """Requests in the current batch."""
     batch: asyncio.Task[None] | None = None
+    """The task that sends the batches, while there are any."""
     in_flight: frozenset[str] = frozenset()
+    """The digests that are being sent."""
     size: int = 0
     """Bytes in the current batch."""
 
     def report(self, text: str) -> None:
+        """Tell the callers who still wait for the current batch about its progress."""
         for request in self.active:
             if request.on_progress and not request.done.done():
                 request.on_progress(text)
@@ -118,14 +134,20 @@ class _UploadLane:
 
 
 class NodeCache:
-    """`enter(large)` opens a session on the node. `limit` is the cache size in bytes."""
+    """The input cache of one login on one node.
+
+    `enter(large)` opens a session on the node. `limit` is the cache's size in bytes, and `path` is where it is,
+    relative to the login's state directory.
+    """
 
     def __init__(self, enter: OpenSession, limit: int, path: str = CACHE) -> None:
         self._enter = enter
         self._limit = limit
         self._path = path
         self._known: frozenset[str] | None = None
+        """The digests that the node has, or None if we must ask it."""
         self._directory = ""
+        """The cache's absolute path, once the node has told us."""
         self._small = _UploadLane("small")
         self._large = _UploadLane("large")
 
@@ -143,8 +165,11 @@ class NodeCache:
         missing = manifest.digests.keys() - self.digests
         if self._known is not None and not missing:
             return
-        large = sum(manifest.digests[digest] for digest in missing) >= LARGE
-        lane = self._large if large or missing & self._large.in_flight else self._small
+
+        is_large = sum(manifest.digests[digest] for digest in missing) >= LARGE
+        waits_for_large = not missing.isdisjoint(self._large.in_flight)
+        lane = self._large if is_large or waits_for_large else self._small
+
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         lane.waiting.append(_UploadRequest(manifest, done, on_progress))
         if lane.batch is None:
@@ -159,6 +184,7 @@ class NodeCache:
         await asyncio.gather(*batches, return_exceptions=True)
 
     async def _run_lane(self, lane: _UploadLane) -> None:
+        """Send batches until no request waits, and give each request its result."""
         try:
             while lane.waiting:
                 lane.active = [request for request in lane.waiting if not request.done.done()]
@@ -181,28 +207,29 @@ class NodeCache:
             lane.waiting = []
 
     async def _send_batch(self, lane: _UploadLane) -> Failures:
+        """Send what the lane's active requests need and the node lacks. Returns the errors by digest."""
         async with self._enter(lane is self._large) as link:
-            known = self._known
-            if known is None:
-                known = self._known = await self._list_objects(link)
-            missing: dict[str, str | bytes] = {}
-            lane.size = 0
-            for manifest in (request.manifest for request in lane.active):
-                for digest in manifest.digests.keys() - known - missing.keys():
-                    missing[digest] = manifest.index if digest == manifest.id else manifest.sources[digest]
-                    lane.size += manifest.digests[digest]
+            if self._known is None:
+                self._known = await self._list_objects(link)
+            missing, lane.size = _collect_missing(lane.active, self._known)
             if not missing:
                 return {}
+
             lane.in_flight = frozenset(missing)
             with _make_link_directory(missing) as source_dir:
                 stored, mismatched, transfer = await self._send_and_verify(link, lane, str(source_dir))
-            if (transfer.ok or transfer.exit in _CONFLICT_EXITS) and missing.keys() - stored - mismatched:
+
+            unexplained = missing.keys() - stored - mismatched
+            if unexplained and (transfer.ok or transfer.exit in _CONFLICT_EXITS):
                 # Another controller may have moved them into the cache before we verified them.
                 stored |= missing.keys() & await self._list_objects(link)
             if self._known is not None:
                 self._known |= stored
-            left = missing.keys() - stored
-            return {digest: _explain_failure(link, missing[digest], digest in mismatched, transfer) for digest in left}
+
+            failed = missing.keys() - stored
+            return {
+                digest: _explain_failure(link, missing[digest], digest in mismatched, transfer) for digest in failed
+            }
 
     async def _send_and_verify(
         self, link: MasterConnection, lane: _UploadLane, source_dir: str
@@ -213,35 +240,41 @@ class NodeCache:
         """
         stored: set[str] = set()
         mismatched: set[str] = set()
-        for last in (False, True):
+        for _ in range(2):
             lane.report(f"copying inputs: {size(lane.size)}")
             transfer = await self._run_rsync(link, lane, source_dir)
-            if transfer.ok and transfer.literal >= (_RATE_BYTES if transfer.seconds < _RATE_SECONDS else 1 << 18):
+            if _shows_rate(transfer):
                 await asyncio.to_thread(_record_rate, link.node, transfer.literal / max(transfer.seconds, 0.01))
             if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
                 raise ConnectionLost(f"{link.node.name}: {transfer.error}")
+
             lane.report(f"verifying inputs: {size(lane.size)}")
-            full = transfer.cause is Cause.DISK_FULL
-            ok, bad, evicted = await self._verify(link, lane, full)
-            stored = (stored | ok) - evicted
-            mismatched = mismatched | bad
+            is_disk_full = transfer.cause is Cause.DISK_FULL
+            intact, wrong, evicted = await self._verify(link, lane, is_disk_full)
+            stored = (stored | intact) - evicted
+            mismatched |= wrong
             if self._known is not None:
                 self._known -= evicted
-            if last or not (evicted if full else transfer.exit in _CONFLICT_EXITS):
+
+            retry_may_help = bool(evicted) if is_disk_full else transfer.exit in _CONFLICT_EXITS
+            if not retry_may_help:
                 break
         return stored, mismatched, transfer
 
     async def _list_objects(self, link: MasterConnection) -> frozenset[str]:
+        """Return the digests that the node has, and note where its cache is. Creates the cache if needed."""
         reply = await sessions.run_script(
-            link, read_script("ask"), self._path, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
+            link, read_node_script("ask.sh"), self._path, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
         )
         directory, _, names = reply.output.partition(b"\n")
         if reply.code or not directory.startswith(b"/"):
-            raise StagingError(f"{link.node.name}: cannot create the input cache: {reply.error or 'unexpected reply'}")
+            reason = reply.error or "unexpected reply"
+            raise StagingError(f"{link.node.name}: cannot create the input cache: {reason}")
         self._directory = os.fsdecode(directory)
         return frozenset(match[0].decode() for match in _DIGEST_LINE.finditer(names))
 
     async def _run_rsync(self, link: MasterConnection, lane: _UploadLane, source_dir: str) -> TransferResult:
+        """Copy the files that the links in `source_dir` lead to into the lane's incoming directory."""
         options = TransferOptions(
             chmod="F600",
             sparse=True,
@@ -250,10 +283,9 @@ class NodeCache:
             more=("--copy-links", "--no-owner", "--no-group", "--no-D", "--no-times", "--omit-dir-times"),
         )
         plan = TransferPlan((source_dir + "/",), f"{self._directory}/incoming/{lane.name}", options=options)
+        on_progress = lane.on_rsync_progress if lane.size >= _MIN_PROGRESS_BYTES else None
         try:
-            return await Rsync(
-                plan, link, on_progress=lane.on_rsync_progress if lane.size >= _MIN_PROGRESS_BYTES else None
-            ).finish()
+            return await Rsync(plan, link, on_progress=on_progress).finish()
         except RsyncMissingError as missing:
             raise StagingError(
                 f"{link.node.name}: cannot send inputs: rsync is not installed",
@@ -263,25 +295,55 @@ class NodeCache:
     async def _verify(
         self, link: MasterConnection, lane: _UploadLane, full: bool
     ) -> tuple[set[str], set[str], set[str]]:
-        """Verify received files and move them into the cache. Return the stored, mismatched and evicted digests."""
-        args = f"{self._directory}/incoming/{lane.name}", *(("0", "full") if full else (str(self._limit), ""))
+        """Verify received files and move them into the cache. Return the stored, mismatched and evicted digests.
+
+        If the node's disk is `full`, this evicts as much as possible.
+        """
+        incoming = f"{self._directory}/incoming/{lane.name}"
+        arguments = [incoming, "0", "full"] if full else [incoming, str(self._limit), ""]
         reply = await sessions.run_script(
-            link, read_script("settle"), *args, limit=_MAX_REPLY_BYTES, timeout=_VERIFY_TIMEOUT
+            link, read_node_script("settle.sh"), *arguments, limit=_MAX_REPLY_BYTES, timeout=_VERIFY_TIMEOUT
         )
         if reply.code:
-            raise StagingError(f"{link.node.name}: cannot store inputs: {reply.error or 'unexpected reply'}")
+            reason = reply.error or "unexpected reply"
+            raise StagingError(f"{link.node.name}: cannot store inputs: {reason}")
+
         verdicts: dict[bytes, set[str]] = {b"ok": set(), b"wrong": set(), b"gone": set()}
-        for match in _VERDICT_LINE.finditer(reply.output):
-            verdicts[match[1]].add(match[2].decode())
+        for verdict, digest in _VERDICT_LINE.findall(reply.output):
+            verdicts[verdict].add(digest.decode())
         return verdicts[b"ok"], verdicts[b"wrong"], verdicts[b"gone"]
 
 
+def _collect_missing(requests: Iterable[_UploadRequest], known: frozenset[str]) -> tuple[dict[str, str | bytes], int]:
+    """Return the source of each object that the requests need and that is not `known`, and their total size.
+
+    A source is a local path, or the content itself for a manifest's index.
+    """
+    missing: dict[str, str | bytes] = {}
+    total_bytes = 0
+    for request in requests:
+        manifest = request.manifest
+        for digest in manifest.digests.keys() - known - missing.keys():
+            missing[digest] = manifest.index if digest == manifest.id else manifest.sources[digest]
+            total_bytes += manifest.digests[digest]
+    return missing, total_bytes
+
+
+def _shows_rate(transfer: TransferResult) -> bool:
+    """Whether a transfer has succeeded, and was large enough to tell how fast the link is."""
+    min_bytes = _RATE_BYTES_IF_SHORT if transfer.seconds < _RATE_SECONDS else _RATE_BYTES_IF_LONG
+    return transfer.ok and transfer.literal >= min_bytes
+
+
 def _record_rate(node: Node, rate: float) -> None:
+    """Store the mean of this rate and the node's previous one, in bytes per second."""
     machines = MachineStore().refresh()
-    machines.update([(node, {"rate": round((rate + (machines.get(node).rate or rate)) / 2)})])
+    previous = machines.get(node).rate or rate
+    machines.update([(node, {"rate": round((rate + previous) / 2)})])
 
 
 def _resolve(manifest: Manifest, done: asyncio.Future[None], failed: Failures | GridtuiError) -> None:
+    """Complete a request: with the batch's error, with that of one of its own objects, or successfully."""
     if done.done():
         return
     if isinstance(failed, GridtuiError):
@@ -297,11 +359,12 @@ def _resolve(manifest: Manifest, done: asyncio.Future[None], failed: Failures | 
 def _explain_failure(
     link: MasterConnection, source: str | bytes, mismatched: bool, transfer: TransferResult
 ) -> GridtuiError:
+    """Return the error for an object that the node has not stored. `mismatched` means that its hash was wrong."""
     if isinstance(source, str):
         if mismatched:
             return InputChangedError(f"input {clean(source, 300)} changed while it was sent")
         if not os.path.isfile(source):
             return InputChangedError(f"input {clean(source, 300)} no longer exists")
     # The path in the cache means nothing to the user.
-    why = re.sub(r": \S*/incoming/\S*( \(and \d+ more\))?$", " for inputs", transfer.error) or "an input did not arrive"
-    return StagingError(f"{link.node.name}: {why}")
+    reason = _CACHE_PATH_IN_ERROR.sub(" for inputs", transfer.error) or "an input did not arrive"
+    return StagingError(f"{link.node.name}: {reason}")

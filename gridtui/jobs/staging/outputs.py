@@ -1,7 +1,7 @@
 """Expand the placeholders of `--into` and move fetched outputs into place.
 
-Files arrive in a temporary directory and are renamed, so readers never see a partial file. They are untrusted: links must stay inside the
-directory and are never traversed, and special mode bits are dropped.
+Files arrive in a temporary directory and are renamed, so readers never see a partial file. They are untrusted: links
+must stay inside the directory and are never traversed, and special mode bits are dropped.
 """
 
 from __future__ import annotations
@@ -24,14 +24,18 @@ MAX_ERRORS = 100
 ConflictCheck = Callable[[Mapping[bytes, bytes]], Collection[bytes]]
 """Given {name: destination}, return the names whose destination belongs to another job."""
 RoomMaker = Callable[[Path, Path], bool]
-"""Called with a file and its destination before the move, which True makes unnecessary. Needed wherever a user's file may have that name."""
+"""Called with a file and its destination before the move. It returns True if the move is no longer necessary.
+
+One is needed wherever a user's file may have the name of the destination.
+"""
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 
 def check_placeholders(into: str) -> None:
-    """Raise UsageError for an unknown placeholder. Braces in the name of an existing folder are none."""
+    """Raise UsageError for an unknown placeholder. Braces in the name of an existing folder are no placeholder."""
     for match in _PLACEHOLDER.finditer(into):
-        folder = into[: match.end()] + into[match.end() :].partition("/")[0]
+        rest_of_name = into[match.end() :].partition("/")[0]
+        folder = into[: match.end()] + rest_of_name
         if match[1] not in PLACEHOLDERS and not os.path.isdir(folder):
             raise UsageError(
                 f"unknown placeholder {match[0]} in {into!r}",
@@ -65,31 +69,44 @@ def _escape_name(name: str) -> str:
 def resolve_conflicts(
     names: Sequence[bytes], patterns: Sequence[OutputPattern], tag: str, taken: ConflictCheck
 ) -> dict[bytes, bytes]:
-    """Choose new names on conflicts: `out-12.4.txt` for `out.txt`. A directory that matches a pattern is renamed as a whole."""
+    """Return new names for the outputs whose names are taken: `out-12.4.txt` for `out.txt`, if `tag` is `12.4`.
+
+    A directory that matches a pattern is renamed as a whole.
+    """
     renames: dict[bytes, bytes] = {}
     files = frozenset(names)
-    while conflicts := _find_conflicts({name: apply_renames(name, renames) for name in names}, taken):
-        for old in {_find_matched_parent(name, patterns) for name in conflicts}:
-            stem, suffix = os.path.splitext(renames.get(old, old)) if old in files else (renames.get(old, old), b"")
-            renames[old] = stem + f"-{tag}".encode() + suffix
-    return renames
+    while True:
+        destinations = {name: apply_renames(name, renames) for name in names}
+        conflicts = _find_conflicts(destinations, taken)
+        if not conflicts:
+            return renames
+
+        for original in {_find_matched_parent(name, patterns) for name in conflicts}:
+            stem = renames.get(original, original)
+            extension = b""
+            if original in files:
+                stem, extension = os.path.splitext(stem)
+            renames[original] = stem + f"-{tag}".encode() + extension
 
 
 def _find_conflicts(destinations: Mapping[bytes, bytes], taken: ConflictCheck) -> set[bytes]:
-    """Return files with a conflicting destination. Within one job, the file that originally had the name keeps it."""
-    owners = {destination: name for name, destination in destinations.items()} | {
-        name: name for name in destinations if destinations[name] == name
-    }
-    return {name for name, destination in destinations.items() if owners[destination] != name}.union(
-        taken(destinations)
-    )
+    """Return the files whose destination belongs to another job, or to another file of this job."""
+    owners = {destination: name for name, destination in destinations.items()}
+    # Within one job, the file that originally had the name keeps it.
+    owners |= {name: name for name, destination in destinations.items() if destination == name}
+
+    displaced = {name for name, destination in destinations.items() if owners[destination] != name}
+    return displaced.union(taken(destinations))
 
 
 def _find_matched_parent(name: bytes, patterns: Sequence[OutputPattern]) -> bytes:
     """Return the topmost parent directory that matches a pattern, or the name itself."""
     parts = name.split(b"/")
-    above = (b"/".join(parts[:length]) for length in range(1, len(parts)))
-    return next((parent for parent in above if any(pattern.matches(os.fsdecode(parent)) for pattern in patterns)), name)
+    for length in range(1, len(parts)):
+        parent = b"/".join(parts[:length])
+        if any(pattern.matches(os.fsdecode(parent)) for pattern in patterns):
+            return parent
+    return name
 
 
 def apply_renames(name: bytes, renames: Mapping[bytes, bytes]) -> bytes:
@@ -104,6 +121,8 @@ def apply_renames(name: bytes, renames: Mapping[bytes, bytes]) -> bytes:
 
 @dataclass(slots=True)
 class PlacedOutputs:
+    """The result of moving fetched outputs into place."""
+
     names: tuple[str, ...]
     """Files, links and empty directories, which end with a slash."""
     errors: tuple[str, ...]
@@ -122,41 +141,45 @@ def place_outputs(
     make_room: RoomMaker | None = None,
     depth: int = 0,
 ) -> PlacedOutputs:
-    """Move `names` into place, applying `renames`. Partial and unrequested files are ignored. Blocks.
+    """Move `names` from `arrived` to `into`, applying `renames`. Partial and unrequested files are ignored.
 
-    Links may lead `depth` directories above `into`. Raises OSError if that cannot be created.
+    Links may lead `depth` directories above `into`. Raises OSError if `into` cannot be created. Blocks.
     """
     mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {}, make_room, depth)
     into.mkdir(parents=True, exist_ok=True)
     parents = {os.path.dirname(name) for name in names}
     for name in names:
-        mover.move(name, name not in parents)
+        mover.move(name, is_leaf=name not in parents)
     return PlacedOutputs(tuple(sorted(mover.names)), tuple(mover.errors), tuple(mover.missing), mover.size, mover.ok)
 
 
 class _OutputMover:
+    """Moves untrusted files from `arrived` to `into` one by one, and collects the results for `PlacedOutputs`."""
+
     def __init__(
         self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None, depth: int
     ) -> None:
         self._above = "above/" * depth
+        """Imaginary parents of `into`. A link may climb into them, but no higher."""
         self._arrived = arrived
         self._into = into
         self._renames = renames
         self._make_room = make_room
         self._folders: dict[bytes, bool] = {b"": True}
+        """The results of `_ensure_directory`."""
         self.names: list[str] = []
         self.errors: list[str] = []
         self.missing: list[bytes] = []
         self.size = 0
         self.ok = True
 
-    def move(self, name: bytes, last: bool) -> None:
-        """`last` means that no requested name is below this one."""
+    def move(self, name: bytes, is_leaf: bool) -> None:
+        """Move one file or link, or create one directory. `is_leaf` means that no requested name is below this one."""
         try:
             result = os.lstat(os.path.join(self._arrived, name))
             if stat.S_ISDIR(result.st_mode):
-                if self._ensure_directory(name) and last:
-                    self.names.append(f"{os.fsdecode(apply_renames(name, self._renames))}/")
+                if self._ensure_directory(name) and is_leaf:
+                    self.names.append(os.fsdecode(apply_renames(name, self._renames)) + "/")
             elif self._ensure_directory(os.path.dirname(name)):
                 self._move_file(name, result)
         except FileNotFoundError:
@@ -166,12 +189,16 @@ class _OutputMover:
             self._add_error(name, (error.strerror or str(error)).lower())
 
     def _ensure_directory(self, name: bytes) -> bool:
-        """Create a directory and its parents. Return False unless they are real directories on both sides, since a link could escape."""
+        """Create a directory and its parents, and return whether files may be moved into it.
+
+        All of them must be real directories on both sides, because a link could lead outside.
+        """
         if name not in self._folders:
             self._folders[name] = self._ensure_directory(os.path.dirname(name)) and self._make_directory(name)
         return self._folders[name]
 
     def _make_directory(self, name: bytes) -> bool:
+        """Create one directory in the destination. Returns False, and notes why, if either side has something else."""
         if not stat.S_ISDIR(os.lstat(os.path.join(self._arrived, name)).st_mode):
             self._add_error(name, "expected a directory, found a link")
             return False
@@ -185,6 +212,7 @@ class _OutputMover:
         return True
 
     def _move_file(self, name: bytes, result: os.stat_result) -> None:
+        """Check a file or link that has arrived, and move it into place. `result` is its `lstat`."""
         source = os.path.join(self._arrived, name)
         destination = self._locate(name)
         if stat.S_ISLNK(result.st_mode):
@@ -199,14 +227,17 @@ class _OutputMover:
         else:
             self._add_error(name, "not a file, directory or link")
             return
+
         if os.path.isdir(destination) and not os.path.islink(destination):
             self._fail(name, "a directory with this name exists")
             return
-        if not (self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))):
+        is_done = self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
+        if not is_done:
             os.replace(source, destination)
         self.names.append(os.fsdecode(apply_renames(name, self._renames)))
 
     def _locate(self, name: bytes) -> bytes:
+        """Return the path to which a name is moved."""
         return os.path.join(self._into, apply_renames(name, self._renames))
 
     def _retarget_link(self, name: bytes, source: bytes, target: bytes) -> None:
@@ -214,10 +245,12 @@ class _OutputMover:
         resolved = os.path.normpath(os.path.join(os.path.dirname(name), target))
         new = apply_renames(resolved, self._renames)
         if new != resolved:
+            folder = os.path.dirname(apply_renames(name, self._renames)) or b"."
             os.unlink(source)
-            os.symlink(os.path.relpath(new, os.path.dirname(apply_renames(name, self._renames)) or b"."), source)
+            os.symlink(os.path.relpath(new, folder), source)
 
     def _fail(self, name: bytes, reason: str) -> None:
+        """Note an error whose cause is on this machine, so that a retry could help."""
         self.ok = False
         self._add_error(name, reason)
 

@@ -1,7 +1,8 @@
 """Parse and match `--output` patterns, and build the `find` expression that lists candidates.
 
-`*`, `?` and `[...]` work as in a shell: within one directory, and not for a leading dot. `**` matches any number of directories. A matching
-directory includes its contents. `find` skips irrelevant directories and links but supports only `*`, so its output is matched again here.
+`*`, `?` and `[...]` work as in a shell: within one directory, and not for a leading dot. `**`, the globstar, matches
+any number of directories. A matching directory includes its contents. `find` skips irrelevant directories and links but
+supports only `*`, so its output is matched again here.
 """
 
 from __future__ import annotations
@@ -22,28 +23,32 @@ _LITERAL = str.maketrans({letter: f"\\{letter}" for letter in "\\*?["})
 
 @dataclass(frozen=True, slots=True)
 class OutputPattern:
+    """A pattern that selects files in a job's directory, such as `results/**/*.csv`."""
+
     parts: tuple[str, ...]
     """Path components. `**` is always a whole component, and never the last."""
 
     def matches(self, name: str) -> bool:
         """Return whether a relative path or one of its parents matches."""
-        # Simulate an NFA whose states are component indices. `**` both loops and can be skipped.
+        # A state is the index of a part that may match the next component. There can be several at once, because
+        # `**` takes any number of components. The state after the last part means a match.
         states = self._skip_globstars({0})
         for component in name.split("/"):
-            moved = set()
+            next_states = set()
             for state in states:
                 part = self.parts[state]
                 if part == "**":
                     if not component.startswith("."):
-                        moved.add(state)
+                        next_states.add(state)
                 elif _match_component(part, component):
-                    moved.add(state + 1)
-            states = self._skip_globstars(moved)
+                    next_states.add(state + 1)
+            states = self._skip_globstars(next_states)
             if len(self.parts) in states:
                 return True
         return False
 
     def _skip_globstars(self, states: set[int]) -> set[int]:
+        """Return these states, and those that follow if a `**` at them matches no directory."""
         reachable = set(states)
         for state in states:
             while state < len(self.parts) and self.parts[state] == "**":
@@ -64,14 +69,17 @@ def _compile(part: str) -> re.Pattern[str]:
 
 
 def parse_patterns(texts: Sequence[str]) -> tuple[OutputPattern, ...]:
-    """Raises UsageError."""
+    """Parse the values of `--output`. Raises UsageError."""
     if len(texts) > MAX_PATTERNS:
         raise UsageError(f"more than {MAX_PATTERNS} output patterns", hint="name a directory")
     return tuple(map(_parse, texts))
 
 
 def is_single_file(text: str) -> bool:
-    """Return whether a pattern clearly names one file: no wildcard, and an extension. `frames` could be a directory."""
+    """Return whether a pattern clearly names one file: it has no wildcard, and an extension.
+
+    A name without an extension, such as `frames`, could be a directory.
+    """
     return {"*", "?", "["}.isdisjoint(text) and bool(os.path.splitext(text)[1])
 
 
@@ -92,36 +100,44 @@ def _parse(text: str) -> OutputPattern:
     for part in parts:
         if "**" in part and part != "**":
             raise UsageError(f"invalid output pattern {text!r}: ** must stand alone between slashes")
-    return OutputPattern((*parts, "*") if parts[-1] == "**" else tuple(parts))
+
+    if parts[-1] == "**":
+        parts.append("*")
+    return OutputPattern(tuple(parts))
 
 
 def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
     """Return arguments for `find .` that print a superset of the matches (`-print0`) and prune other directories."""
-    walk: list[list[str]] = []
-    take: list[list[str]] = []
+    # Both are lists of tests for find: for the directories on the way to a match, and for what it prints.
+    on_the_way: list[list[str]] = []
+    wanted: list[list[str]] = []
     for pattern in patterns:
         path = "."
-        depth = 0
-        for index, part in enumerate(pattern.parts):
+        for depth, part in enumerate(pattern.parts, start=1):
             if part == "**":
-                take.append(["-path", f"{path}/*"])
+                wanted.append(["-path", f"{path}/*"])
                 break
-            path = f"{path}/{_widen(part)}"
-            depth = depth + 1
+            path += "/" + _widen(part)
             # A star in `-path` also matches slashes, so exclude deeper paths.
-            exactly = ["-path", path, "!", "-path", "." + "/*" * (depth + 1)]
-            if index < len(pattern.parts) - 1:
-                walk.append(exactly)
+            deeper = "." + "/*" * (depth + 1)
+            exactly = ["-path", path, "!", "-path", deeper]
+            if depth < len(pattern.parts):
+                on_the_way.append(exactly)
             else:
-                take += [exactly, ["-path", f"{path}/*"]]
-    return ["!", "-name", ".", "!", *_join_with_or(walk + take), "-prune", "-o", *_join_with_or(take), "-print0"]
+                wanted += [exactly, ["-path", f"{path}/*"]]
+
+    prune_others = ["!", "-name", ".", "!", *_join_with_or(on_the_way + wanted), "-prune"]
+    return [*prune_others, "-o", *_join_with_or(wanted), "-print0"]
 
 
 def _join_with_or(terms: Sequence[list[str]]) -> list[str]:
-    args = ["("]
+    """Return the arguments `( A -o B ... )` for find."""
+    arguments = ["("]
     for index, term in enumerate(terms):
-        args += [*(["-o"] if index else []), *term]
-    return [*args, ")"]
+        if index > 0:
+            arguments.append("-o")
+        arguments += term
+    return [*arguments, ")"]
 
 
 def _widen(part: str) -> str:

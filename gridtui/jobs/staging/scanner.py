@@ -1,9 +1,10 @@
 """Scan and hash job inputs on the controller. These functions block, so call them in a thread.
 
-Links that stay inside an input directory are preserved. A link to an outside file is sent as that file. Other outside links would mean
-something else on the node and are rejected, like pipes, sockets and devices.
+Links that stay inside an input directory are preserved. A link to an outside file is sent as that file. Other outside
+links would mean something else on the node and are rejected, like pipes, sockets and devices.
 
-A digest is cached while device, inode, size, mtime and ctime are unchanged (stat(2)). Digests of large files are also stored on disk.
+A digest is the SHA-256 of a file. It is cached while the file's fingerprint is unchanged: its device, inode, size,
+mtime and ctime (stat(2)). Digests of large files are also stored on disk.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ...errors import InputError, StateError
 from ...model import clean
 from ..model import PROJECT_INPUT, Input
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside, link_stays_inside
-from .secret_files import SecretFiles
+from .secret_files import SecretFiles, resolve_folders
 
 MAX_DEPTH = 200
 MAX_ENTRIES = 200_000
@@ -62,28 +63,39 @@ MIGRATIONS = (
 
 def scan_inputs(inputs: Sequence[Input], digest: DigestFunction) -> tuple[tuple[InputEntry, ...], dict[str, str]]:
     """Return the entries of the job directory, parents first, and a local path for each digest. Raises InputError."""
-    seen: dict[str, InputEntry] = {}
+    entries: dict[str, InputEntry] = {}
     sources: dict[str, str] = {}
     for job_input in inputs:
         for entry, source in scan_input(job_input, describe_with(digest)):
-            before = seen.get(entry.name)
-            if before is not None and job_input.name == PROJECT_INPUT:
-                continue  # it comes last, and the other inputs win
-            if before is not None and not (isinstance(before, InputDirectory) and isinstance(entry, InputDirectory)):
-                raise InputError(f"duplicate input name {clean(entry.name, 300)}")
-            if before is None:
-                seen[entry.name] = entry
-                if isinstance(entry, InputFile):
-                    sources.setdefault(entry.digest, source)
-                if len(seen) > MAX_ENTRIES:
-                    raise make_size_error()
-    for name in seen:
+            if entry.name in entries:
+                _check_duplicate(job_input, entry, entries[entry.name])
+                continue
+            entries[entry.name] = entry
+            if isinstance(entry, InputFile):
+                sources.setdefault(entry.digest, source)
+            if len(entries) > MAX_ENTRIES:
+                raise make_size_error()
+
+    for name in entries:
         parent = os.path.dirname(name)
-        if parent and isinstance(seen.get(parent), InputFile | InputSymlink):
+        if parent and isinstance(entries.get(parent), InputFile | InputSymlink):
             raise InputError(f"duplicate input name {clean(parent, 300)}: both a directory and a file")
-    if all(job_input.name != PROJECT_INPUT for job_input in inputs):  # equal contents then share one snapshot
-        seen |= {name: replace(entry, mtime=None) for name, entry in seen.items() if isinstance(entry, InputFile)}
-    return tuple(seen.values()), sources
+
+    # Only a project's job needs the times. Without them, equal contents share one snapshot.
+    if all(job_input.name != PROJECT_INPUT for job_input in inputs):
+        for name, entry in entries.items():
+            if isinstance(entry, InputFile):
+                entries[name] = replace(entry, mtime=None)
+    return tuple(entries.values()), sources
+
+
+def _check_duplicate(job_input: Input, entry: InputEntry, earlier: InputEntry) -> None:
+    """Raise InputError unless an input's entry may have the same name as an earlier one, which then stays."""
+    if job_input.name == PROJECT_INPUT:
+        return  # it comes last, and the other inputs win
+    if isinstance(earlier, InputDirectory) and isinstance(entry, InputDirectory):
+        return
+    raise InputError(f"duplicate input name {clean(entry.name, 300)}")
 
 
 def make_size_error() -> InputError:
@@ -113,6 +125,7 @@ def scan_input(job_input: Input, describe: FileDescriber) -> Iterator[tuple[Inpu
 def _scan_directory(
     path: str, name: str, result: os.stat_result, describe: FileDescriber
 ) -> Iterator[tuple[InputEntry, str]]:
+    """Yield the entries of a directory that a job gets as `name`, each with its path. `result` is its status."""
     # Directories get u+rwx, or the job's user could never remove them from the node.
     stack = [(path, name, result.st_mode)]
     secrets = SecretFiles()
@@ -136,13 +149,15 @@ def _scan_directory(
 
 
 def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
+    """Yield the entries of a project that are not ignored, each with its path."""
     from .ignore import walk_project
 
     secrets = SecretFiles()
     for name, entry in walk_project(root):
         if secrets.has_entry(entry):
             continue
-        if entry.is_symlink() and (link := describe_link(root, name)):
+        link = describe_link(root, name) if entry.is_symlink() else None
+        if link:
             yield link, entry.path
         elif entry.is_dir():
             yield InputDirectory(name, stat.S_IMODE(entry.stat().st_mode) & 0o777 | 0o700), entry.path
@@ -152,25 +167,30 @@ def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEnt
 
 
 def describe_link(root: str, name: str) -> InputSymlink | None:
-    """Return the entry for a project's link, or None if it goes along as the outside file that it leads to. Raises OSError.
+    """Return the entry for a project's link, or None if it goes along as the outside file that it leads to.
 
     A link to an outside directory stays a link: it usually leads to data that the node has at the same path.
+    Raises OSError.
     """
     path = os.path.join(root, name)
     target = os.readlink(path)
+    if link_stays_inside(name, target):
+        return InputSymlink(name, target)
+
+    # An absolute or roundabout target may still be in the project.
     folder = os.path.dirname(path)
-    if not link_stays_inside(name, target):
-        resolved = os.path.join(folder, target)
-        resolved = os.path.normpath(
-            os.path.join(os.path.realpath(os.path.dirname(resolved)), os.path.basename(resolved))
-        )
-        if not f"{resolved}/".startswith(f"{root}/"):
-            return None if os.path.isfile(path) else InputSymlink(name, os.path.join(folder, target))
-        target = os.path.relpath(resolved, folder)
-    return InputSymlink(name, target)
+    absolute_target = os.path.join(folder, target)
+    resolved = os.path.normpath(resolve_folders(absolute_target))
+    if f"{resolved}/".startswith(f"{root}/"):
+        return InputSymlink(name, os.path.relpath(resolved, folder))
+
+    if os.path.isfile(path):
+        return None
+    return InputSymlink(name, absolute_target)
 
 
 def _scan_link(path: str, name: str, root: str, describe: FileDescriber) -> InputEntry:
+    """Return the entry for a link in the input directory `root`: the link, or the outside file that it leads to."""
     target = os.readlink(path)
     if link_stays_inside(os.path.relpath(path, root), target):
         return InputSymlink(name, target)
@@ -183,27 +203,32 @@ def _scan_link(path: str, name: str, root: str, describe: FileDescriber) -> Inpu
 
 
 def describe_with(digest: DigestFunction) -> FileDescriber:
+    """Return a function that makes the entry for a file, with the digest and the status that `digest` returns."""
+
     def describe(path: str, name: str) -> InputFile:
-        checksum, seen = digest(path)
-        return InputFile(
-            name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, checksum, seen.st_size, max(0, seen.st_mtime_ns)
-        )
+        checksum, status = digest(path)
+        mode = stat.S_IMODE(status.st_mode) & 0o777 | 0o400  # its owner can always read it
+        return InputFile(name, mode, checksum, status.st_size, max(0, status.st_mtime_ns))
 
     return describe
 
 
 def read_start(stream: BinaryIO, size: int) -> Iterator[bytes]:
-    """Yield the first bytes of a file."""
+    """Yield the first `size` bytes of a file, in pieces."""
     stream.seek(0)
-    while size and (piece := stream.read(min(size, CHUNK_BYTES))):
+    while size:
+        piece = stream.read(min(size, CHUNK_BYTES))
+        if not piece:
+            return
         size -= len(piece)
         yield piece
 
 
 def read_stable(path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read, os.stat_result]:
-    """Apply `how` to the content of a regular file, retrying if that changes meanwhile. Raises InputError, OSError.
+    """Apply `how` to the content of a regular file, and return the result and the file's status.
 
-    A file that only grows, such as a log, is taken as it was at the start.
+    This tries again if the file changes meanwhile. A file that only grows, such as a log, is taken as it was at the
+    start. Raises InputError or OSError.
     """
     for _ in range(READ_ATTEMPTS):
         with open_nonblocking(path) as stream:
@@ -229,18 +254,25 @@ def make_unstable_error(path: str) -> InputError:
 
 
 def translate_error(error: OSError, path: str) -> InputError:
+    """Return the InputError for an error that occurred while `path` was read."""
     name = error.filename if isinstance(error.filename, str) else path
-    return InputError(f"input {clean(name, 300)}: {(error.strerror or str(error)).lower()}")
+    reason = (error.strerror or str(error)).lower()
+    return InputError(f"input {clean(name, 300)}: {reason}")
 
 
 class DigestCache:
-    """Calling it and `stop` are thread-safe. Call `load`, `save` and `close` from a single thread."""
+    """A `DigestFunction` that reads a file only if it has changed. `folder` is where its database is.
+
+    Calling it and `stop` are thread-safe. Call `load`, `save` and `close` from a single thread.
+    """
 
     def __init__(self, folder: Path | None = None) -> None:
         self._folder = folder
         self._lock = threading.Lock()
         self._known: dict[str, tuple[str, str]] = {}
+        """The fingerprint and the digest of each path."""
         self._new: dict[str, tuple[str, str]] = {}
+        """Those that `save` has to store."""
         self._database: Database | None = None
         self._opened = False
         self._version = -1
@@ -254,9 +286,13 @@ class DigestCache:
             if not self._opened:
                 self._opened = True
                 self._database = Database.open("digests", MIGRATIONS, self._folder, replace_damaged=True)
-            if self._database is None or (version := self._database.version()) == self._version:
+            if self._database is None:
+                return
+            version = self._database.version()
+            if version == self._version:
                 return
             self._version = version
+
             rows = self._database.rows("SELECT path, print, digest, seen FROM digest WHERE seen >= ?", (self._newest,))
             with self._lock:
                 for path, fingerprint, digest, seen in rows:
@@ -281,7 +317,7 @@ class DigestCache:
         self._stop.set()
 
     def check(self) -> None:
-        """Raises InputError once `stop` was called."""
+        """Raise InputError if `stop` was called."""
         if self._stop.is_set():
             raise InputError("reading the inputs was stopped")
 
@@ -302,21 +338,25 @@ class DigestCache:
             self._database = None
 
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
-        """Return a file's digest and status. Raises InputError, OSError."""
-        stat = os.stat(path)
+        """Return a file's digest and status. Raises InputError or OSError."""
+        status = os.stat(path)
         with self._lock:
             known = self._known.get(path)
-        if known and known[0] == _fingerprint(stat):
-            return known[1], stat
-        digest, stat = read_stable(path, self.hash_pieces)
-        if time.time() - max(stat.st_mtime, stat.st_ctime) > _MIN_AGE:
+        if known:
+            fingerprint, digest = known
+            if fingerprint == _fingerprint(status):
+                return digest, status
+
+        digest, status = read_stable(path, self.hash_pieces)
+        age = time.time() - max(status.st_mtime, status.st_ctime)
+        if age > _MIN_AGE:
             with self._lock:
                 if len(self._known) >= _MAX_CACHED:
                     self._known.clear()
-                self._known[path] = _fingerprint(stat), digest
-                if stat.st_size >= MIN_STORED_BYTES:
+                self._known[path] = _fingerprint(status), digest
+                if status.st_size >= MIN_STORED_BYTES:
                     self._new[path] = self._known[path]
-        return digest, stat
+        return digest, status
 
 
 def _fingerprint(stat: os.stat_result) -> str:

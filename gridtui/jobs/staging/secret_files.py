@@ -1,10 +1,12 @@
 """Remember the files that were given to `--secret-file`, so that no later job gets one as a part of a folder.
 
-A file is recognised by its path. After a move, a copy or a hard link, it still has the name or the inode. Neither is proof, because
-names such as `config` are common and inodes are reused. So the file must also set one of the same variables.
+A file is recognised by its path. After a move, a copy or a hard link, it still has the name or the inode. Neither is
+proof, because names such as `config` are common and inodes are reused. So the file must also set one of the same
+variables.
 
-`<state>/jobs/secret-files.json` has the inode of each path in `files`, the names of its variables in `variables`, and the paths that
-the user was told of in `announced`. It has nothing that depends on a value. All projects share it. The functions block.
+`<state>/jobs/secret-files.json` has the inode of each path in `files`, the names of its variables in `variables`, and
+the paths that the user was told of in `announced`. It has nothing that depends on a value. All projects share it. The
+functions block.
 """
 
 from __future__ import annotations
@@ -34,7 +36,10 @@ _VARIABLE = re.compile(r"^[ \t#]*(?:export[ \t]+)?(\w+)[ \t]*=", re.MULTILINE)
 
 
 class SecretFiles:
-    """The remembered files. Raises InputError if they are unknown, because nothing may be sent then."""
+    """The remembered files of secrets. Iterating over it yields their paths.
+
+    Creating it raises InputError if the list cannot be read, because nothing may be sent then.
+    """
 
     def __init__(self) -> None:
         try:
@@ -65,27 +70,39 @@ class SecretFiles:
         return is_suspect and self.has_path(entry.path)
 
     def list_variables(self) -> set[str]:
-        return {name for names in self._variables.values() for name in names}
+        """Return the names of the variables that these files set."""
+        return set().union(*self._variables.values())
 
     def is_announced(self, path: str) -> bool:
+        """Whether the user was told that this file stays here."""
         return path in self._announced
 
     def _is_known(self, path: str) -> bool:
-        """Remembers a file that it recognises at a new place, so that the user is told of it."""
+        """Whether a path is one of the files of secrets, or a copy of one.
+
+        A file that is recognised at a new place is remembered, so that the user is told of it.
+        """
         if not os.path.isfile(path):
             return False
         inode = os.lstat(path).st_ino
         if self._inodes.get(path) == inode:
             return True
+
+        # Find the remembered files that this one may come from: those with its name or its inode.
         name = os.path.basename(path)
         originals = [known for known in self._inodes if os.path.basename(known) == name]
-        linked = self._paths_by_inode.get(inode)
-        is_certain = path in originals or linked in originals
-        if linked:
-            originals.append(linked)
-        variables = {variable for known in originals for variable in self._variables.get(known, ())}
-        if not is_certain and not (variables and _sets_any(path, variables)):
+        same_inode = self._paths_by_inode.get(inode)
+        is_certain = path in originals or same_inode in originals
+        if same_inode:
+            originals.append(same_inode)
+
+        variables: set[str] = set()
+        for original in originals:
+            variables.update(self._variables.get(original, ()))
+        is_secret = is_certain or (variables and _sets_any(path, variables))
+        if not is_secret:
             return False
+
         self._inodes[path] = inode
         self._paths_by_inode[inode] = path
         self._variables[path] = sorted(variables)
@@ -95,6 +112,7 @@ class SecretFiles:
 
 
 def _sets_any(path: str, variables: set[str]) -> bool:
+    """Whether a file has a line `NAME=...` for one of these variables."""
     try:
         text = script.decode_text(script.read_option_file(Path(path), _MAX_BYTES, "the file"))
     except UsageError:  # it could not be given to --secret-file either
@@ -105,22 +123,22 @@ def _sets_any(path: str, variables: set[str]) -> bool:
 def list_withheld(spec: Spec) -> list[str]:
     """Return the remembered files that a job lacks, although they are in its folders. Raises InputError."""
     inputs = [item.path for item in spec.inputs]
-    folders = [
-        os.path.realpath(path)
-        for path in (get_checkout(spec).root or spec.project, *inputs, *spec.data)
-        if path and is_sent(path)
-    ]
+    project = get_checkout(spec).root or spec.project
+    folders = [os.path.realpath(path) for path in (project, *inputs, *spec.data) if path and is_sent(path)]
     named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
+    if not folders:
+        return []
 
-    def is_withheld(path: str) -> bool:
+    withheld = []
+    for path in SecretFiles():
         is_inside = any(Path(path).is_relative_to(folder) for folder in folders)
-        return is_inside and os.path.isfile(path) and os.path.realpath(path) not in named
-
-    return list(filter(is_withheld, SecretFiles())) if folders else []
+        if is_inside and os.path.isfile(path) and os.path.realpath(path) not in named:
+            withheld.append(path)
+    return withheld
 
 
 def describe_withheld(spec: Spec) -> str:
-    """Return the warning about these files for Python and the dashboard; '' if there are none. Raises InputError."""
+    """Return the warning about `list_withheld` for Python and the dashboard, or "". Raises InputError."""
     paths = list_withheld(spec)
     if not paths:
         return ""
@@ -129,27 +147,32 @@ def describe_withheld(spec: Spec) -> str:
 
 
 def remember(variables_by_path: Mapping[str, set[str]]) -> None:
-    """Note each path and, for a link, its target. A pipe such as /dev/fd/63 is not noted. Raises StateError."""
-    found = []
+    """Note files of secrets, each with the names of its variables. Raises StateError.
+
+    For a link, its target is noted too. A pipe such as /dev/fd/63 is not noted.
+    """
+    new_files = []
     for path in filter(os.path.isfile, variables_by_path):
-        for form in (resolve_folders(path), os.path.realpath(path)):
+        for resolved in (resolve_folders(path), os.path.realpath(path)):
             with contextlib.suppress(OSError):
-                found.append((form, os.lstat(form).st_ino, variables_by_path[path]))
-    if not found:
+                new_files.append((resolved, os.lstat(resolved).st_ino, variables_by_path[path]))
+    if not new_files:
         return
+
     with _edit() as document:
         stored = document.setdefault("variables", {})
-        for path, inode, variables in found:
+        for path, inode, variables in new_files:
             document["files"][path] = inode
             stored[path] = sorted(variables.union(stored.get(path, ())))
 
 
 def is_stored() -> bool:
+    """Whether any file of secrets was ever remembered."""
     return os.path.lexists(_get_path())
 
 
 def mark_announced(paths: Iterable[str]) -> None:
-    """Raises StateError."""
+    """Note that the user was told that these files stay here. Raises StateError."""
     with _edit() as document:
         document["announced"] = sorted({*document.get("announced", ()), *paths})
 
@@ -162,6 +185,7 @@ def resolve_folders(path: str) -> str:
 
 @contextlib.contextmanager
 def _edit() -> Iterator[dict[str, Any]]:
+    """Yield the stored document under a lock, and write it back afterwards."""
     files.ensure_state_dir()
     path = _get_path()
     with files.translate_errors(path.parent, "be made"):
@@ -173,7 +197,10 @@ def _edit() -> Iterator[dict[str, Any]]:
 
 
 def _read() -> dict[str, Any]:
-    """Raises StateError. A damaged file stays in place, unlike in `files.read_json`: without it, the next job would get the secrets."""
+    """Return the stored document, or an empty one. Raises StateError.
+
+    A damaged file stays in place, unlike in `files.read_json`: without it, the next job would get the secrets.
+    """
     path = _get_path()
     with files.translate_errors(path, "be read"):
         try:

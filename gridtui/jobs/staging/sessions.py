@@ -1,6 +1,7 @@
 """SSH sessions for staging: one connection per node, shared by rsync and shell scripts.
 
-Concurrency is limited because sshd allows ten sessions per connection (MaxSessions), and each rsync costs two local processes.
+Concurrency is limited because sshd allows ten sessions per connection (MaxSessions), and each rsync costs two local
+processes. A preamble is what a login's profile prints before our command starts. A marker shows where it ends.
 """
 
 from __future__ import annotations
@@ -25,19 +26,30 @@ MAX_SESSIONS = 16
 """Across all nodes. Large transfers, which can take hours, have a separate limit of the same size."""
 
 _REFUSED = b"Session open refused by peer"
+_STDERR_TAIL_BYTES = 4096
+_EXIT_SSH_ERROR = 255
 
 
 @dataclass(slots=True)
 class _NodeSessions:
+    """The state of the sessions of one login on one node."""
+
     slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_SESSIONS_PER_NODE))
     serial: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Serialises small transfers on servers with a low MaxSessions, where each extra session costs a login, and all under `gridtui_bwlimit`."""
+    """Makes transfers wait for each other.
+
+    That is for all transfers under `gridtui_bwlimit`, and for small ones on servers with a low MaxSessions, where each
+    extra session costs a login.
+    """
     users: int = 0
     idle_timer: asyncio.TimerHandle | None = None
 
 
 class StagingSessions:
-    """Use it within one event loop, and `close` it."""
+    """Hands out sessions on nodes, and closes a node's connection after `idle` seconds without any.
+
+    Use it within one event loop, and `close` it.
+    """
 
     def __init__(self, settings: SshSettings, idle: float = IDLE_TIMEOUT, ask: PassphrasePrompt | None = None) -> None:
         self._masters = ControlMasters(settings, ask)
@@ -49,7 +61,7 @@ class StagingSessions:
 
     @asynccontextmanager
     async def enter(self, node: Node, large: bool = False) -> AsyncIterator[MasterConnection]:
-        """Wait for a free session on a node. Raises SshError."""
+        """Wait for a free session on a node, and yield its connection. Raises SshError."""
         sessions = self._nodes.setdefault(login_key(node), _NodeSessions())
         sessions.users += 1
         if sessions.idle_timer:
@@ -62,10 +74,10 @@ class StagingSessions:
                 if closing:
                     await asyncio.shield(closing)
                 link = await self._masters.open(node)
-                async with (
-                    sessions.serial if node.bwlimit or (link.at_session_limit and not large) else nullcontext(),
-                    self._large if large else self._all,
-                ):
+                is_serial = node.bwlimit or (link.at_session_limit and not large)
+                turn = sessions.serial if is_serial else nullcontext()
+                global_slot = self._large if large else self._all
+                async with turn, global_slot:
                     yield link
         finally:
             sessions.users -= 1
@@ -73,6 +85,7 @@ class StagingSessions:
                 sessions.idle_timer = asyncio.get_running_loop().call_later(self._idle, self._disconnect, node)
 
     def _disconnect(self, node: Node) -> None:
+        """Begin to close a node's idle connection. `enter` waits for that before it opens a new one."""
         del self._nodes[login_key(node)]
         task = asyncio.create_task(self._masters.drop(node), name=f"leave {node.name}")
         self._closing[login_key(node)] = task
@@ -90,7 +103,7 @@ class StagingSessions:
 
 @dataclass(frozen=True, slots=True)
 class ScriptResult:
-    """`output` is raw and untrusted."""
+    """The result of a script on a node. `output` is raw and untrusted."""
 
     code: int
     output: bytes
@@ -108,6 +121,7 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
     process = await children.start([*link.argv, link.host, command])
     assert process.stdout
     assert process.stderr
+
     output = preamble.PreambleFilter()
     errors = preamble.PreambleFilter()
     tail = asyncio.create_task(_read_tail(process.stderr, errors))
@@ -126,22 +140,34 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
         if process.returncode is None:
             await children.terminate(process, grace=0.5)
         tail.cancel()
-    error = next((clean(line, 400) for line in reversed(stderr.splitlines()) if line.strip()), "")
-    link.at_session_limit = link.at_session_limit or _REFUSED in errors.before
+
+    error = _get_last_line(stderr)
+    if _REFUSED in errors.before:
+        link.at_session_limit = True
     lost = link.lost()
     if lost:
         raise lost
-    if code == 255 and not link.node.local:
+    if code == _EXIT_SSH_ERROR and not link.node.local:
         raise ConnectionLost(f"{node}: connection lost", evidence=Evidence(node=node, stderr=error))
     if not output.has_marker:
         refusal = refusals.explain_session(output.before, stderr, code)
         raise StagingError(f"{node}: {refusal.text}", hint=refusal.hint)
-    link.has_preamble = link.has_preamble or bool(output.before)
+    if output.before:
+        link.has_preamble = True
     return ScriptResult(code, bytes(stdout), error)
 
 
-async def _read_tail(stream: asyncio.StreamReader, cut: preamble.PreambleFilter) -> bytes:
-    last = b""
+def _get_last_line(stderr: bytes) -> str:
+    """Return the last line that is not blank, sanitised, or ""."""
+    for line in reversed(stderr.splitlines()):
+        if line.strip():
+            return clean(line, 400)
+    return ""
+
+
+async def _read_tail(stream: asyncio.StreamReader, preamble_filter: preamble.PreambleFilter) -> bytes:
+    """Read a stream to its end, and return its last bytes, without the preamble."""
+    tail = b""
     while data := await stream.read(1 << 14):
-        last = (last + cut.feed(data))[-4096:]
-    return (last + cut.end())[-4096:]
+        tail = (tail + preamble_filter.feed(data))[-_STDERR_TAIL_BYTES:]
+    return (tail + preamble_filter.end())[-_STDERR_TAIL_BYTES:]

@@ -1,30 +1,87 @@
-# Verify received files, move them into the cache, and evict old objects. $1: the incoming directory; $2: the cache size in bytes;
-# $3: `full` to remove partial files too. Prints `ok DIGEST`, `wrong DIGEST` and `gone DIGEST`. Uses no temporary files,
-# since the disk may be full.
+# shellcheck disable=SC2010,SC2012,SC2016 # the names are digests; the inner shell and awk expand their own scripts
+# Verify the files that rsync has brought to a node, move them into its cache, and evict old objects from that.
+#
+# node_cache.py runs this on the node. Each file is named by the SHA-256 that its content should have. The arguments
+# are:
+#   $1   the directory of the received files, CACHE/incoming/LANE. The objects are in CACHE/objects
+#   $2   the size of the cache, in bytes
+#   $3   `full` if the disk is full, so that everything possible must go; otherwise empty
+# It prints `ok DIGEST` (stored), `wrong DIGEST` (another content) and `gone DIGEST` (evicted). It uses no temporary
+# files, since the disk may be full. The exit status is 73 if a directory is missing.
+incoming=$1
+cache_bytes=$2
+disk_state=$3
 umask 077
 LC_ALL=C
 export LC_ALL
-cd "$1" || exit 73
+
+# Print the names of the files that have the right content. `sums` is the output of sha256sum.
+list_intact() {
+    printf '%s\n' "$sums" | while read -r sum name; do
+        if [ -n "$name" ] && [ "$sum" = "$name" ]; then
+            echo "$name"
+        fi
+    done
+}
+
+# Print `ok` or `wrong` for each file in `sums`, the output of sha256sum. Remove the wrong ones.
+report_files() {
+    printf '%s\n' "$sums" | while read -r sum name; do
+        [ -n "$name" ] || continue
+        if [ "$sum" != "$name" ]; then
+            rm -f "./$name"
+            echo "wrong $name"
+        elif [ -r "../../objects/$name" ]; then
+            echo "ok $name"
+        fi
+    done
+}
+
+# Succeed if jobs wait in a backlog, a queue on the node that runs without a controller. Call it in CACHE/objects.
+# The name of a job's entry has a comma (../runner/backlog.sh).
+has_backlog() {
+    local entry
+    for entry in ../../backlog/*/*,* ../../backlog/*/started/*,*; do
+        if [ -e "$entry" ]; then
+            return 0
+        fi
+    done
+    return 1
+}
+
+# Remove the least recently used objects beyond cache_bytes, but none that was used in the last ten minutes.
+# place.sh touches an object when a job uses it. Call this in CACHE/objects.
+evict_objects() {
+    # ls lists the newest first. Its fifth column is the size, and the last one the name.
+    ls -ltn | awk -v limit="$cache_bytes" '
+        $5 ~ /^[0-9]+$/ {
+            total += $5
+            if (total > limit) print $NF
+        }' | while read -r name; do
+        if [ -n "$(find "./$name" -mmin +10 2>/dev/null)" ]; then
+            rm -f "./$name" && echo "gone $name"
+        fi
+    done
+}
+
+cd "$incoming" || exit 73
 # Only complete files have their final name, because rsync renames them.
 sums=$(ls | grep -x '[0-9a-f]\{64\}' | xargs -r sha256sum)
-told() { printf '%s\n' "$sums" | while read -r sum name; do [ -n "$name" ] && "$1"; done; }
-good() { [ "$sum" != "$name" ] || echo "$name"; }
-tell() {
-  if [ "$sum" != "$name" ]; then rm -f "./$name"; echo "wrong $name"
-  elif [ -r "../../objects/$name" ]; then echo "ok $name"; fi
-}
-told good | xargs -r chmod 400
-told good | xargs -r touch # or a long transfer would evict its own beginning
-told good | xargs -r sh -c 'exec mv -f -- "$@" ../../objects/' sh
-told tell
+list_intact | xargs -r chmod 400
+# Without new times, a long transfer would evict its own beginning.
+list_intact | xargs -r touch
+list_intact | xargs -r sh -c 'exec mv -f -- "$@" ../../objects/' sh
+report_files
+
 # Remove abandoned partial files.
 find . -type f -mtime +2 -exec rm -f {} +
-[ "$3" != full ] || rm -rf .gridtui-partial
-# Evict the least recently used objects (place.sh touches them), but none used in the last ten minutes.
+if [ "$disk_state" = full ]; then
+    rm -rf .gridtui-partial
+fi
+
 cd ../../objects || exit 73
-# Nobody could send them again for the jobs of a backlog.
-for entry in ../../backlog/*/*,* ../../backlog/*/started/*,*; do [ ! -e "$entry" ] || [ "$3" = full ] || exit 0; done
-ls -ltn | awk -v most="$2" '$5 ~ /^[0-9]+$/ { all += $5; if (all > most) print $NF }' | while read -r name; do
-  [ -n "$(find "./$name" -mmin +10 2>/dev/null)" ] && rm -f "./$name" && echo "gone $name"
-done
+# Nobody could send the objects again for the jobs of a backlog.
+if [ "$disk_state" = full ] || ! has_backlog; then
+    evict_objects
+fi
 exit 0

@@ -3,10 +3,14 @@
 Layout of `<state>/jobs/inputs`:
 
     objects/<SHA-256>      file contents, shared by all snapshots
-    snapshots/<SHA-256>    names, modes, digests and times as JSON, named by its own digest. That of a workspace has version 2:
-                           it lists `parts`, which are snapshots that the runs of a project share, and has `notes` (workspaces/scan.py)
+    snapshots/<SHA-256>    names, modes, digests and times as JSON, named by its own digest
     new-*/                 copies in progress
     lock                   shared from taking a snapshot until the queue refers to it; exclusive for `prune`
+
+A digest is the SHA-256 of a content. A large file gets no copy in `objects/`; the snapshot has its path in `sources`.
+
+A workspace is a project's lasting directory on a node. The snapshot for one has version 2. It has `notes`
+(workspaces/scan.py), and lists `parts` in place of files. Each part is a snapshot that the runs of a project can share.
 """
 
 from __future__ import annotations
@@ -61,9 +65,14 @@ _MAX_FSYNCS = 50
 _FICLONE = 0x40049409
 """ioctl_ficlone(2): a copy-on-write copy on btrfs, XFS and bcachefs."""
 _PART_ENTRIES = 256
-"""On average."""
+"""The average number of entries in a part."""
+_SCAN_LOCK_TIMEOUT = 86400
+"""Seconds to wait while another process scans the same project."""
 _PRUNE_INTERVAL = 600
-"""Seconds, if there are workspaces: each `gridtui run` starts a dispatcher, and would read the lists of all their files."""
+"""Seconds between two runs of `prune`, if there are workspaces.
+
+Each `gridtui run` starts a dispatcher, which would otherwise read the lists of all their files.
+"""
 _LOCK_RETRY = 0.02
 """Seconds between attempts to take the lock."""
 
@@ -72,19 +81,25 @@ _LOCK_RETRY = 0.02
 async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[list[Submission]]:
     """Yield the submissions with snapshots; queue them within the context. Raises like `take_snapshots`.
 
-    Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its first job can start.
+    Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its
+    first job can start.
     """
     import asyncio
 
-    secrets = {path for submission in submissions for path in submission.spec.secret_files}
+    secrets: set[str] = set()
+    for submission in submissions:
+        secrets.update(submission.spec.secret_files)
     if secrets:
         await asyncio.to_thread(remember_secret_files, secrets)
-    wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
-    commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
+
+    sources = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
+    # Ask git while the files are read.
+    commits_task = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:
-        async with take_snapshots(wanted) as snapshots:
+        async with take_snapshots(sources) as snapshots:
+            commits = await commits_task
             ready = []
-            for submission, source, (commit, is_dirty) in zip(submissions, wanted, await commits, strict=True):
+            for submission, source, (commit, is_dirty) in zip(submissions, sources, commits, strict=True):
                 spec = replace(submission.spec, snapshot=snapshots[source])
                 old = get_checkout(spec)
                 if (commit, is_dirty) != (old.commit, old.is_dirty):  # a copy is slow, and there may be thousands
@@ -92,11 +107,12 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
                 ready.append(replace(submission, spec=spec))
             yield ready
     finally:
-        if not commits.cancel():
-            commits.exception()
+        if not commits_task.cancel():
+            commits_task.exception()  # it has ended, and asyncio warns of an error that nobody has looked at
 
 
 def remember_secret_files(paths: Iterable[str]) -> None:
+    """Note files that were given to `--secret-file`, so that no later job gets them as a part of a folder."""
     from ..secrets import list_variables
 
     secret_files.remember({path: list_variables(path) for path in paths})
@@ -104,18 +120,22 @@ def remember_secret_files(paths: Iterable[str]) -> None:
 
 def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool]]:
     """Return for each submission its project's git commit, and whether tracked files differ from that."""
-    commits = {"": ("", False)}
-    for project in {submission.spec.project for submission in submissions} - {""}:
+    projects = {submission.spec.project for submission in submissions} - {""}
+    commits = {}
+    for project in projects:
         from ..workspaces.git import describe_commit
         from .ignore import is_sent
 
-        commits[project] = commits[""]
         with contextlib.suppress(InputError):  # the job may need no git; the command line shows the error
-            commits[project] = describe_commit(project) if is_sent(project) else commits[""]
-    return [commits[submission.spec.project] for submission in submissions]
+            if is_sent(project):
+                commits[project] = describe_commit(project)
+
+    no_commit = ("", False)
+    return [commits.get(submission.spec.project, no_commit) for submission in submissions]
 
 
 def find_source(spec: Spec) -> SnapshotSource:
+    """Return what a job's snapshot is taken of: its project if it runs in a workspace, and else its inputs."""
     if not uses_workspace(spec):
         return spec.inputs
     from ..workspaces.scan import ProjectSource
@@ -130,9 +150,10 @@ def _can_snapshot_now(submission: Submission) -> bool:
 
 @contextlib.asynccontextmanager
 async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapping[SnapshotSource, str]]:
-    """Take a snapshot of each set of inputs ("" for an empty set). `prune` is locked out within the context.
+    """Take a snapshot of each source, and yield their ids. The id is "" for a source without inputs.
 
-    Raises InputError, or StateError if they cannot be stored. Cancelling stops the reading.
+    `prune` is locked out within the context. Raises InputError, or StateError if the snapshots cannot be stored.
+    Cancelling stops the reading.
     """
     snapshots = dict.fromkeys(wanted, "")
     to_scan = [inputs for inputs in snapshots if inputs]
@@ -157,21 +178,23 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
 
 
 def load(snapshot: str) -> tuple[Sequence[InputEntry], dict[str, str]]:
-    """Return a snapshot in the format of `scan_inputs`. Raises InputError."""
+    """Return the entries of a snapshot, parents first, and a local path for each digest. Raises InputError."""
     root = _root()
-    entries = list[InputEntry]()
-    sources = dict[str, str]()
-    uncopied = dict[str, str]()
     document = _read(root, snapshot)
-    for part in document.get("parts", ()):
-        own, copies, others = _load_part(root, part)
-        entries += own
-        sources |= copies
-        uncopied |= others
-    if "parts" in document:
-        return entries, uncopied | sources
-    own, copies, others = _parse(root, document)
-    return own, copies | others
+    if "parts" not in document:
+        entries, copied, uncopied = _parse(root, document)
+        return entries, copied | uncopied
+
+    all_entries: list[InputEntry] = []
+    all_copied: dict[str, str] = {}
+    all_uncopied: dict[str, str] = {}
+    for part in document["parts"]:
+        entries, copied, uncopied = _load_part(root, part)
+        all_entries += entries
+        all_copied |= copied
+        all_uncopied |= uncopied
+    # If one part has a copy of a content and another has none, use the copy.
+    return all_entries, all_uncopied | all_copied
 
 
 def read_notes(snapshot: str) -> dict[str, Any]:
@@ -180,32 +203,45 @@ def read_notes(snapshot: str) -> dict[str, Any]:
 
 
 def load_relative(spec: Spec) -> dict[str, InputEntry]:
-    """Return the entries of a job's snapshot by their names relative to the folder in which it starts. Raises InputError."""
-    entries = load(spec.snapshot)[0] if spec.snapshot else ()
+    """Return the entries of a job's snapshot, by names relative to the folder in which it starts. Raises InputError."""
+    if not spec.snapshot:
+        return {}
+    entries = load(spec.snapshot)[0]
     folder = get_checkout(spec).folder
     if not folder:
         return {entry.name: entry for entry in entries}
-    locate = lru_cache(maxsize=None)(
-        lambda parent: f"{os.path.relpath(f'/{parent}', f'/{folder}')}/".removeprefix("./")
-    )
-    split = ((entry, *entry.name.rpartition("/")) for entry in entries)
-    return {locate(parent) + name: entry for entry, parent, _, name in split}
+
+    prefixes: dict[str, str] = {}  # relpath is slow, so call it once per directory
+    by_name = {}
+    for entry in entries:
+        parent, _, name = entry.name.rpartition("/")
+        if parent not in prefixes:
+            relative = os.path.relpath(f"/{parent}", f"/{folder}")
+            prefixes[parent] = "" if relative == "." else f"{relative}/"
+        by_name[prefixes[parent] + name] = entry
+    return by_name
 
 
 def split_entries(entries: Iterable[InputEntry]) -> Iterator[list[InputEntry]]:
-    """Split them by name, at places that depend only on single names. A new file then changes only one part."""
+    """Sort entries by name, and split them into parts.
+
+    Whether a part ends after an entry depends only on the hash of its name. So a new file changes only one part.
+    """
     part = []
     for entry in sorted(entries, key=lambda entry: entry.name):
         part.append(entry)
-        if not zlib.crc32(entry.name.encode("utf-8", "surrogateescape")) % _PART_ENTRIES:
+        name_hash = zlib.crc32(entry.name.encode("utf-8", "surrogateescape"))
+        if name_hash % _PART_ENTRIES == 0:
             yield part
             part = []
     yield part
 
 
 def _read(root: Path, snapshot: str) -> dict[str, Any]:
+    """Return the JSON document of a snapshot. Raises InputError."""
+    migrations = [lambda document: document]  # this allows version 2, and leaves version 1 as it is
     try:
-        document = files.read_json(root / "snapshots" / snapshot, [lambda document: document])
+        document = files.read_json(root / "snapshots" / snapshot, migrations)
     except StateError as error:
         raise InputError(error.message, hint=RESUBMIT_HINT) from error
     if document is None:
@@ -215,21 +251,23 @@ def _read(root: Path, snapshot: str) -> dict[str, Any]:
 
 @lru_cache(maxsize=1024)
 def _load_part(root: Path, part: str) -> tuple[tuple[InputEntry, ...], dict[str, str], dict[str, str]]:
+    """Read a part of a snapshot, and return what `_parse` does. Callers must not change the cached result."""
     return _parse(root, _read(root, part))
 
 
 def _parse(root: Path, document: Mapping[str, Any]) -> tuple[tuple[InputEntry, ...], dict[str, str], dict[str, str]]:
-    """Return the entries, the paths of the copies, and those of the other contents."""
+    """Return a document's entries, and two mappings from digest to path: for contents with a copy, and without one."""
     input_files = [
         InputFile(name, mode, digest, size, mtime)
         for (name, mode, digest, size), mtime in zip_longest(document["files"], document.get("times", ()))
     ]
-    folders = (InputDirectory(*entry) for entry in document["folders"])
-    links = (InputSymlink(*entry) for entry in document["links"])
+    folders = [InputDirectory(*row) for row in document["folders"]]
+    links = [InputSymlink(*row) for row in document["links"]]
+
     objects = f"{root}/objects/"
-    others = document["sources"]
-    copies = {file.digest: objects + file.digest for file in input_files if file.digest not in others}
-    return (*folders, *input_files, *links), copies, others
+    uncopied = document["sources"]
+    copied = {file.digest: objects + file.digest for file in input_files if file.digest not in uncopied}
+    return (*folders, *input_files, *links), copied, uncopied
 
 
 def list_files(snapshot: str) -> list[InputFile] | None:
@@ -240,16 +278,18 @@ def list_files(snapshot: str) -> list[InputFile] | None:
 
 
 def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> None:
-    """Replace each damaged or missing copy of a snapshot from the user's file. Reads all copies, so call it only after an error.
+    """Replace each damaged or missing copy of a snapshot from the user's file.
 
-    Raises InputError if such a file has changed meanwhile. Blocks.
+    This reads all copies, so call it only after an error. Raises InputError if such a file has changed meanwhile.
+    Blocks.
     """
     from ..workspaces.record import ProjectRecord
 
     entries, sources = load(snapshot)
     objects = _root() / "objects"
     known = ProjectRecord(project_root).read_digests() if project_root else {}
-    originals = {row[1]: path for path, row in known.items()}
+    originals = {digest: path for path, (_, digest, _) in known.items()}
+
     digests = DigestCache()
     lost = []
     for entry in entries:
@@ -268,6 +308,7 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
 
 
 def _is_intact(path: str, digest: str, digests: DigestCache) -> bool:
+    """Whether a file can be read, and has this digest."""
     with contextlib.suppress(OSError, InputError):
         return digests(path)[0] == digest
     return False
@@ -285,7 +326,10 @@ def _locate_input(name: str, inputs: Sequence[Input], project_root: str) -> Iter
 
 
 def _restore_copy(copy: Path, entry: InputFile, paths: Iterable[str]) -> bool:
-    """If no path has the content, the copy is removed, so that the next snapshot of that content stores it again."""
+    """Write a copy anew from the first of the paths that has the entry's content. Returns whether that worked.
+
+    If none has it, the copy is removed, so that the next snapshot of that content stores it again.
+    """
     with contextlib.suppress(OSError, StateError):
         copy.unlink(missing_ok=True)
         for path in paths:
@@ -308,7 +352,8 @@ def _read_content(path: str, entry: InputFile) -> bytes | None:
 def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
     """Remove unused snapshots and objects. Does nothing on errors or during a submission. Blocks.
 
-    `needed` returns the referenced snapshots, and whether a job can still start with each. If none can, only names and digests remain.
+    `needed` returns the referenced snapshots, and whether a job can still start with each. If none can, only the names
+    and digests of that snapshot remain.
     """
     from ..workspaces.record import list_recent_snapshots
 
@@ -318,30 +363,46 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
     with contextlib.suppress(OSError, GridtuiError), _lock(root) as try_lock:
         if not try_lock(fcntl.LOCK_EX):
             return
+
+        # The time of the lock file is that of the last pruning.
         recent = dict.fromkeys(list_recent_snapshots(), True)
         if recent and 0 < time.time() - (root / "lock").stat().st_mtime < _PRUNE_INTERVAL:
             return
         os.utime(root / "lock")
+
         stored = set(os.listdir(root / "snapshots"))
-        referenced = {**needed(), **recent}
-        kept = set[str]()
-        used = set[str]()
-        pending = sorted(referenced.items(), key=lambda pair: pair[1])
-        while pending:
-            name, can_start = pending.pop()
-            if name in stored and name not in kept:
-                kept.add(name)
-                document = _read(root, name)
-                further = (*document.get("parts", ()), *document.get("notes", {}).get("data", {}).values())
-                pending += ((other, can_start) for other in further)
-                used.update(row[2] for row in document.get("files", ()) if can_start)
-        for name in stored - kept:
+        used_snapshots, used_objects = _find_used(root, stored, {**needed(), **recent})
+        for name in stored - used_snapshots:
             os.unlink(root / "snapshots" / name)
         for name in os.listdir(root / "objects"):
-            if name not in used:
+            if name not in used_objects:
                 os.unlink(root / "objects" / name)
-        for left in root.glob("new-*"):  # left by killed processes
-            shutil.rmtree(left, ignore_errors=True)
+        for leftover in root.glob("new-*"):  # left by killed processes
+            shutil.rmtree(leftover, ignore_errors=True)
+
+
+def _find_used(root: Path, stored: set[str], referenced: Mapping[str, bool]) -> tuple[set[str], set[str]]:
+    """Return the snapshots that must stay, including parts and data sets, and the objects that must stay.
+
+    `referenced` says for each snapshot whether a job can still start with it. Only then does it need its objects.
+    """
+    snapshots: set[str] = set()
+    objects: set[str] = set()
+    # Each part is visited once. So the snapshots that can start are sorted to the end, and taken first.
+    pending = sorted(referenced.items(), key=lambda pair: pair[1])
+    while pending:
+        name, can_start = pending.pop()
+        if name not in stored or name in snapshots:
+            continue
+        snapshots.add(name)
+
+        document = _read(root, name)
+        data_sets = document.get("notes", {}).get("data", {})
+        children = [*document.get("parts", ()), *data_sets.values()]
+        pending += [(child, can_start) for child in children]
+        if can_start:
+            objects.update(digest for _, _, digest, _ in document.get("files", ()))
+    return snapshots, objects
 
 
 def _root() -> Path:
@@ -367,7 +428,7 @@ def _lock(root: Path) -> Iterator[Callable[[int], bool]]:
 
 
 def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) -> dict[SnapshotSource, str]:
-    """Scan inputs and store new content, all or nothing."""
+    """Take a snapshot of each source, and return their ids. New contents are stored all together or not at all."""
     try:
         with _explain_write_errors(root):
             folder = TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True)
@@ -381,7 +442,10 @@ def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) ->
 
 
 class _SnapshotWriter:
-    """A digest function that also copies each new content."""
+    """Writes snapshots and new contents to the temporary directory `new`, until `publish` moves them to `root`.
+
+    Calling it with a path returns the file's digest and status, and copies the file if needed.
+    """
 
     def __init__(self, root: Path, new: Path, digests: DigestCache) -> None:
         self._root = root
@@ -394,46 +458,55 @@ class _SnapshotWriter:
                 (new / name).mkdir()
 
     def take(self, source: SnapshotSource) -> str:
-        from ..workspaces.record import ProjectRecord
-        from ..workspaces.scan import ProjectSource, scan_project
+        """Take a snapshot, and return its id."""
+        from ..workspaces.scan import ProjectSource
 
-        if not isinstance(source, ProjectSource):
-            entries, sources = scan_inputs(source, self)
-            large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
-            # Resolve links now, since they may change.
-            return self.store(
-                "snapshots", _serialise(entries, {digest: os.path.realpath(sources[digest]) for digest in large})
-            )
+        if isinstance(source, ProjectSource):
+            return self._take_project(source)
+
+        entries, sources = scan_inputs(source, self)
+        large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
+        # Resolve links now, since they may change.
+        uncopied = {digest: os.path.realpath(sources[digest]) for digest in large}
+        return self.store("snapshots", _serialise(entries, uncopied))
+
+    def _take_project(self, source: ProjectSource) -> str:
+        """Take a snapshot of a project and one of each of its data sets. Returns the id of the former."""
+        from ..workspaces.record import ProjectRecord
+        from ..workspaces.scan import scan_project
+
         record = ProjectRecord(source.root)
-        with record.lock("scan", timeout=86400):
+        with record.lock("scan", timeout=_SCAN_LOCK_TIMEOUT):
             scan = scan_project(source, self._read, set(os.listdir(self._root / "objects")))
-            trees = (scan.tree, *scan.data.values())
-            scan.notes |= {
-                "data": {
-                    path: self._store_tree(tree, {"count": len(tree.entries)}) for path, tree in scan.data.items()
-                },
-                "bytes": sum(
-                    file.size for tree in trees for file in tree.entries.values() if isinstance(file, InputFile)
-                ),
-            }
+            data_snapshots = {}
+            for path, tree in scan.data.items():
+                data_snapshots[path] = self._store_tree(tree, {"count": len(tree.entries)})
+            scan.notes["data"] = data_snapshots
+            scan.notes["bytes"] = sum(tree.count_bytes() for tree in (scan.tree, *scan.data.values()))
+
             snapshot = self._store_tree(scan.tree, scan.notes)
             with record.edit() as state:
                 state |= {"snapshot": snapshot, "scanned": scan.notes["time"]}
         return snapshot
 
     def _store_tree(self, tree: FileTree, notes: Mapping[str, Any]) -> str:
-        parts = [
-            self.store("snapshots", _serialise(part, tree.uncopied)) for part in split_entries(tree.entries.values())
-        ]
-        return self.store("snapshots", json.dumps({"schema": 2, "parts": parts, "notes": notes}).encode())
+        """Store a snapshot of version 2 and its parts, and return its id."""
+        parts = []
+        for entries in split_entries(tree.entries.values()):
+            content = _serialise(entries, tree.uncopied)
+            parts.append(self.store("snapshots", content))
+        document = {"schema": 2, "parts": parts, "notes": notes}
+        return self.store("snapshots", json.dumps(document).encode())
 
     def _read(self, path: str, is_copied: bool) -> tuple[str, os.stat_result]:
+        """Return a file's digest and status. With `is_copied`, also copy it."""
         if is_copied:
             return self(path)
         self._digests.load()
         return self._digests(path)
 
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
+        """Return a file's digest and status. Copies the file, unless it is too large or has a copy already."""
         self._digests.check()
         if os.stat(path).st_size < MIN_STORED_BYTES:
             # Read only once: with 10,000 small files, opening them takes most of the time.
@@ -442,8 +515,8 @@ class _SnapshotWriter:
         self._digests.load()
         for _ in range(READ_ATTEMPTS):
             digest, stat = self._digests(path)
-            is_stored = stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}")
-            if is_stored or self._copy(path, digest, stat.st_size):
+            needs_no_copy = stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}")
+            if needs_no_copy or self._copy(path, digest, stat.st_size):
                 return digest, stat
         raise make_unstable_error(path)
 
@@ -458,7 +531,10 @@ class _SnapshotWriter:
         return digest
 
     def _is_stored(self, name: str) -> bool:
-        """A damaged copy does not count, so that `publish` replaces it."""
+        """Whether the store has a name such as `objects/DIGEST`.
+
+        A damaged copy does not count, so that `publish` replaces it.
+        """
         return name in self._written or _is_intact(f"{self._root}/{name}", os.path.basename(name), self._digests)
 
     def _copy(self, path: str, digest: str, size: int) -> bool:
@@ -492,6 +568,7 @@ class _SnapshotWriter:
 
 
 def _clone(source: int, copy: int) -> bool:
+    """Make one open file a copy-on-write copy of another. Returns False if the system cannot do that."""
     try:
         return platform.LINUX and not fcntl.ioctl(copy, _FICLONE, source)
     except OSError:
@@ -499,6 +576,7 @@ def _clone(source: int, copy: int) -> bool:
 
 
 def _sync(path: str, sync: Callable[[int], int | None] = os.fsync) -> None:
+    """Flush a file or directory to disk. `sync` may be a C function, which returns -1 on an error. Raises OSError."""
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if sync(handle):

@@ -6,6 +6,9 @@
         fetched = await stage.fetch(node, directory, spec.outputs, into)
 
 A job without inputs and outputs starts no process, locally or on the node.
+
+A digest is the SHA-256 of a file's content. Each node has a cache of contents by digest. A manifest lists a job's files
+with their digests. A snapshot is a copy of the inputs that was taken when the job was submitted (snapshots.py).
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ CACHE_BYTES = 20 << 30
 """Size of each node's input cache."""
 _MAX_CACHED_ENTRIES = 100_000
 """Across all cached manifests. Packing 10,000 names takes half a second."""
+_UNLIMITED_BYTES = 1 << 60
 _SEND_ATTEMPTS = 4
 """Attempts for inputs that change during the transfer."""
 
@@ -46,10 +50,11 @@ InputSource = tuple[Input, ...] | str
 
 @renamed_members(bring="send_inputs")
 class Stage:
-    """Use it within one event loop, as a context manager or with `close`.
+    """Transfers the inputs and outputs of jobs between this machine and nodes.
 
-    `cache` is the size of each node's input cache in bytes. `limits` applies to the outputs of each attempt. `state` is the directory for
-    stored digests, by default the state directory.
+    Use it within one event loop, as a context manager or with `close`. `cache` is the size of each node's input cache
+    in bytes. `limits` applies to the outputs of each attempt. `state` is the directory for stored digests, by default
+    the state directory.
     """
 
     def __init__(
@@ -70,7 +75,9 @@ class Stage:
         """The cache of each node's latest login."""
         self._scan_lock = asyncio.Lock()
         self._scans: dict[InputSource, asyncio.Task[Manifest]] = {}
+        """The scans that have not started yet."""
         self._manifests: dict[InputSource, Manifest] = {}
+        """The latest manifest of each source, the oldest first."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,43 +98,55 @@ class Stage:
         self._digests.close()
 
     async def manifest(self, inputs: Sequence[Input], snapshot: str = "") -> Manifest:
-        """Return the manifest of a snapshot, or else of the current inputs. Unchanged files are not read again. Raises InputError."""
+        """Return the manifest of a snapshot, or else of the current inputs.
+
+        Unchanged files are not read again. Raises InputError.
+        """
         source = snapshot or tuple(inputs)
         if not source:
             return EMPTY_MANIFEST
         if snapshot in self._manifests:
             return self._manifests[snapshot]
-        # Array elements ask concurrently. They can share a scan only until it starts, because a later caller may expect a newer change.
+
+        # The jobs of an array ask concurrently. They can share a scan only until it starts, because a later caller may
+        # expect a newer change.
         scan = self._scans.get(source)
         if scan is None:
-            scan = self._scans[source] = asyncio.create_task(self._scan(source), name="scan inputs")
+            scan = asyncio.create_task(self._scan(source), name="scan inputs")
+            self._scans[source] = scan
             scan.add_done_callback(_consume_exception)
         return await asyncio.shield(scan)
 
     async def _scan(self, source: InputSource) -> Manifest:
+        """Wait for other scans, and return the current manifest. The previous one is reused if nothing has changed."""
         try:
             async with self._scan_lock:
                 self._digests.load()
-                del self._scans[source]
+                del self._scans[source]  # later callers get a scan of their own
                 if isinstance(source, str):
                     entries, sources = await asyncio.to_thread(snapshots.load, source)
                 else:
                     entries, sources = await asyncio.to_thread(scanner.scan_inputs, source, self._digests)
-                last = self._manifests.get(source)
-                if last is None or last.entries != entries:
-                    last = await asyncio.to_thread(build_manifest, entries, sources)
-                    self._manifests.pop(source, None)
-                    self._manifests[source] = last
-                    while (
-                        len(self._manifests) > 1
-                        and sum(len(manifest.entries) for manifest in self._manifests.values()) > _MAX_CACHED_ENTRIES
-                    ):
-                        del self._manifests[next(iter(self._manifests))]
+
+                manifest = self._manifests.get(source)
+                if manifest is None or manifest.entries != entries:
+                    manifest = await asyncio.to_thread(build_manifest, entries, sources)
+                    self._remember_manifest(source, manifest)
                 self._digests.save()
-                return last
+                return manifest
         except BaseException:
             self._scans.pop(source, None)
             raise
+
+    def _remember_manifest(self, source: InputSource, manifest: Manifest) -> None:
+        """Keep a manifest as the newest, and forget the oldest ones while there are too many entries."""
+        self._manifests.pop(source, None)
+        self._manifests[source] = manifest
+
+        entry_count = sum(len(kept.entries) for kept in self._manifests.values())
+        while entry_count > _MAX_CACHED_ENTRIES and len(self._manifests) > 1:
+            oldest = next(iter(self._manifests))
+            entry_count -= len(self._manifests.pop(oldest).entries)
 
     async def send(self, node: Node, manifest: Manifest, *, on_progress: ProgressCallback | None = None) -> None:
         """Send whatever the node's cache lacks. Raises SshError, StagingError, InputError."""
@@ -149,6 +168,7 @@ class Stage:
                 await asyncio.to_thread(snapshots.repair, snapshot, inputs)
                 await self._send_snapshot(node, manifest, on_progress)
             return manifest
+
         for _ in range(_SEND_ATTEMPTS):
             manifest = await self.manifest(inputs)
             try:
@@ -160,24 +180,30 @@ class Stage:
         raise InputError(f"{changed.message}, {_SEND_ATTEMPTS} times")
 
     async def _send_snapshot(self, node: Node, manifest: Manifest, on_progress: ProgressCallback | None) -> None:
-        """Send a snapshot. It has no copy of large files, so a changed one is available only if the node has cached it."""
+        """Send the files of a snapshot to a node.
+
+        A snapshot has no copy of large files. If one has changed since, this works only if the node has cached it.
+        """
         cached = self._get_cache(node).digests
-        large = {
-            digest: path
-            for digest, path in manifest.sources.items()
-            if manifest.digests[digest] > scanner.MAX_COPY_BYTES and digest not in cached
-        }
-        gone: Mapping[str, str] = {}
+        large = {}
+        for digest, path in manifest.sources.items():
+            has_copy = manifest.digests[digest] <= scanner.MAX_COPY_BYTES
+            if not has_copy and digest not in cached:
+                large[digest] = path
+        changed: Mapping[str, str] = {}
         if large:
             async with self._scan_lock:
-                gone = await asyncio.to_thread(self._find_changed, large)
+                changed = await asyncio.to_thread(self._find_changed, large)
+
+        available = {digest: size for digest, size in manifest.digests.items() if digest not in changed}
         try:
-            left = {digest: size for digest, size in manifest.digests.items() if digest not in gone}
-            await self.send(node, replace(manifest, digests=left), on_progress=on_progress)
+            await self.send(node, replace(manifest, digests=available), on_progress=on_progress)
         except InputChangedError as error:
             raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
+
+        # Sending has listed the node's cache, so now we know whether it has the changed files.
         cached = self._get_cache(node).digests
-        for digest, path in gone.items():
+        for digest, path in changed.items():
             if manifest.id not in cached:
                 raise StagingError(f"{node.name}: the input cache has changed")  # its content is unknown now
             if digest not in cached:
@@ -188,7 +214,8 @@ class Stage:
         changed = {}
         for digest, path in files.items():
             with contextlib.suppress(OSError, InputError):
-                if self._digests(path)[0] == digest:
+                current_digest, _ = self._digests(path)
+                if current_digest == digest:
                     continue
             changed[digest] = path
         return changed
@@ -196,32 +223,48 @@ class Stage:
     async def recover(
         self, sizes: Mapping[str, int], sources: Mapping[str, str], folder: Path, *, is_optional: bool = False
     ) -> dict[str, str]:
-        """Return a path with each content of a snapshot. The start of a file that has grown since is copied to `folder`.
+        """Return a local path for each content of a snapshot. Both mappings and the result are by digest.
 
-        Raises InputError for a content that is gone, unless it `is_optional`.
+        If a file has grown since the snapshot, its start is copied to `folder`. Raises InputError for a content that is
+        gone. With `is_optional`, such a content is left out instead.
         """
 
-        def find(digest: str, path: str) -> str:
-            with contextlib.suppress(OSError, InputError):
-                if path.endswith(f"/objects/{digest}"):
-                    return path
-                if os.stat(path).st_size == sizes[digest]:
-                    return path if not is_optional or self._digests(path)[0] == digest else ""
-                with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b") as copy:
-                    copy.writelines(scanner.read_start(source, sizes[digest]))
-                    if self._digests.hash_pieces(scanner.read_start(copy, sizes[digest])) == digest:
-                        return str(folder / digest)
-            if not is_optional:
-                raise _make_changed_error(path)
-            return ""
+        def find_all() -> dict[str, str]:
+            paths = {}
+            for digest, size in sizes.items():
+                path = self._find_content(digest, size, sources[digest], folder, must_verify=is_optional)
+                if path:
+                    paths[digest] = path
+                elif not is_optional:
+                    raise _make_changed_error(sources[digest])
+            return paths
 
-        return await asyncio.to_thread(
-            lambda: {digest: path for digest in sizes if (path := find(digest, sources[digest]))}
-        )
+        return await asyncio.to_thread(find_all)
+
+    def _find_content(self, digest: str, size: int, path: str, folder: Path, must_verify: bool) -> str | None:
+        """Return a path with the content that `path` once had, or None if that is gone. Blocks.
+
+        A file that still has the right size is hashed only with `must_verify`. Otherwise the transfer notices a change.
+        """
+        if path.endswith(f"/objects/{digest}"):  # the snapshot's own copy
+            return path
+
+        with contextlib.suppress(OSError, InputError):
+            if os.stat(path).st_size == size:
+                if not must_verify:
+                    return path
+                current_digest, _ = self._digests(path)
+                return path if current_digest == digest else None
+
+            with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b") as copy:
+                copy.writelines(scanner.read_start(source, size))
+                if self._digests.hash_pieces(scanner.read_start(copy, size)) == digest:
+                    return str(folder / digest)
+        return None
 
     async def send_data(self, node: Node, manifest: Manifest, on_progress: ProgressCallback) -> None:
         """Like `send`, to the cache of data sets."""
-        cache = NodeCache(partial(self._sessions.enter, node), 1 << 60, DATA_CACHE)
+        cache = NodeCache(partial(self._sessions.enter, node), _UNLIMITED_BYTES, DATA_CACHE)
         try:
             await cache.send(manifest, on_progress)
         finally:
@@ -239,9 +282,10 @@ class Stage:
             cache.invalidate()
 
     async def fetch(self, node: Node, folder: str, outputs: Sequence[str], into: Path) -> FetchedOutputs:
-        """Fetch matching files from a directory of the node, creating `into`. Raises SshError, StagingError, UsageError.
+        """Fetch matching files from a directory of the node, creating `into`.
 
-        The result lists skipped files. After an SshError, the next call resumes the transfer.
+        The result lists skipped files. Raises SshError, StagingError or UsageError. After an SshError, the next call
+        resumes the transfer.
         """
         chosen = patterns.parse_patterns(outputs)
         if not chosen:
@@ -257,9 +301,12 @@ class Stage:
             return await download.fetch_names(link, folder, list(map(os.fsencode, names)), into, self._limits, basis)
 
     def _get_cache(self, node: Node) -> NodeCache:
-        new = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
-        cache = self._caches[node.name] = self._by_login.setdefault(login_key(node), new)
-        return cache
+        """Return the cache of the login with which we reach this node, and note it as the node's latest."""
+        key = login_key(node)
+        if key not in self._by_login:
+            self._by_login[key] = NodeCache(partial(self._sessions.enter, node), self._cache_bytes)
+        self._caches[node.name] = self._by_login[key]
+        return self._by_login[key]
 
 
 def _make_changed_error(path: str) -> InputError:

@@ -1,8 +1,21 @@
-# Programs like make compare times. Python saves a process per file; busybox's touch takes only whole seconds.
-set_times() { # the absolute path of an index's file `times`
-  python3 -I -S -c 'import os
+# shellcheck disable=SC2016 # the inner shell expands its own script
+# This goes before place.sh and data.sh. It is sent as it is, because Python needs its indentation.
+
+# set_times LIST
+# Set the modification times of files, because programs like make compare them. LIST is the absolute path of a file with
+# `SECONDS.NANOSECONDS ./NAME` and NUL for each. Python, if the node has it, saves a process per file.
+set_times() {
+    local list="$1"
+    python3 -I -S -c 'import os
 for line in open(0, "rb").read().split(b"\0")[:-1]:
     time, name = line.split(b" ", 1)
-    os.utime(name, ns=(int(time.replace(b".", b"")),) * 2)' <"$1" ||
-    xargs -0 sh -c 'for f; do touch -d "@${f%% *}" "${f#* }" || touch -d "@${f%%.*}" "${f#* }" || exit; done' sh <"$1"
+    nanoseconds = int(time.replace(b".", b""))
+    os.utime(name, ns=(nanoseconds, nanoseconds))' <"$list" && return
+
+    # The touch of busybox takes only whole seconds.
+    xargs -0 sh -c 'for line; do
+        time=${line%% *}
+        name=${line#* }
+        touch -d "@$time" "$name" || touch -d "@${time%.*}" "$name" || exit
+    done' sh <"$list"
 } 2>/dev/null

@@ -1,4 +1,4 @@
-"""Run a project in a lasting directory of the node, which is updated by difference.
+"""Run a project in a workspace: a lasting directory on the node, to which only the differences are sent.
 
 record.py    what this machine remembers of a project: its products, digests and nodes
 scan.py      which files go along, as a snapshot

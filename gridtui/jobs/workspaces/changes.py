@@ -1,4 +1,16 @@
-"""What a job has changed in its workspace, besides the contents of files (runner/update.sh). The node's list is untrusted."""
+"""What a job has changed in its workspace, besides the contents of files.
+
+A workspace is a project's lasting directory on a node. After a job, the node sends a list of records, each ended by NUL
+(runner/update.sh). The list is untrusted. Paths with `./` are relative to the workspace's directory `root`.
+
+    = TIME                 when the job has started; always the first record
+    + MODE TIME ./PATH     a file was written. MODE is hexadecimal
+    - ./PATH               a file was deleted
+    ? ./PATH               an optional file that the job did not get
+    @ ./PATH               a link. The next record is its target
+    * FOLDER               a data set was changed. The next record has the names, one per line
+    ! INODE SECONDS PATH   a path outside the workspace has changed
+"""
 
 from __future__ import annotations
 
@@ -15,14 +27,24 @@ from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.model import PARENT, InputEntry, InputFile
 from .index import TIME_STEP, limit_times, locate_root
 
-_RECORD = re.compile(r"([-?@]|\+ ([0-9a-f]{4}) (-?[0-9]{1,11})(?:\.([0-9]{9}))?) \.((?:/[^/]+)+)", re.DOTALL)
-_OUTSIDE = re.compile(r"! ([0-9]{1,20}) (-?[0-9]{1,11}) (/.*)", re.DOTALL)
+_START = re.compile(r"= (?P<seconds>[0-9]{1,11})(?:\.(?P<fraction>[0-9]{9}))?")
+_RECORD = re.compile(
+    r"(?P<kind>[-?@]|\+ (?P<mode>[0-9a-f]{4}) (?P<seconds>-?[0-9]{1,11})(?:\.(?P<fraction>[0-9]{9}))?)"
+    r" \.(?P<path>(?:/[^/]+)+)",
+    re.DOTALL,
+)
+"""Matches the records that begin with `+`, `-`, `?` or `@`."""
+_OUTSIDE = re.compile(r"! (?P<inode>[0-9]{1,20}) (?P<seconds>-?[0-9]{1,11}) (?P<path>/.*)", re.DOTALL)
 _IN_WORKSPACE = re.compile(r".*/gridtui/workspaces/[0-9a-f]{8}\.[0-9a-f]{8}/[\w-]+/root(/.*)", re.DOTALL)
+"""Matches a node's absolute path into a workspace, and captures the part below its `root`."""
 
 
 @dataclass(slots=True)
 class Changes:
-    """Names are relative to the job's folder, and may begin with `../`. Times are nanoseconds by the node's clock."""
+    """The files and links that a job has written or deleted.
+
+    Names are relative to the job's folder, and may begin with `../`. Times are nanoseconds by the node's clock.
+    """
 
     started: int = 0
     files: dict[str, tuple[int, int]] = field(default_factory=dict)
@@ -40,70 +62,117 @@ class Changes:
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
+        """Parse the node's list of records, and skip the invalid ones."""
         root = locate_root(spec, level)
         folder = os.path.join(root, get_checkout(spec).folder, "")
         changes = cls()
         records = iter(os.fsdecode(content).split("\0"))
-        if match := re.fullmatch(r"= ([0-9]{1,11})(?:\.([0-9]{9}))?", next(records)):
-            changes.started = int(match[1] + (match[2] or "0" * 9))
+        if match := _START.fullmatch(next(records)):
+            changes.started = _parse_time(match)
+
         for record in records:
-            target = next(records, "") if record.startswith(("@", "*")) else ""
+            # Two kinds of records continue in the next one.
+            detail = next(records, "") if record.startswith(("@", "*")) else ""
             if record.startswith("* "):
-                changes.data[record[2:]] = [name.removeprefix("./data/") for name in target.split("\n")]
-            match = _OUTSIDE.fullmatch(record)
-            if match and not _is_shared(match[3], int(match[1]), int(match[2])):
-                changes.outside.append(match[3].rstrip("/"))
-            match = _RECORD.fullmatch(record)
-            if not match or os.path.normpath(path := match[5]) != path:
-                continue
-            name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
-            if match[2]:
-                changes.files[name] = int(match[2], 16), int(match[3] + (match[4] or "0" * 9))
-            elif not f"{path}/".startswith(f"{root}/"):
-                continue
-            elif target:
-                changes._add_link(name, path, target, root)
-            else:
-                (changes.deleted if match[1] == "-" else changes.absent).append(name)
+                names = [name.removeprefix("./data/") for name in detail.split("\n")]
+                changes.data[record.removeprefix("* ")] = names
+            elif match := _OUTSIDE.fullmatch(record):
+                if not _is_shared(match["path"], int(match["inode"]), int(match["seconds"])):
+                    changes.outside.append(match["path"].rstrip("/"))
+            elif match := _RECORD.fullmatch(record):
+                changes._add_record(match, detail, root, folder)
         return changes
 
+    def _add_record(self, match: re.Match[str], link_target: str, root: str, folder: str) -> None:
+        """Add a match of `_RECORD`. `root` is the project's path, and `folder` the job's, with a slash at its end."""
+        path = match["path"]
+        if os.path.normpath(path) != path:
+            return
+        name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
+
+        if match["mode"]:
+            self.files[name] = int(match["mode"], 16), _parse_time(match)
+            return
+        # Outside the project, only written files count.
+        if not f"{path}/".startswith(f"{root}/"):
+            return
+        if link_target:
+            self._add_link(name, path, link_target, root)
+        elif match["kind"] == "-":
+            self.deleted.append(name)
+        else:
+            self.absent.append(name)
+
     def _add_link(self, name: str, path: str, target: str, root: str) -> None:
-        match = _IN_WORKSPACE.fullmatch(target)
-        resolved = os.path.normpath(os.path.join(os.path.dirname(path), match[1] if match else target))
-        if f"{resolved}/".startswith(f"{root}/") and (match or not target.startswith("/")):
-            self.links[name] = os.path.relpath(resolved, os.path.dirname(path))
+        """Add the link at `path` to `links` if it leads into the project `root`, and else to `foreign_links`."""
+        folder = os.path.dirname(path)
+        if match := _IN_WORKSPACE.fullmatch(target):
+            resolved = os.path.normpath(match[1])
+        elif target.startswith("/"):
+            self.foreign_links[name] = target
+            return
+        else:
+            resolved = os.path.normpath(os.path.join(folder, target))
+
+        if f"{resolved}/".startswith(f"{root}/"):
+            self.links[name] = os.path.relpath(resolved, folder)
         else:
             self.foreign_links[name] = target
 
     def apply_status(self, arrived: Path, folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> None:
-        """Give the files that have arrived their modes, and times that make sense here. `scanned` is the snapshot's time.
+        """Give the files in `arrived` their modes, and times that make sense on this machine. Blocks.
 
-        What the job has built must look newer than all that it got, and older than the edits made since. Blocks.
+        `folder` is where the job was submitted. `sent` has the entries that it got, which were read at `scanned`.
+        """
+        times = self._choose_times(folder, sent, scanned)
+        real_arrived = os.path.realpath(arrived)
+        for name, (mode, _) in self.files.items():
+            path = os.path.join(real_arrived, locate_arrival(name))
+            with contextlib.suppress(OSError, OverflowError):
+                # Never follow a link.
+                if not (stat.S_ISREG(mode) and os.path.realpath(path) == path and os.path.isfile(path)):
+                    continue
+                # The group and others may write to it only if they could before. Its owner can always read and write.
+                before = sent.get(name)
+                old_mode = before.mode if isinstance(before, InputFile) else os.stat(path).st_mode
+                allowed = 0o755 | (old_mode & 0o022)
+                os.chmod(path, (mode & allowed) | 0o600)
+                os.utime(path, ns=(times[name], times[name]))
+
+    def _choose_times(self, folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> dict[str, int]:
+        """Return the time that each written file gets here. The arguments are those of `apply_status`.
+
+        What the job has built must look newer than all that it got, and older than the edits made here since.
         """
         times = {name: mtime for name, (_, mtime) in self.files.items()}
         built = {name: mtime for name, mtime in times.items() if mtime >= self.started}
-        if built:
-            lag = scanned + TIME_STEP - self.started if min(built.values()) <= scanned else 0
-            latest = min((time.time_ns(), *(edited - TIME_STEP for edited in _list_edits(folder, sent, scanned))))
-            limited = limit_times((mtime + lag for mtime in built.values()), latest)
-            times |= {name: limited.get(mtime + lag, mtime + lag) for name, mtime in built.items()}
-        real = os.path.realpath(arrived)
-        for name, (mode, _) in self.files.items():
-            path = os.path.join(real, locate_arrival(name))
-            before = sent.get(name)
-            with contextlib.suppress(OSError, OverflowError):
-                if stat.S_ISREG(mode) and os.path.realpath(path) == path and os.path.isfile(path):
-                    shared = before.mode & 0o022 if isinstance(before, InputFile) else os.stat(path).st_mode & 0o022
-                    os.chmod(path, mode & (0o755 | shared) | 0o600)
-                    os.utime(path, ns=(times[name], times[name]))
+        if not built:
+            return times
+
+        if min(built.values()) <= scanned:
+            # The node's clock is behind ours, so move the job's start to just after the scan.
+            lag = scanned + TIME_STEP - self.started
+            built = {name: mtime + lag for name, mtime in built.items()}
+
+        latest = time.time_ns()
+        for edited in _list_edits(folder, sent, scanned):
+            latest = min(latest, edited - TIME_STEP)
+        limited = limit_times(built.values(), latest)
+        return times | {name: limited.get(mtime, mtime) for name, mtime in built.items()}
+
+
+def _parse_time(match: re.Match[str]) -> int:
+    """Return the nanoseconds of a match with the groups `seconds` and, optionally, `fraction`."""
+    return int(match["seconds"] + (match["fraction"] or "000000000"))
 
 
 def locate_arrival(name: str) -> str:
-    """Return the name under which a node returns a file."""
-    inside = name
-    while inside.startswith("../"):
-        inside = inside[3:]
-    return f"{PARENT}/" * ((len(name) - len(inside)) // 3) + inside
+    """Return the name under which a node returns a file: each leading `..` becomes the directory `PARENT`."""
+    parents = ""
+    while name.startswith("../"):
+        name = name.removeprefix("../")
+        parents += f"{PARENT}/"
+    return parents + name
 
 
 def _is_shared(path: str, inode: int, mtime: int) -> bool:
@@ -116,9 +185,10 @@ def _is_shared(path: str, inode: int, mtime: int) -> bool:
 
 
 def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> Iterable[int]:
-    """Yield when sources were changed here since the snapshot. The folder may be gone."""
+    """Yield the time of each edit that was made here to a `sent` file after `scanned`. The folder may be gone."""
     with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as stack:
-        stack.callback(os.close, handle := os.open(folder, os.O_RDONLY))
+        handle = os.open(folder, os.O_RDONLY)
+        stack.callback(os.close, handle)
         for name, entry in sent.items():
             try:
                 info = os.stat(name, dir_fd=handle)
@@ -126,5 +196,10 @@ def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> I
                 continue
             if info.st_ctime_ns <= scanned or not isinstance(entry, InputFile) or entry.name.startswith(".git/"):
                 continue
-            if info.st_mtime_ns != entry.mtime or info.st_size != entry.size:
-                yield min(info.st_mtime_ns, info.st_ctime_ns) if info.st_mtime_ns > scanned else info.st_ctime_ns
+            if info.st_mtime_ns == entry.mtime and info.st_size == entry.size:
+                continue
+
+            if info.st_mtime_ns > scanned:
+                yield min(info.st_mtime_ns, info.st_ctime_ns)
+            else:  # it has an old time, as after `mv`
+                yield info.st_ctime_ns

@@ -1,7 +1,10 @@
-"""Tell a job what git says here: a repository with the commit's history, its tags and the index, but no remotes, settings or hooks.
+"""Build a small git repository for a job, so that git gives the same answers on the node as here.
 
-Of file contents, it has only the current ones, up to a limit. That is enough for `git describe --dirty` and setuptools-scm.
-The functions block, and raise InputError if git fails.
+It has the commit's history, its tags and the index, but no remotes or hooks, and hardly any settings. Of file contents,
+it has only the current ones, up to a limit. That is enough for `git describe --dirty` and setuptools-scm.
+
+In the functions, `root` is the user's working tree, and `directory` is the new repository. They block, and raise
+InputError if git fails.
 """
 
 from __future__ import annotations
@@ -9,9 +12,9 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-from collections.abc import Collection, Container, Iterable
-from itertools import accumulate
+from collections.abc import Collection, Container, Iterable, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from ..staging.ignore import find_repository, run_git
 from .record import ProjectRecord, hash_path
@@ -23,18 +26,37 @@ _REFUSE_UPDATE = (
     "!echo 'gridtui: a job has only the current commit; fix: git submodule update on your machine' >&2; false"
 )
 _SETTINGS = r"^core\.(filemode|autocrlf|eol)$"
+"""The settings that are copied, because they decide whether a file counts as changed."""
+
+
+class _IndexEntry(NamedTuple):
+    """A file in git's index, as `git ls-files -st` prints it."""
+
+    tag: str
+    """`S` if the file is marked skip-worktree."""
+    mode: str
+    blob: str
+    stage: str
+    """`0` unless the file has a merge conflict."""
+    name: str
 
 
 def describe_commit(folder: str) -> tuple[str, bool]:
-    """Return the commit, if any, and whether tracked files differ from it."""
+    """Return the current commit or "", and whether tracked files differ from it."""
     if not shutil.which("git") or not find_repository(Path(folder)):
         return "", False
-    # A repository that a job has delivered could name any program as a filter.
-    filters = _list(folder, "config", "--local", "--includes", "--name-only", "--get-regexp", r"^filter\.")
-    options = [word for name in filters for word in ("-c", f"{name}=")]
+
+    # A repository that a job has delivered could name any program as a filter, so turn them all off.
+    options = []
+    for name in _list(folder, "config", "--local", "--includes", "--name-only", "--get-regexp", r"^filter\."):
+        options += ["-c", f"{name}="]
+
+    # The first line is `# branch.oid COMMIT`. Each line without `#` is a changed file.
     lines = _list(folder, *options, "status", "--porcelain=2", "--branch", "-uno", "--ignore-submodules=dirty")
     commit = lines[0].split()[-1] if lines else ""
-    return ("", False) if commit in ("", "(initial)") else (commit, any(line[0] != "#" for line in lines))
+    if commit in ("", "(initial)"):
+        return "", False
+    return commit, any(not line.startswith("#") for line in lines)
 
 
 def prepare(
@@ -45,64 +67,99 @@ def prepare(
     secrets: Collection[str] = (),
     secret_names: Collection[str] = (),
 ) -> Path | None:
-    """Return the directory that the job gets as `.git`. It is rebuilt only if git's answers have changed.
+    """Return the directory that the job gets as `.git`, or None without git or a repository.
 
-    `prefix` is the path of a submodule, with which its names in `sent` begin. The repository gets no version of
-    the files `secrets`, nor of any file with a base name in `secret_names`: only git may still have its secret.
+    It is rebuilt only if git's answers have changed. `sent` has the names of the files that the job gets. `prefix` is
+    the path of a submodule, with which its names in `sent` begin. The repository gets no version of the files
+    `secrets`, nor of any file with a base name in `secret_names`: only git may still have its secret.
     """
-    if not shutil.which("git") or (listing := run_git(root, ["ls-files", "-zst"])) is None:
+    listing = run_git(root, ["ls-files", "-zst"]) if shutil.which("git") else None
+    if listing is None:
         return None
-    index = [record.split("\t", 1) for record in os.fsdecode(listing).split("\0")[:-1]]
-    # Without this mark, git would take them for deleted.
-    skipped = {
-        name
-        for about, name in index
-        if prefix + name not in sent and (about[0] == "S" or os.path.lexists(f"{root}/{name}"))
-    }
-    skipped.update(secrets)
-
-    def is_withheld(name: str) -> bool:
-        """After `git rm --cached`, only the commit has the name."""
-        return name in skipped or (prefix + name not in sent and os.path.lexists(f"{root}/{name}"))
+    index = _parse_index(listing)
+    skipped = _find_unsent(root, index, prefix, sent).union(secrets)
 
     references = _list(root, "show-ref", "--head", "--tags")
     branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
-    linked = [name for about, name in index if about.split()[1] == _SUBMODULE_MODE]
+    linked = [entry.name for entry in index if entry.mode == _SUBMODULE_MODE]
     submodules = [name for name in linked if os.path.exists(f"{root}/{name}/.git")]
+
+    # An empty file beside the repository is named after all that it was built from.
     answers = sorted(skipped), sorted(secret_names), references, branch, submodules
-    key = hashlib.sha256(listing + os.fsencode(repr(answers))).hexdigest()
     directory = record.directory / "git" / hash_path(prefix) / "repository"
-    stamp = directory.with_name(key)
-    if not stamp.exists():
-        shutil.rmtree(directory.parent, ignore_errors=True)
-        commit = next((line.split()[0] for line in references if line.endswith(" HEAD")), "")
-        _create_repository(root, directory, commit, branch)
-        _write_index(root, directory, index, skipped)
-        _forbid_updates(root, directory, submodules)
-        if commit:
-            _add_history(root, directory, commit)
-            versions = [(name, about.split()[2]) for about, name in index if name not in skipped]
-            versions += [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
-            blobs = [blob for name, blob in versions if os.path.basename(name) not in secret_names]
-            _add_tree(root, directory, commit, blobs)
-        stamp.touch()
+    stamp = directory.with_name(hashlib.sha256(listing + os.fsencode(repr(answers))).hexdigest())
+    if stamp.exists():
+        return directory
+
+    def is_withheld(name: str) -> bool:
+        """Whether the job must not get a file of the commit. After `git rm --cached`, the index lacks its name."""
+        return name in skipped or (prefix + name not in sent and os.path.lexists(f"{root}/{name}"))
+
+    shutil.rmtree(directory.parent, ignore_errors=True)
+    commit = _find_head(references)
+    _create_repository(root, directory, commit, branch)
+    _write_index(root, directory, index, skipped)
+    _forbid_updates(root, directory, submodules)
+    if commit:
+        _add_history(root, directory, commit)
+        versions = [(entry.name, entry.blob) for entry in index if entry.name not in skipped]
+        versions += [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
+        blobs = [blob for name, blob in versions if os.path.basename(name) not in secret_names]
+        _add_tree(root, directory, commit, blobs)
+    stamp.touch()
     return directory
 
 
+def _parse_index(listing: bytes) -> list[_IndexEntry]:
+    """Parse the output of `git ls-files -zst`."""
+    entries = []
+    for line in os.fsdecode(listing).split("\0")[:-1]:
+        fields, name = line.split("\t", 1)
+        tag, mode, blob, stage = fields.split()
+        entries.append(_IndexEntry(tag, mode, blob, stage, name))
+    return entries
+
+
+def _find_unsent(root: str, index: Iterable[_IndexEntry], prefix: str, sent: Container[str]) -> set[str]:
+    """Return the tracked files that the job does not get, although the user has not deleted them.
+
+    They must be marked skip-worktree, or git on the node would take them for deleted.
+    """
+    names = set()
+    for entry in index:
+        if prefix + entry.name in sent:
+            continue
+        if entry.tag == "S" or os.path.lexists(f"{root}/{entry.name}"):
+            names.add(entry.name)
+    return names
+
+
+def _find_head(references: Iterable[str]) -> str:
+    """Return the commit of HEAD from the lines of `git show-ref`, or "" if there is no commit yet."""
+    for line in references:
+        if line.endswith(" HEAD"):
+            return line.split()[0]
+    return ""
+
+
 def _create_repository(root: str, directory: Path, commit: str, branch: str) -> None:
+    """Create a repository with settings and HEAD, but no objects. `commit` and `branch` may be empty."""
     for name in ("objects/pack", "refs/heads", "refs/tags"):
         (directory / name).mkdir(parents=True)
-    settings = [
-        line.removeprefix("core.").replace(" ", " = ") for line in _list(root, "config", "--get-regexp", _SETTINGS)
-    ]
+
+    config = ["[core]", "repositoryFormatVersion = 0"]
+    for line in _list(root, "config", "--get-regexp", _SETTINGS):  # such as `core.filemode true`
+        setting = line.removeprefix("core.").replace(" ", " = ")
+        config.append(setting)
     if commit:
-        settings.append(f"abbrev = {len(_list(root, 'rev-parse', '--short', commit)[0])}")
-    is_sha256 = _list(root, "config", "extensions.objectFormat") == ["sha256"]
-    settings += ["repositoryFormatVersion = 1", "[extensions]", "objectFormat = sha256"] * is_sha256
-    _write_lines(
-        directory / "config",
-        ["[core]", "repositoryFormatVersion = 0", *settings, "[gc]", "auto = 0", "[submodule]", "active = ."],
-    )
+        # With fewer objects, git would choose a shorter abbreviation.
+        short_commit = _list(root, "rev-parse", "--short", commit)[0]
+        config.append(f"abbrev = {len(short_commit)}")
+    if _list(root, "config", "extensions.objectFormat") == ["sha256"]:
+        config += ["repositoryFormatVersion = 1", "[extensions]", "objectFormat = sha256"]
+    config += ["[gc]", "auto = 0", "[submodule]", "active = ."]
+    _write_lines(directory / "config", config)
+
     _write_lines(directory / "gridtui", ["A partial copy for one job. Changes do not reach the original."])
     _write_lines(directory / "HEAD", [f"ref: {branch}" if branch else commit])
     if branch and commit:
@@ -111,78 +168,123 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
 
 
 def _forbid_updates(root: str, directory: Path, submodules: Collection[str]) -> None:
-    """Make `git submodule update` fail where it needs another commit. It would empty the submodule, and report success."""
+    """Make `git submodule update` fail on the node if it needs another commit.
+
+    It would otherwise empty the submodule, and report success.
+    """
     if not submodules:
         return
     listing = run_git(root, ["config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$"])
     for record in os.fsdecode(listing or b"").split("\0"):
         setting, _, path = record.partition("\n")
         if path in submodules:
-            update = f"{setting.removesuffix('.path')}.update"
+            update = setting.removesuffix(".path") + ".update"
             run_git(root, ["config", "--file", str(directory / "config"), update, _REFUSE_UPDATE])
 
 
-def _write_index(root: str, directory: Path, index: Iterable[list[str]], skipped: set[str]) -> None:
-    """The node has no filters, such as that of git-lfs, so those files are marked too."""
-    names = _join(name for _, name in index)
-    answers = os.fsdecode(run_git(root, ["check-attr", "-z", "--stdin", "filter"], names) or b"").split("\0")
-    filtered = {name for name, value in zip(answers[::3], answers[2::3], strict=False) if value != "unspecified"}
-    merged = {name for about, name in index if about.endswith(" 0")}
-    command = [f"--git-dir={directory}", f"--work-tree={root}", "update-index", "-z"]
-    run_git(root, [*command, "--index-info"], _join(f"{about[2:]}\t{name}" for about, name in index))
-    run_git(root, [*command, "--skip-worktree", "--stdin"], _join(sorted((skipped | filtered) & merged)))
+def _write_index(root: str, directory: Path, index: Sequence[_IndexEntry], skipped: set[str]) -> None:
+    """Write the new repository's index, with the mark skip-worktree on the files `skipped`.
+
+    The node has no filters, such as that of git-lfs, so the files that need one are marked too.
+    """
+    # git answers with three fields for each file: its name, `filter`, and the value.
+    output = run_git(root, ["check-attr", "-z", "--stdin", "filter"], _join(entry.name for entry in index))
+    fields = os.fsdecode(output or b"").split("\0")
+    filtered = {name for name, value in zip(fields[::3], fields[2::3], strict=False) if value != "unspecified"}
+
+    update_index = [f"--git-dir={directory}", f"--work-tree={root}", "update-index", "-z"]
+    lines = [f"{entry.mode} {entry.blob} {entry.stage}\t{entry.name}" for entry in index]
+    run_git(root, [*update_index, "--index-info"], _join(lines))
+
+    # A file with a merge conflict cannot be marked.
+    merged = {entry.name for entry in index if entry.stage == "0"}
+    marked = (skipped | filtered) & merged
+    run_git(root, [*update_index, "--skip-worktree", "--stdin"], _join(sorted(marked)))
 
 
 def _add_history(root: str, directory: Path, commit: str) -> None:
-    parents = {
-        words[0]: words[1:]
-        for words in map(str.split, _list(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit))
-    }
-    boundary = [name for name in parents if not all(parent in parents for parent in parents[name])]
-    shallow = Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])
-    if shallow.exists():
-        boundary += parents.keys() & shallow.read_text("ascii").split()
+    """Add the commit, its newest ancestors, and the tags of these."""
+    parents_by_commit = {}
+    for line in _list(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit):
+        child, *parents = line.split()
+        parents_by_commit[child] = parents
+
+    # The file `shallow` lists the commits whose parents are missing, because of our limit or in the original too.
+    boundary = []
+    for child, parents in parents_by_commit.items():
+        if not all(parent in parents_by_commit for parent in parents):
+            boundary.append(child)
+    original_shallow = Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])
+    if original_shallow.exists():
+        boundary += parents_by_commit.keys() & original_shallow.read_text("ascii").split()
     if boundary:
         _write_lines(directory / "shallow", boundary)
-    tags = [
-        words
-        for words in map(
-            str.split, _list(root, "for-each-ref", "--format=%(refname) %(objectname) %(*objectname)", "refs/tags")
-        )
-        if words[-1] in parents
-    ]
-    _write_lines(directory / "packed-refs", [f"{words[1]} {words[0]}" for words in tags])
-    _add_objects(root, directory, [*parents, *(words[1] for words in tags)])
+
+    # An annotated tag is an object of its own, so its line has a third word. The last word is always the commit.
+    tags = {}
+    for line in _list(root, "for-each-ref", "--format=%(refname) %(objectname) %(*objectname)", "refs/tags"):
+        name, *objects = line.split()
+        if objects[-1] in parents_by_commit:
+            tags[name] = objects[0]
+    _write_lines(directory / "packed-refs", [f"{tag_object} {name}" for name, tag_object in tags.items()])
+    _add_objects(root, directory, [*parents_by_commit, *tags.values()])
 
 
 def _list_replaced(root: str, commit: str) -> list[tuple[str, str]]:
-    """Return the name and the committed content of each file whose change is staged."""
-    staged = os.fsdecode(run_git(root, ["diff-index", "--cached", "--raw", "-z", commit]) or b"").split("\0")
-    return [(name, about.split()[2]) for about, name in zip(staged[::2], staged[1::2], strict=False)]
+    """Return the name and the committed blob of each file whose change is staged."""
+    # Each file has two fields: `:OLD_MODE NEW_MODE OLD_BLOB NEW_BLOB STATUS`, and its name.
+    output = run_git(root, ["diff-index", "--cached", "--raw", "-z", commit])
+    fields = os.fsdecode(output or b"").split("\0")
+    return [(name, change.split()[2]) for change, name in zip(fields[::2], fields[1::2], strict=False)]
 
 
 def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str]) -> None:
     """Add the commit's folders, and the smallest of the contents `blobs`."""
-    trees = [line.split()[2] for line in _list(root, "ls-tree", "-r", "-d", commit) if line.split()[1] == "tree"]
-    names = "".join(f"{name}\n" for name in set(blobs)).encode()
-    objects = map(str.split, os.fsdecode(run_git(root, ["cat-file", "--batch-check"], names) or b"").splitlines())
-    sizes = sorted((int(words[2]), words[0]) for words in objects if words[1] == "blob")
-    totals = accumulate(size for size, _ in sizes)
-    small = [name for (_, name), total in zip(sizes, totals, strict=True) if total <= _MAX_CONTENT_BYTES]
-    _add_objects(root, directory, [*_list(root, "rev-parse", f"{commit}^{{tree}}"), *trees, *small])
+    subtrees = []
+    for line in _list(root, "ls-tree", "-r", "-d", commit):
+        _, kind, name = line.split()[:3]
+        if kind == "tree":
+            subtrees.append(name)
+
+    small_blobs = _choose_smallest(root, blobs)
+    top_tree = _list(root, "rev-parse", commit + "^{tree}")
+    _add_objects(root, directory, [*top_tree, *subtrees, *small_blobs])
+
+
+def _choose_smallest(root: str, blobs: Iterable[str]) -> list[str]:
+    """Return the smallest of these blobs, as many as fit into `_MAX_CONTENT_BYTES`."""
+    listing = "".join(f"{name}\n" for name in set(blobs)).encode()
+    sizes = []
+    # Each line is `NAME TYPE SIZE`, or `NAME missing`.
+    for line in os.fsdecode(run_git(root, ["cat-file", "--batch-check"], listing) or b"").splitlines():
+        name, kind, *size = line.split()
+        if kind == "blob":
+            sizes.append((int(size[0]), name))
+
+    chosen = []
+    total_bytes = 0
+    for blob_bytes, name in sorted(sizes):
+        total_bytes += blob_bytes
+        if total_bytes > _MAX_CONTENT_BYTES:
+            break
+        chosen.append(name)
+    return chosen
 
 
 def _add_objects(root: str, directory: Path, names: Iterable[str]) -> None:
+    """Copy these git objects from the user's repository to the new one."""
     listing = "".join(f"{name}\n" for name in names).encode()
     pack = run_git(root, ["pack-objects", "--quiet", "--stdout", "--window=0"], listing)
     run_git(root, [f"--git-dir={directory}", "index-pack", "--stdin"], pack or b"")
 
 
 def _list(folder: str, *arguments: str) -> list[str]:
+    """Run git in a folder, and return the lines that it prints."""
     return os.fsdecode(run_git(folder, arguments) or b"").split("\n")[:-1]
 
 
 def _join(records: Iterable[str]) -> bytes:
+    """Return the input for a git command with `-z`."""
     return b"".join(os.fsencode(record) + b"\0" for record in records)
 
 

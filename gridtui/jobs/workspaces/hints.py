@@ -11,43 +11,79 @@ from ..model import Spec, get_checkout
 _NO_MODULE = re.compile(rb"ModuleNotFoundError: |: No module named ")
 _NO_PACKAGE = re.compile(rb"Cannot find (?:module|package) '[^./]|ERR_MODULE_NOT_FOUND.*package")
 _NO_COMMAND = re.compile(rb"([^\s:/]+): (?:command )?not found\s*$|command not found: (\S+)", re.MULTILINE)
+"""Captures the program in `sh: 1: pytest: not found`, or in the second group that of zsh's message."""
+_SHELL_SYNTAX = re.compile(r"[;&|<>()`$]|^\w+=")
+"""Finds what makes a command more than a program with arguments."""
 _LOCK_FILES = (("uv.lock", "uv run"), ("poetry.lock", "uvx poetry run"), ("Pipfile.lock", "uvx pipenv run"))
+"""Python's lock files, each with the command that runs a program with its packages."""
 _INSTALL = {"poetry.lock": "uvx poetry install", "Pipfile.lock": "uvx pipenv sync"}
 _MAX_LOCK_BYTES = 16 << 20
 
 
 def suggest_command(spec: Spec, tail: bytes) -> str:
-    """`tail` is the end of the job's log. Blocks briefly."""
-    missing = [first or second for first, second in _NO_COMMAND.findall(tail)]
+    """Return a hint with the command that runs a failed job with its project's packages, or "".
+
+    `tail` is the end of the job's log. Blocks briefly.
+    """
     command = spec.command.strip()
-    if not spec.project or "\n" in command or not (missing or _NO_MODULE.search(tail) or _NO_PACKAGE.search(tail)):
+    if not spec.project or "\n" in command:
         return ""
-    is_python = _NO_MODULE.search(tail) or any(name.startswith(b"python") for name in missing)
-    is_simple = not re.search(r"[;&|<>()`$]|^\w+=", command)
+    missing_programs = [first or second for first, second in _NO_COMMAND.findall(tail)]
+    misses_module = bool(_NO_MODULE.search(tail))
+    misses_package = bool(_NO_PACKAGE.search(tail))
+    if not (missing_programs or misses_module or misses_package):
+        return ""
+
+    hint = _suggest_for_python(spec, command, missing_programs, misses_module)
+    return hint or _suggest_for_npm(spec, command, missing_programs, misses_package)
+
+
+def _suggest_for_python(spec: Spec, command: str, missing_programs: list[bytes], misses_module: bool) -> str:
+    """Return the hint for a project with a Python lock file or requirements.txt, or ""."""
+    is_python = misses_module or any(name.startswith(b"python") for name in missing_programs)
+    is_simple = not _SHELL_SYNTAX.search(command)
     for name, runner in _LOCK_FILES:
         lock = _read(spec, name)
-        if lock and runner not in command and (is_python or _mentions(lock, missing)):
-            wrapped = f"{runner} {command if is_simple else f'sh -c {shlex.quote(command)}'}"
-            fixed = shlex.quote(f"{_INSTALL[name]} && {wrapped}") if name in _INSTALL else wrapped
+        if not lock or runner in command:
+            continue
+        if is_python or _mentions(lock, missing_programs):
+            program = command if is_simple else f"sh -c {shlex.quote(command)}"
+            fixed = f"{runner} {program}"
+            if name in _INSTALL:
+                fixed = shlex.quote(f"{_INSTALL[name]} && {fixed}")
             return f"it ran without the packages of {name}; fix: gridtui run -- {fixed}"
+
     if is_python and os.path.exists(f"{spec.project}/requirements.txt"):
         fixed = command if is_simple else shlex.quote(command)
-        return f"it ran without the packages of requirements.txt; fix: gridtui run --requirements requirements.txt -- {fixed}"
-    lock = _read(spec, "package-lock.json")
-    if lock and "npm ci" not in command and (_NO_PACKAGE.search(tail) or _mentions(lock, missing)):
-        wrapped = command if not missing or command.startswith("npm ") else f"npx -c {shlex.quote(command)}"
-        return f"it ran without the packages of package-lock.json; fix: gridtui run -- {shlex.quote(f'npm ci && {wrapped}')}"
+        fix = f"gridtui run --requirements requirements.txt -- {fixed}"
+        return f"it ran without the packages of requirements.txt; fix: {fix}"
     return ""
 
 
+def _suggest_for_npm(spec: Spec, command: str, missing_programs: list[bytes], misses_package: bool) -> str:
+    """Return the hint for a project with package-lock.json, or ""."""
+    lock = _read(spec, "package-lock.json")
+    if not lock or "npm ci" in command:
+        return ""
+    if not (misses_package or _mentions(lock, missing_programs)):
+        return ""
+
+    if missing_programs and not command.startswith("npm "):
+        command = f"npx -c {shlex.quote(command)}"  # this puts the packages' programs into the PATH
+    fixed = shlex.quote(f"npm ci && {command}")
+    return f"it ran without the packages of package-lock.json; fix: gridtui run -- {fixed}"
+
+
 def _read(spec: Spec, name: str) -> bytes:
-    for folder in filter(None, (spec.project, get_checkout(spec).root)):
-        if os.path.isfile(path := os.path.join(folder, name)) and os.access(path, os.R_OK):
+    """Return a file from the job's folder, or else from the project's root. Returns b"" if neither has it."""
+    for folder in (spec.project, get_checkout(spec).root):
+        path = os.path.join(folder, name)
+        if folder and os.path.isfile(path) and os.access(path, os.R_OK):
             with open(path, "rb") as stream:
                 return stream.read(_MAX_LOCK_BYTES)
     return b""
 
 
 def _mentions(lock: bytes, programs: list[bytes]) -> bool:
-    """A program that no lock file names, such as gcc, would still be missing."""
+    """Whether a lock file names one of these programs. Any other, such as gcc, would still be missing."""
     return any(b'"%s"' % name in lock for name in programs)

@@ -17,25 +17,32 @@ from .scan import CLUTTER
 
 _MAX_NAMES = 8
 _MAX_REMEMBERED = 1000
+_SPECIAL_IN_PATTERN = re.compile(r"[\\*?[]| $")
+"""What needs a backslash in gitignore(5): a backslash, a wildcard, or a space at the end."""
 
 
 def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
-    """Name the ignored files that stay here: each once, or all of them again."""
+    """Return a message that names the ignored files of a job's snapshot, or "".
+
+    Each file is named only once per project, unless `is_repeated` asks for all of them again.
+    """
     if not (uses_workspace(spec) and spec.snapshot):
         return ""
     with contextlib.suppress(GridtuiError):
         names = snapshots.read_notes(spec.snapshot)["ignored"]
-        return _format_ignored(spec, names if is_repeated else _take_unnamed(get_checkout(spec).root, names))
+        if not is_repeated:
+            names = _take_unnamed(get_checkout(spec).root, names)
+        return _format_ignored(spec, names)
     return ""
 
 
 def describe_ignored_now(spec: Spec) -> str:
-    """Name each ignored file once, for a job without a snapshot. Blocks while it walks through the project."""
+    """Like `describe_ignored`, for a job without a snapshot. Blocks while it walks through the project."""
     root = os.path.realpath(spec.project)
     paths: list[str] = []
     with contextlib.suppress(GridtuiError, OSError):  # the job's own scan reports these
         for _ in walk_project(root, paths.append):
-            pass
+            pass  # we want only the ignored paths
         names = []
         for path in sorted(paths):
             name = os.path.relpath(path, root)
@@ -57,18 +64,25 @@ def _take_unnamed(root: str, names: list[str]) -> list[str]:
 
 
 def _format_ignored(spec: Spec, names: list[str]) -> str:
-    def locate(name: str) -> str:
-        return os.path.relpath(f"/{name}", f"/{get_checkout(spec).folder}") + "/" * name.endswith("/")
-
+    """Return the message about these ignored names, with a fix for the first, or "". A folder's ends with a slash."""
     if not names:
         return ""
-    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    listed = ", ".join(clean(_locate(spec, name), 60) for name in names[:_MAX_NAMES])
+    if len(names) > _MAX_NAMES:
+        listed += f" and {len(names) - _MAX_NAMES} more"
+
     first = names[0].rstrip("/")
-    line = "!" + re.sub(r"[\\*?[]| $", r"\\\g<0>", first)
-    fix = f"echo {shlex.quote(line)} >>{shlex.quote(locate('.gridtuiignore'))}"
+    exception = shlex.quote("!" + _SPECIAL_IN_PATTERN.sub(r"\\\g<0>", first))
+    ignore_file = shlex.quote(_locate(spec, ".gridtuiignore"))
+    fix = f"echo {exception} >>{ignore_file}"
     if names[0].endswith("/"):
-        fix += f", or --data {shlex.quote(locate(first))}"
+        fix += ", or --data " + shlex.quote(_locate(spec, first))
     elif os.path.basename(first).startswith(".env"):
-        fix += f", or --secret-file {shlex.quote(locate(first))}"
-    listed = ", ".join(clean(locate(name), 60) for name in names[:_MAX_NAMES])
-    return clean(f"ignored files stay here: {listed}{more}; to send one: {fix}", 1000)
+        fix += ", or --secret-file " + shlex.quote(_locate(spec, first))
+    return clean(f"ignored files stay here: {listed}; to send one: {fix}", 1000)
+
+
+def _locate(spec: Spec, name: str) -> str:
+    """Turn a name relative to the project's root into one relative to the job's folder. A final slash stays."""
+    relative = os.path.relpath(f"/{name}", f"/{get_checkout(spec).folder}")
+    return f"{relative}/" if name.endswith("/") else relative

@@ -1,7 +1,8 @@
-"""Describe a project's files to a node (runner/update.sh).
+"""Describe a project's files to a node, which updates its workspace from that (runner/update.sh).
 
-The index has a line `MODE TIME DIGEST ./NAME` per entry. MODE is hexadecimal, as from `stat -c %f`. The content of a link is its target.
-A `?` before the digest marks an optional file. The index is split into parts, so that an edit changes only one.
+The index has a line `MODE TIME DIGEST ./NAME` per entry. MODE is hexadecimal, as from `stat -c %f`, and DIGEST is the
+SHA-256 of the content. The content of a link is its target. A `?` before the digest marks an optional file, which the
+job gets only if the node has it. The index is split into parts, so that an edit changes only one.
 """
 
 from __future__ import annotations
@@ -20,32 +21,50 @@ from ..staging.model import InputDirectory, InputEntry, InputFile
 from ..staging.snapshots import split_entries
 
 TIME_STEP = 1000
-"""Nanoseconds between times that have to keep their order. Programs that use floating point can still tell them apart."""
+"""Nanoseconds between times that must keep their order. Even programs that use floating point can tell them apart."""
+_LINK_MODE = stat.S_IFLNK | 0o777
+_PARENT_MODE = stat.S_IFDIR | 0o755
+_LINE_BREAK = "\x1f"
+"""Stands for a line break in a name."""
 
 
 @dataclass(slots=True)
 class WorkspaceIndex:
+    """The index of a project's files, with the contents that exist only in it."""
+
     parts: list[str] = field(default_factory=list)
-    """Their digests."""
+    """The digests of the parts."""
     contents: dict[str, bytes] = field(default_factory=dict)
     """The parts and the targets of links, by digest."""
 
     def add_content(self, text: str) -> str:
+        """Add a text to `contents`, and return its digest."""
         content = os.fsencode(text)
-        self.contents[digest := hashlib.sha256(content).hexdigest()] = content
+        digest = hashlib.sha256(content).hexdigest()
+        self.contents[digest] = content
         return digest
 
     def add_part(self, lines: Iterable[str]) -> None:
-        """Raises InputError for a name with the byte that stands for a line break."""
-        text = "\0".join((*lines, ""))
-        if "\x1f" in text:
-            name = next(line for line in text.split("\0") if "\x1f" in line).rpartition("/")[2]
-            raise InputError(f"cannot send {clean(name, 100)}: its path has the control character 31", hint="rename it")
-        self.parts.append(self.add_content(text.replace("\n", "\x1f").replace("\0", "\n")))
+        """Add a part with these lines. Raises InputError for a name with the byte that stands for a line break."""
+        escaped = []
+        for line in lines:
+            if _LINE_BREAK in line:
+                name = clean(line.rpartition("/")[2], 100)
+                raise InputError(f"cannot send {name}: its path has the control character 31", hint="rename it")
+            escaped.append(line.replace("\n", _LINE_BREAK) + "\n")
+        self.parts.append(self.add_content("".join(escaped)))
+
+    def format_link(self, path: str, target: str) -> str:
+        """Return the line for a symbolic link, and add its target to `contents`."""
+        digest = self.add_content(target)
+        return f"{_LINK_MODE:x} 0 {digest} .{path}"
 
 
 def locate_root(spec: Spec, level: SandboxLevel | None) -> str:
-    """Return the project's path below the workspace's `root`. A sandbox shows no parents, and its options take no odd names."""
+    """Return the project's path below the workspace's directory `root`.
+
+    That is its path on this machine, except in a sandbox: that shows no parents, and its options take no odd names.
+    """
     return "/project" if level else get_checkout(spec).root
 
 
@@ -55,39 +74,51 @@ def limit_times(times: Iterable[int], latest: int) -> dict[int, int]:
     for time in sorted(set(times), reverse=True):
         if time <= latest:
             break
-        changed[time], latest = latest, latest - TIME_STEP
+        changed[time] = latest
+        latest -= TIME_STEP
     return changed
 
 
 def build_index(
     entries: Sequence[InputEntry], root: str, clock: int, optional: Sequence[str], links: Mapping[str, str]
 ) -> WorkspaceIndex:
-    """`clock` is the node's time: a source from its future would look newer than all that is built from it.
+    """Return the index of a project's entries, which are placed below the path `root`.
 
-    `optional` has names of files and folders. `links` are further entries by their absolute names; without a target, only their parents are.
+    `clock` is the node's time. No file gets a later one, or it would look newer than all that is built from it.
+    `optional` has the names of the optional files and folders. `links` has the targets of further links, by their
+    absolute paths. For a link with an empty target, only its parents are created.
     """
     index = WorkspaceIndex()
-    prefixes = tuple(f"{name}/" for name in optional)
+    optional_prefixes = tuple(f"{name}/" for name in optional)
     times = limit_times((entry.mtime or 0 for entry in entries if isinstance(entry, InputFile)), clock)
 
     def format_entry(entry: InputEntry) -> str:
+        path = f"{root}/{entry.name}"
         if isinstance(entry, InputFile):
-            time = format_time(times.get(entry.mtime or 0, entry.mtime or 0))
-            mark = "?" if prefixes and f"{entry.name}/".startswith(prefixes) else ""
-            return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{root}/{entry.name}"
+            mtime = entry.mtime or 0
+            time = format_time(times.get(mtime, mtime))
+            is_optional = optional_prefixes and f"{entry.name}/".startswith(optional_prefixes)
+            mark = "?" if is_optional else ""
+            return f"{stat.S_IFREG | entry.mode:x} {time} {mark}{entry.digest} .{path}"
         if isinstance(entry, InputDirectory):
-            return f"{stat.S_IFDIR | entry.mode:x} 0 - .{root}/{entry.name}"
-        return f"a1ff 0 {index.add_content(entry.target)} .{root}/{entry.name}"
+            return f"{stat.S_IFDIR | entry.mode:x} 0 - .{path}"
+        return index.format_link(path, entry.target)
 
-    names = {f"{root}/{entry.name}" for entry in entries} if links else set()
-    parents = {parent for path in (f"{root}/", *links) for parent in _list_parents(path)} - names
-    index.add_part(f"41ed 0 - .{parent}" for parent in sorted(parents))
+    # The first part has the directories that lead to the project and to the links, unless they are entries.
+    parents = set(_list_parents(f"{root}/"))
+    for path in links:
+        parents.update(_list_parents(path))
+    if links:
+        parents -= {f"{root}/{entry.name}" for entry in entries}
+    index.add_part(f"{_PARENT_MODE:x} 0 - .{parent}" for parent in sorted(parents))
+
     for part in split_entries(entries):
         index.add_part(map(format_entry, part))
-    index.add_part([f"a1ff 0 {index.add_content(target)} .{path}" for path, target in links.items() if target])
+    index.add_part(index.format_link(path, target) for path, target in links.items() if target)
     return index
 
 
 def _list_parents(path: str) -> list[str]:
+    """Return `/a` and `/a/b` for `/a/b/c`."""
     parts = path.split("/")
     return ["/".join(parts[:length]) for length in range(2, len(parts))]

@@ -1,7 +1,8 @@
-"""Find the absolute paths in a job's command, which mean something else on a node than here. The functions block.
+"""Find the absolute paths in a job's command, which mean something else on a node than here.
 
-The command is never changed, because any text may look like a path. The user gets a warning of a path into the project, and after
-the job a note on each path that has changed on the node (`watch_paths` in runner/workspace.sh).
+The command is never changed, because any text may look like a path. The user gets a warning of a path into the project,
+and after the job a note on each path that has changed on the node (`watch_paths` in runner/workspace.sh). The functions
+block.
 """
 
 from __future__ import annotations
@@ -24,26 +25,39 @@ _HOME = re.compile(r"\$HOME(?=/)|\$\{HOME\}(?=/)")
 _COMMENT = re.compile(r"^\s*#.*", re.MULTILINE)
 _PATH = re.compile(
     r"""
-    (?: (?<![\w./~*?$%)}\]]) | (?<=(?<!\S)-[A-Za-z]) | (?<=sqlite:///) | (?<=file://) )  # not inside a name, but -o/path
-    ~?/(?!/) [^\s'"`$;&|<>(){}\[\]*?,:=\\]+
+    (?: (?<![\w./~*?$%)}\]])               # it begins outside a name,
+      | (?<=(?<!\S)-[A-Za-z])              # or after a short option, as in -o/path,
+      | (?<=sqlite:///) | (?<=file://)     # or in such a URL
+    )
+    ~?/(?!/)                               # / or ~/, but not //
+    [^\s'"`$;&|<>(){}\[\]*?,:=\\]+         # up to a space, a separator or a character that is special in a shell
     """,
     re.VERBOSE,
 )
 _SPACED_PATH = re.compile(r"""(?:^|[='"])(/[^'"\n$;&|<>=]* [^'"\n$;&|<>=]*)""")
 """A whole word or a quoted string, which may be one path with spaces."""
 _NO_RESULTS = re.compile(r"/(?:dev|proc|sys|run)(?:/(?!shm/).*)?|(?:/var)?/tmp/?")
+"""Paths where a job leaves no results: the kernel's directories except /dev/shm/NAME, and /tmp itself."""
 
 
 def find_paths(spec: Spec, items: Iterable[str] = ()) -> list[str]:
-    """Return the absolute paths in a job's command, arguments and variables. `~` stands for the node's home."""
-    commands = _COMMENT.sub("", spec.command[:_MAX_CHARACTERS]), spec.arguments
-    words = [word for command in commands for word in _split_words(_HOME.sub("~", command))]
-    paths = (path for word in (*words, *spec.env.values(), *items) for path in _search_word(word, _MAX_NESTING))
+    """Return the absolute paths in a job's command, arguments and variables, and in the further texts `items`.
+
+    `~` stands for the node's home.
+    """
+    command = _COMMENT.sub("", spec.command[:_MAX_CHARACTERS])
+    words = []
+    for text in (command, spec.arguments):
+        words += _split_words(_HOME.sub("~", text))
+
+    paths: list[str] = []
+    for word in (*words, *spec.env.values(), *items):
+        paths += _search_word(word, _MAX_NESTING)
     return [path for path in dict.fromkeys(paths) if not _NO_RESULTS.fullmatch(path)]
 
 
 def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
-    """Return a warning if a job names a file of its project by this machine's path."""
+    """Return a warning if a job names a file of its project by this machine's path, and else ""."""
     folder = os.path.realpath(spec.project)
     root = get_checkout(spec).root or folder
     mounted = [mount.inside or mount.path for mount in spec.sandbox.mounts]
@@ -53,16 +67,19 @@ def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
         inside = _locate_in(root, path)
         if inside is not None:
             relative = shlex.quote(os.path.relpath(inside, folder))
-            return clean(
-                f"{path} is a path of your machine: on a node that does not share it, the job does not find your files there,"
-                f" and its results do not come back; fix: write {relative}",
-                1000,
+            warning = (
+                f"{path} is a path of your machine: on a node that does not share it, the job does not find your files"
+                f" there, and its results do not come back; fix: write {relative}"
             )
+            return clean(warning, 1000)
     return ""
 
 
 def _locate_in(root: str, path: str) -> Path | None:
-    """Return a path as one below `root`, also if it gets there through a link, or leaves through one."""
+    """Return a path as one below `root`, or None if it does not lead there.
+
+    It also counts if it gets there through a link, or leaves again through one.
+    """
     whole = Path(os.path.normpath(path))
     for start in reversed((whole, *whole.parents)):
         real = Path(os.path.realpath(start))
@@ -72,6 +89,7 @@ def _locate_in(root: str, path: str) -> Path | None:
 
 
 def _search_word(word: str, nesting: int) -> Iterator[str]:
+    """Yield the paths in one word of a command. A word may itself be a command, up to `nesting` levels deep."""
     word = word[:_MAX_CHARACTERS]
     if "/" not in word:
         return
@@ -79,6 +97,7 @@ def _search_word(word: str, nesting: int) -> Iterator[str]:
     yield from spaced
     for path in spaced:
         word = word.replace(path, " ")
+
     parts = _split_words(word)
     if nesting and len(parts) > 1:
         for part in parts:
@@ -88,7 +107,7 @@ def _search_word(word: str, nesting: int) -> Iterator[str]:
 
 
 def _has_folder_with_space(path: str) -> bool:
-    """Tell a path with spaces from a command with arguments."""
+    """Whether a text begins with an existing folder that has a space. Then it is a path, and not a command."""
     starts = Path(path), *Path(path).parents
     return any(" " in str(start) and os.path.isdir(start) for start in starts)
 

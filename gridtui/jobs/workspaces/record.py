@@ -1,10 +1,20 @@
-"""What this machine remembers of a project, in `<state>/jobs/projects/<hash of its path>/`. Methods block, and raise StateError.
+"""What this machine remembers of a project, in `<state>/jobs/projects/<hash of its path>/`.
 
-state.json       `generation` (of `--fresh`), `nodes` (when each last got a job), `named` (ignored files that the user was told of),
-                 `snapshot` and `scanned` (the last scan), `delivered` (when files last arrived), `discarded` (products that may expire)
-delivered.json   `files`: the ctime and origin of each file that a job has delivered. `links`: those that only nodes have
-digests-1        a cache of the last scan
-git/             see git.py
+A workspace is the project's lasting directory on a node. A job delivers the files that it has written, by sending them
+back to the project. A product is such a file that only jobs have written. The directory has:
+
+    state.json       generation   increases with each `--fresh`, which discards the workspaces
+                     nodes        when each node last got a job
+                     named        the ignored files that the user was told of
+                     snapshot     the id of the last scan, and `scanned` its time
+                     delivered    when files last arrived
+                     discarded    the products that may expire
+    delivered.json   files        the ctime and the origin of each file that a job has delivered
+                     links        the links that only nodes have
+    digests-1        a cache of the last scan
+    git/             see git.py
+
+The functions block, and raise StateError.
 """
 
 from __future__ import annotations
@@ -40,27 +50,33 @@ class Origin(StrEnum):
 
 
 def hash_path(path: str) -> str:
+    """Return eight hexadecimal digits that stand for a path in the name of a directory."""
     return hashlib.sha256(os.fsencode(path)).hexdigest()[:8]
 
 
 class ProjectRecord:
+    """The stored state of the project in the directory `root`."""
+
     def __init__(self, root: str) -> None:
         self.directory = _get_directory() / hashlib.sha256(os.fsencode(root)).hexdigest()[:24]
 
     def read(self, name: str = "state") -> dict[str, Any]:
+        """Return the document `state` or `delivered`. It is empty if it was never written."""
         return dict(files.read_json(self.directory / f"{name}.json") or {})
 
     def read_digests(self) -> dict[str, Any]:
+        """Return the cache of the last scan, or an empty one. It has each path's status, digest and time (scan.py)."""
         with contextlib.suppress(OSError, EOFError, ValueError, TypeError):
             return dict(marshal.loads((self.directory / "digests-1").read_bytes()))  # noqa: S302 - our own cache
         return {}
 
     def write_digests(self, digests: dict[str, Any]) -> None:
-        """JSON would take five times as long."""
+        """Store the cache of a scan. It uses marshal, because JSON would take five times as long."""
         files.write(self.directory / "digests-1", marshal.dumps(digests))
 
     @contextlib.contextmanager
     def lock(self, name: str, timeout: float = 60) -> Iterator[None]:
+        """Hold the project's lock of this name. Creates the record's directory if needed."""
         with files.translate_errors(self.directory, "be made"):
             self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with files.lock(name, self.directory, timeout):
@@ -68,6 +84,7 @@ class ProjectRecord:
 
     @contextlib.contextmanager
     def edit(self, name: str = "state") -> Iterator[dict[str, Any]]:
+        """Yield a document under its lock, and write it back afterwards."""
         with self.lock(name):
             document = self.read(name)
             yield document
@@ -76,27 +93,32 @@ class ProjectRecord:
 
     def list_nodes(self) -> list[str]:
         """Return the nodes that probably have a workspace, the one with the newest first."""
-        nodes = self.read().get("nodes", {})
-        return sorted((node for node in nodes if nodes[node] > time.time() - EXPIRY), key=lambda node: -nodes[node])
+        last_used = self.read().get("nodes", {})
+        recent = [node for node in last_used if last_used[node] > time.time() - EXPIRY]
+        return sorted(recent, key=lambda node: -last_used[node])
 
     def expire_later(self, paths: list[Path]) -> None:
-        """Note products that were set aside because a job had deleted them, and remove the old ones."""
+        """Note products that were set aside because a job had deleted them, and remove those noted a week ago."""
         now = time.time()
+        expired_before = now - _DISCARD_AFTER
         with self.edit() as state:
-            rows: list[Any] = [
-                *state.get("discarded", ()),
-                *([now, str(path), path.lstat().st_ctime_ns] for path in paths),
-            ]
-            state["discarded"] = [row for row in rows if row[0] > now - _DISCARD_AFTER]
+            rows: list[Any] = list(state.get("discarded", ()))
+            rows += [[now, str(path), path.lstat().st_ctime_ns] for path in paths]
+            state["discarded"] = [[since, path, ctime] for since, path, ctime in rows if since > expired_before]
+
         for since, path, ctime in rows:
             with contextlib.suppress(OSError):
-                if since <= now - _DISCARD_AFTER and os.lstat(path).st_ctime_ns == ctime:
+                # A file that was changed meanwhile stays.
+                if since <= expired_before and os.lstat(path).st_ctime_ns == ctime:
                     os.unlink(path)
                     os.removedirs(os.path.dirname(path))  # ends at .gridtui, which has a .gitignore
 
 
 def list_recent_snapshots() -> Iterator[str]:
-    """Yield the last snapshot of each project in use, so that the next one need not read unchanged files."""
+    """Yield the last snapshot of each project in use, so that the next one need not read unchanged files.
+
+    This also removes the directory `git/` of each project that is no longer in use.
+    """
     for path in _get_directory().glob("*/state.json"):
         state = files.read_json(path) or {}
         if state.get("scanned", 0) / 1e9 > time.time() - EXPIRY:
@@ -106,8 +128,12 @@ def list_recent_snapshots() -> Iterator[str]:
 
 
 def list_used_nodes() -> set[str]:
-    states = (files.read_json(path) or {} for path in _get_directory().glob("*/state.json"))
-    return {node for state in states for node in state.get("nodes", ())}
+    """Return the nodes that have ever got a job of any project."""
+    nodes: set[str] = set()
+    for path in _get_directory().glob("*/state.json"):
+        state = files.read_json(path) or {}
+        nodes.update(state.get("nodes", ()))
+    return nodes
 
 
 def _get_directory() -> Path:

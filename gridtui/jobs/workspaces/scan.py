@@ -1,4 +1,12 @@
-"""Decide which files of a project go to its workspace, and read those that have changed. The functions block."""
+"""Decide which files of a project go to its workspace, and read those that have changed.
+
+A workspace is the project's lasting directory on a node. It gets the sources, which are the files that are not ignored
+(staging/ignore.py). It also gets the products, which are the files that earlier jobs have created and delivered to the
+project. A data set is a path given to `--data`, which is sent apart from the project.
+
+A scan becomes a snapshot (staging/snapshots.py), which may keep a copy of each content. A digest is the SHA-256 of a
+content. Names are relative to the project's root. The functions block.
+"""
 
 from __future__ import annotations
 
@@ -22,20 +30,24 @@ from ..staging import scanner
 from ..staging.databases import list_database
 from ..staging.ignore import is_local_only, walk_project
 from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
-from ..staging.secret_files import SecretFiles
+from ..staging.secret_files import SecretFiles, resolve_folders
 from . import git
 from .record import Origin, ProjectRecord
 
 MAX_PRODUCT_BYTES = 1 << 30
 """Ignored products beyond this size are not sent to a node that lacks them."""
 _MAX_NAMED = 100
+_FINE_TICK = 50_000_000
+_COARSE_TICK = 2_000_000_000
+"""Nanoseconds in which a file's time may not advance. The coarse tick is for file systems with only whole seconds."""
 CLUTTER = re.compile(
-    r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
+    r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints"
+    r"|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
 )
 """What editors and linters leave. No program misses it."""
 
 FileReader = Callable[[str, bool], tuple[str, os.stat_result]]
-"""Like `DigestFunction`. The second argument asks for a copy."""
+"""Return a file's digest and status. The second argument asks for a copy in the snapshot."""
 
 
 class ProjectSource(NamedTuple):
@@ -43,46 +55,60 @@ class ProjectSource(NamedTuple):
 
     root: str
     folder: str
+    """Where the job starts, relative to the root."""
     inputs: tuple[Input, ...]
     data: tuple[str, ...]
     secret_files: tuple[str, ...]
     is_fresh: bool
     is_copied: bool
+    """Whether the snapshot keeps copies of the files."""
 
     @classmethod
     def of(cls, spec: Spec) -> ProjectSource:
-        inputs = tuple(item for item in spec.inputs if item.name != PROJECT_INPUT)
+        checkout = get_checkout(spec)
         return cls(
-            get_checkout(spec).root,
-            get_checkout(spec).folder,
-            inputs,
-            spec.data,
-            spec.secret_files,
-            spec.fresh,
-            not spec.late_inputs,
+            root=checkout.root,
+            folder=checkout.folder,
+            inputs=tuple(item for item in spec.inputs if item.name != PROJECT_INPUT),
+            data=spec.data,
+            secret_files=spec.secret_files,
+            is_fresh=spec.fresh,
+            is_copied=not spec.late_inputs,
         )
 
 
 @dataclass(slots=True)
 class FileTree:
+    """The files, directories and links of a project or a data set, by name."""
+
     entries: dict[str, InputEntry] = field(default_factory=dict)
     uncopied: dict[str, str] = field(default_factory=dict)
     """The path of each digest that has no copy."""
 
+    def count_bytes(self) -> int:
+        return sum(entry.size for entry in self.entries.values() if isinstance(entry, InputFile))
+
 
 @dataclass(slots=True)
 class ProjectScan:
-    """Names are relative to the project's root."""
+    """The result of scanning a project."""
 
     tree: FileTree
     data: dict[str, FileTree]
-    """By the path of each set. Its own name is `data`."""
+    """The data sets, by their paths. In its tree, each set has the name `data`."""
     notes: dict[str, Any]
-    """`time`; `generation`; `optional`, the names of large ignored products; `ignored`, those of files that stay here."""
+    """What the snapshot stores besides files.
+
+    `time` is that of the scan, and `generation` increases with each `--fresh`. `optional` has the names of large
+    ignored products, and `ignored` those of files that stay here.
+    """
 
 
 def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str]) -> ProjectScan:
-    """`stored` has the digests that have a copy. Call it with the record's lock `scan`. Raises InputError or StateError."""
+    """Return the files that a project's job gets. `stored` has the digests that have a copy already.
+
+    Call it with the lock `scan` of the project's record. Raises InputError or StateError.
+    """
     record = ProjectRecord(source.root)
     now = time.time_ns()
     if source.is_fresh:
@@ -90,10 +116,13 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
             state["generation"] = max(now // 10**9, state.get("generation", 0) + 1)
         with record.edit("delivered") as delivered:
             delivered.clear()
+
     state = record.read()
     delivered = record.read("delivered")
-    reader = _CachingReader(record, read, stored, max(state.get("scanned", 0), state.get("delivered", 0)))
-    reader.delivered = {f"{source.root}/{name}": row[0] for name, row in delivered.get("files", {}).items()}
+    newest = max(state.get("scanned", 0), state.get("delivered", 0))
+    delivered_ctimes = {f"{source.root}/{name}": ctime for name, (ctime, _) in delivered.get("files", {}).items()}
+    reader = _CachingReader(record, read, stored, newest, delivered_ctimes)
+
     try:
         scan = _Scanner(source, reader, record).run(delivered)
     except OSError as error:
@@ -104,49 +133,98 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
 
 
 class _CachingReader:
-    """Reads a file only if its status has changed since the last scan."""
+    """Reads a file only if its status has changed since the last scan.
 
-    def __init__(self, record: ProjectRecord, read: FileReader, stored: Collection[str], newest: int) -> None:
-        """Nothing that a job has built from earlier contents is newer than `newest`."""
+    The cache has a list for each path: the file's status, its digest, and the time that it gets on nodes. The status is
+    a list of the inode, the size, the mtime and the ctime.
+    """
+
+    def __init__(
+        self,
+        record: ProjectRecord,
+        read: FileReader,
+        stored: Collection[str],
+        newest: int,
+        delivered_ctimes: Mapping[str, int],
+    ) -> None:
         self._record = record
         self._read = read
         self._stored = stored
+        """The digests that have a copy."""
         self._newest = newest
+        """Nothing that a job has built from earlier contents is newer than this time."""
+        self._delivered_ctimes = delivered_ctimes
+        """The ctime that each path had when a job delivered it."""
         self._known: dict[str, list[Any]] = record.read_digests()
+        """The cache of the last scan."""
         self._seen: dict[str, list[Any]] = {}
+        """The cache of this scan."""
         self._is_changed = False
-        self.delivered: Mapping[str, int] = {}
 
     def read(self, path: str, name: str, is_copied: bool) -> InputFile:
+        """Return the entry for a file. `is_copied` asks for a copy, unless the file is too large for that."""
         info = os.stat(path)
-        known = self._known.get(path)
-        status = [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
         is_copied = is_copied and info.st_size <= scanner.MAX_COPY_BYTES
-        if not known or known[0] != status or (is_copied and known[1] not in self._stored):
+        row: list[Any] = self._known.get(path) or [None, "", 0]
+        status, digest, mtime = row
+
+        lacks_copy = is_copied and digest not in self._stored
+        if status != _get_status(info) or lacks_copy:
             began = time.time_ns()
             digest, info = self._read(path, is_copied)
-            status = [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
-            mtime = max(0, info.st_mtime_ns)
-            if known and known[1] == digest and known[0][2] == info.st_mtime_ns:
-                mtime = known[2]
-            elif known and known[1] != digest and mtime <= self._newest and self.delivered.get(path) != status[3]:
-                mtime = max(mtime, info.st_ctime_ns)  # as after `mv old.c main.c`, which make would not notice
-            if began - info.st_ctime_ns < (5 * 10**7 if info.st_ctime_ns % 10**9 else 2 * 10**9):
-                status[0] = 0  # a second write within the same tick of the file clock would go unnoticed
-            known = [status, digest, mtime]
+            mtime = self._choose_time(path, digest, info)
+            row = [_get_status_to_cache(info, began), digest, mtime]
             self._is_changed = True
-        self._seen[path] = known
-        return InputFile(name, info.st_mode & 0o777 | 0o400, known[1], info.st_size, known[2])
+
+        self._seen[path] = row
+        return InputFile(name, info.st_mode & 0o777 | 0o400, digest, info.st_size, mtime)
+
+    def _choose_time(self, path: str, digest: str, info: os.stat_result) -> int:
+        """Return the modification time that a file gets on nodes, after it was read again."""
+        mtime = max(0, info.st_mtime_ns)
+        known = self._known.get(path)
+        if not known:
+            return mtime
+
+        (_, _, old_mtime, _), old_digest, old_time_on_nodes = known
+        if digest == old_digest:
+            return int(old_time_on_nodes) if info.st_mtime_ns == old_mtime else mtime
+
+        is_from_job = self._delivered_ctimes.get(path) == info.st_ctime_ns
+        if mtime <= self._newest and not is_from_job:
+            # The content is new but its time is old, as after `mv old.c main.c`. make would not notice that.
+            return max(mtime, info.st_ctime_ns)
+        return mtime
 
     def save(self) -> None:
-        """Also keeps the files of other options, such as a data set."""
-        if self._is_changed:
-            others = {path: self._known[path] for path in self._known.keys() - self._seen.keys()}
-            files = {path: row for path, row in others.items() if os.path.exists(path)} | self._seen
-            self._record.write_digests(files)
+        """Store the cache if it has changed. Files that this scan has not seen, as of a data set, stay in it."""
+        if not self._is_changed:
+            return
+        unseen = self._known.keys() - self._seen.keys()
+        kept = {path: self._known[path] for path in unseen if os.path.exists(path)}
+        self._record.write_digests(kept | self._seen)
+
+
+def _get_status(info: os.stat_result) -> list[int]:
+    return [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
+
+
+def _get_status_to_cache(info: os.stat_result, read_at: int) -> list[int]:
+    """Return a file's status for the cache. If the file was written just before `read_at`, that will never match.
+
+    A second write within the same tick of the file system's clock would otherwise go unnoticed.
+    """
+    has_fractions = info.st_ctime_ns % 10**9 != 0
+    tick = _FINE_TICK if has_fractions else _COARSE_TICK
+    status = _get_status(info)
+    if read_at - info.st_ctime_ns < tick:
+        status[0] = 0  # no file has this inode
+    return status
 
 
 class _Scanner:
+    """Collects the entries of one project's snapshot. Call `run` once."""
+
     def __init__(self, source: ProjectSource, reader: _CachingReader, record: ProjectRecord) -> None:
         self._source = source
         self._root = source.root
@@ -155,70 +233,94 @@ class _Scanner:
         self._tree = FileTree()
         self._entries = self._tree.entries
         self._ignored: list[str] = []
+        """The names that git ignores."""
         self._secrets = set(map(os.path.realpath, source.secret_files))
+        """This job's files of secrets."""
         self._all_secrets = SecretFiles()
         """Also those of earlier jobs, which go along only as an input of their own."""
-        withheld = (
-            form
-            for path in (*source.data, *source.secret_files, str(state_folder()))
-            for form in (path, os.path.realpath(path))
-        )
-        self._withheld = {
-            os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path)) for path in withheld
-        }
+        self._withheld: set[str] = set()
+        """The paths that never go along as a part of the project. For a link, that includes its target."""
+        for path in (*source.data, *source.secret_files, str(state_folder())):
+            self._withheld.add(resolve_folders(path))
+            self._withheld.add(resolve_folders(os.path.realpath(path)))
 
     def run(self, delivered: Mapping[str, Any]) -> ProjectScan:
+        """Scan the project. `delivered` is the document of that name in its record."""
         source = self._source
         self._add_sources(self._root)
+        # An ignored folder goes along if the command starts in it.
         if source.folder and (source.folder not in self._entries or self._is_ignored(source.folder)):
-            self._add_parents(f"{source.folder}/")  # an ignored folder goes along if the command starts in it
+            self._add_parents(f"{source.folder}/")
             self._add_sources(f"{self._root}/{source.folder}")
-        products = [name for name, row in delivered.get("files", {}).items() if row[1] != Origin.SOURCE]
+
+        products = [name for name, (_, origin) in delivered.get("files", {}).items() if origin != Origin.SOURCE]
         optional = self._add_products(products)
-        for name, target in delivered.get("links", {}).items():
-            is_free = not os.path.lexists(path := f"{self._root}/{name}") and os.path.isdir(os.path.dirname(path))
-            if is_free and self._add_parents(name):
-                self._entries[name] = InputSymlink(name, target)
+        self._add_node_links(delivered.get("links", {}))
         self._add_journals()
         self._add_inputs()
-        for prefix in ("", *(f"{name}/" for name, entry in self._entries.items() if isinstance(entry, InputDirectory))):
-            top = f"{self._root}/{prefix}"
-            if f"{prefix}.git" not in self._entries and (
-                os.path.isfile(f"{top}.git") or os.path.exists(f"{top}.git/HEAD")
-            ):
-                self._add_repository(top.rstrip("/"), prefix)
+        self._add_repositories()
         if len(self._entries) > scanner.MAX_ENTRIES:
             raise scanner.make_size_error()
-        data = {path: self._add_tree(FileTree(), Input(path, "data"), False) for path in source.data}
+
+        data = {path: self._add_tree(FileTree(), Input(path, "data"), is_copied=False) for path in source.data}
         return ProjectScan(self._tree, data, {"optional": optional, "ignored": self._list_ignored()})
 
+    def _add_node_links(self, targets: Mapping[str, str]) -> None:
+        """Add the links that jobs have made and that only nodes have, if their places here are still free."""
+        for name, target in targets.items():
+            path = f"{self._root}/{name}"
+            is_free = not os.path.lexists(path) and os.path.isdir(os.path.dirname(path))
+            if is_free and self._add_parents(name):
+                self._entries[name] = InputSymlink(name, target)
+
+    def _add_repositories(self) -> None:
+        """Add a small `.git` to the root and to each folder that has one here, unless the real one goes along."""
+        prefixes = [f"{name}/" for name, entry in self._entries.items() if isinstance(entry, InputDirectory)]
+        for prefix in ("", *prefixes):
+            if f"{prefix}.git" in self._entries:
+                continue
+            top = f"{self._root}/{prefix}"
+            # In a submodule or a worktree, .git is a file.
+            if os.path.isfile(f"{top}.git") or os.path.exists(f"{top}.git/HEAD"):
+                self._add_repository(top.rstrip("/"), prefix)
+
     def _add_repository(self, top: str, prefix: str) -> None:
+        """Add a small `.git` for the repository at the path `top`. `prefix` is its name with a slash, or empty."""
         secrets = [os.path.relpath(path, top) for path in self._all_secrets if path.startswith(f"{top}/")]
         directory = git.prepare(top, prefix, self._entries, self._record, secrets, self._all_secrets.names)
         if directory:
             self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
+        """Whether git ignores this name or one of its parents."""
         return any(f"{name}/".startswith(f"{other}/") for other in self._ignored)
 
     def _add_sources(self, top: str) -> None:
-        start = len(self._root) + 1
+        """Add all below the path `top` that is neither ignored nor secret, and note what git ignores."""
+        name_start = len(self._root) + 1  # where the name begins in a path
         is_copied = self._source.is_copied
-        for _, entry in walk_project(top, lambda path: self._ignored.append(path[start:]), self._withheld):
+
+        def on_ignored(path: str) -> None:
+            self._ignored.append(path[name_start:])
+
+        for _, entry in walk_project(top, on_ignored, self._withheld):
             if self._all_secrets.has_entry(entry):
                 continue
+            name = entry.path[name_start:]
             if entry.is_symlink() or entry.is_dir():
-                self._add(entry.path[start:], is_copied)
+                self._add(name, is_copied)
             else:
-                self._add_file(entry.path, entry.path[start:], is_copied)
+                self._add_file(entry.path, name, is_copied)
             if len(self._entries) > scanner.MAX_ENTRIES:
                 raise scanner.make_size_error()
 
     def _add(self, name: str, is_copied: bool) -> None:
+        """Add one link, directory or file, if it still exists. A directory is added without its contents."""
         path = f"{self._root}/{name}"
         with contextlib.suppress(FileNotFoundError):
             mode = os.lstat(path).st_mode
-            if stat.S_ISLNK(mode) and (link := scanner.describe_link(self._root, name)):
+            link = scanner.describe_link(self._root, name) if stat.S_ISLNK(mode) else None
+            if link:
                 self._entries[name] = link
             elif stat.S_ISDIR(mode):
                 self._entries[name] = InputDirectory(name, mode & 0o777 | 0o700)
@@ -235,61 +337,93 @@ class _Scanner:
             pass
 
     def _add_parents(self, name: str) -> bool:
-        """Return False if one of them goes along as a file or link."""
+        """Add the missing parent directories of a name. Returns False if one of them goes along as a file or link."""
         parent = name.rpartition("/")[0]
-        if parent and parent not in self._entries and self._add_parents(parent):
+        if not parent:
+            return True
+        if parent not in self._entries and self._add_parents(parent):
             self._entries[parent] = InputDirectory(parent, 0o755)
-        return not parent or isinstance(self._entries.get(parent), InputDirectory)
+        return isinstance(self._entries.get(parent), InputDirectory)
 
     def _add_products(self, names: Iterable[str]) -> list[str]:
-        """Add those that are ignored, and return the folders and files of them that are too large to be sent in any case."""
+        """Add the products that are ignored, the smallest folders first.
+
+        Returns the folders and files beyond `MAX_PRODUCT_BYTES`. They are optional: a job may start without them.
+        """
+        groups, sizes = self._group_products(names)
+        optional = []
+        total_bytes = 0
+        for top in sorted(groups, key=lambda top: sizes[top]):
+            if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
+                continue  # they are named with the ignored files
+            total_bytes += sizes[top]
+            is_optional = total_bytes > MAX_PRODUCT_BYTES
+            if is_optional:
+                optional.append(top)
+            for name in groups[top]:
+                if self._add_parents(name):
+                    self._add(name, is_copied=self._source.is_copied and not is_optional)
+        return optional
+
+    def _group_products(self, names: Iterable[str]) -> tuple[dict[str, list[str]], dict[str, int]]:
+        """Group the products that are not among the entries by their topmost ignored folder.
+
+        Returns the names and the bytes of each group. Products that no longer exist are removed from the record.
+        """
         groups = defaultdict[str, list[str]](list)
         sizes = defaultdict[str, int](int)
         gone = []
         withheld = tuple(f"{path}/" for path in self._withheld)
         for name in sorted(names):
-            if name in self._entries or INCOMPLETE_SUFFIX in name or f"{self._root}/{name}/".startswith(withheld):
+            path = f"{self._root}/{name}"
+            if name in self._entries or INCOMPLETE_SUFFIX in name or f"{path}/".startswith(withheld):
                 continue
-            top = name
-            while (parent := top.rpartition("/")[0]) and parent not in self._entries:
-                top = parent
+            top = self._find_topmost_missing(name)
             try:
-                sizes[top] += os.lstat(f"{self._root}/{name}").st_size
+                sizes[top] += os.lstat(path).st_size
                 groups[top].append(name)
             except OSError:
                 gone.append(name)
+
         if gone:
-            with self._record.edit("delivered") as delivered:
-                for name in gone:
-                    if not os.path.lexists(f"{self._root}/{name}"):
-                        delivered["files"].pop(name, None)
-        optional = []
-        total = 0
-        for top in sorted(groups, key=sizes.__getitem__):
-            if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
-                continue  # they are named with the ignored files
-            total = total + sizes[top]
-            if total > MAX_PRODUCT_BYTES:
-                optional.append(top)
-            for name in filter(self._add_parents, groups[top]):
-                self._add(name, self._source.is_copied and total <= MAX_PRODUCT_BYTES)
-        return optional
+            self._forget_products(gone)
+        return groups, sizes
+
+    def _find_topmost_missing(self, name: str) -> str:
+        """Go up from a name while its parent is not among the entries, and return where that ends."""
+        while True:
+            parent = name.rpartition("/")[0]
+            if not parent or parent in self._entries:
+                return name
+            name = parent
+
+    def _forget_products(self, names: Iterable[str]) -> None:
+        """Remove products from the record, unless a job has just delivered them again."""
+        with self._record.edit("delivered") as delivered:
+            for name in names:
+                if not os.path.lexists(f"{self._root}/{name}"):
+                    delivered["files"].pop(name, None)
 
     def _add_journals(self) -> None:
-        """Add the ignored journals of the SQLite databases that go along. Without them, rows would be missing or half written."""
+        """Add the ignored journals of the SQLite databases that go along.
+
+        Without them, rows would be missing or half written.
+        """
         for name in self._ignored:
             if name.endswith(("-wal", "-journal")) and name not in self._entries:
                 parts = list_database(Path(self._root), name)
-                if parts and parts[0] in self._entries:
+                if parts and parts[0] in self._entries:  # the first is the database itself
                     self._add(name, self._source.is_copied)
 
     def _add_inputs(self) -> None:
-        """They replace the project's files."""
+        """Add the job's own inputs to its folder. They replace the project's files of the same names."""
         for item in self._source.inputs:
             name = os.path.join(self._source.folder, item.name)
+            # Remove a file or link where the input needs a directory.
             for parent in map(str, Path(name).parents):
                 if not isinstance(self._entries.get(parent), InputDirectory):
                     self._entries.pop(parent, None)
+            # Remove the contents of a directory that a file replaces.
             if isinstance(self._entries.get(name), InputDirectory) and not os.path.isdir(item.path):
                 for inside in [other for other in self._entries if other.startswith(f"{name}/")]:
                     del self._entries[inside]
@@ -297,14 +431,18 @@ class _Scanner:
             self._add_tree(self._tree, replace(item, name=name), self._source.is_copied)
 
     def _add_tree(self, tree: FileTree, item: Input, is_copied: bool) -> FileTree:
+        """Add a file, or a directory with all its contents, to a tree. Returns that tree."""
         for entry, _ in scanner.scan_input(item, partial(self._read_file, tree, is_copied)):
-            if not (isinstance(entry, InputDirectory) and isinstance(tree.entries.get(entry.name), InputDirectory)):
+            existing = tree.entries.get(entry.name)
+            is_known_directory = isinstance(entry, InputDirectory) and isinstance(existing, InputDirectory)
+            if not is_known_directory:
                 tree.entries[entry.name] = entry
             if len(tree.entries) > scanner.MAX_ENTRIES:
                 raise scanner.make_size_error()
         return tree
 
     def _read_file(self, tree: FileTree, is_copied: bool, path: str, name: str) -> InputFile:
+        """Return a file's entry. If it gets no copy, note its path in the tree. Raises InputError for a secret."""
         if path in self._secrets:
             raise InputError(f"cannot send {clean(path, 200)}: it has the secrets", hint="move it out of the input")
         entry = self._reader.read(path, name, is_copied)
@@ -313,23 +451,34 @@ class _Scanner:
         return entry
 
     def _list_ignored(self) -> list[str]:
-        """Return the ignored files and folders with something that stays here, the likeliest data first."""
+        """Return the ignored files and folders with something that stays here, the likeliest data first.
+
+        An ignored folder without files is added to the entries instead, because a job may write its results there.
+        """
         names = []
         for name in self._ignored:
             path = f"{self._root}/{name}"
             if CLUTTER.search(name) or name == self._source.folder or self._all_secrets.has_path(path):
                 continue
             if not os.path.isdir(path) or os.path.islink(path):
-                names += [name] * (name not in self._entries)
+                if name not in self._entries:
+                    names.append(name)
             elif any(inside not in self._entries for inside in self._list_files(name)):
                 names.append(f"{name}/")
             elif self._add_parents(name) and name not in self._entries:
-                self._add(name, False)  # an empty folder, for results
-        return sorted(names, key=lambda name: (name.startswith("."), not name.endswith("/"), name))[:_MAX_NAMED]
+                self._add(name, is_copied=False)
+
+        # Hidden names come last, and folders before files.
+        names.sort(key=lambda name: (name.startswith("."), not name.endswith("/"), name))
+        return names[:_MAX_NAMED]
 
     def _list_files(self, name: str) -> Iterator[str]:
+        """Yield the names of all files below a folder that a job could use. Unreadable folders are skipped."""
         with contextlib.suppress(OSError), os.scandir(f"{self._root}/{name}") as scan:
             for entry in scan:
-                if not (is_local_only(entry) or is_set_aside(entry.name)) and entry.path not in self._withheld:
-                    is_directory = entry.is_dir(follow_symlinks=False)
-                    yield from self._list_files(f"{name}/{entry.name}") if is_directory else [f"{name}/{entry.name}"]
+                if is_local_only(entry) or is_set_aside(entry.name) or entry.path in self._withheld:
+                    continue
+                if entry.is_dir(follow_symlinks=False):
+                    yield from self._list_files(f"{name}/{entry.name}")
+                else:
+                    yield f"{name}/{entry.name}"

@@ -1,7 +1,12 @@
-"""Bring to a node what a project's job needs and the node lacks, and build the script that updates the workspace from it.
+"""Send a node what a project's job needs, and build the script that updates the workspace from it.
 
-Contents go to the input cache, so a job that waits in a backlog needs no controller. A few small ones take the open connection,
-because rsync needs a login of its own.
+A workspace is the project's lasting directory on the node. The script consists of calls to functions of the runner
+(runner/workspace.sh). A data set is a read-only tree on the node that workspaces share, such as a path given to
+`--data`. A snapshot is the stored state of a project or a data set (staging/snapshots.py), and a digest is the SHA-256
+of a content. Optional files are large results of earlier jobs, without which a job may start.
+
+Contents go to the node's input cache, so a job that waits in a backlog needs no controller. A few small ones take the
+open connection, because rsync needs a login of its own.
 """
 
 from __future__ import annotations
@@ -26,15 +31,17 @@ from ...ssh import Connection, Pool, portable, quote
 from ..model import Mount, Spec, StartRequest, get_checkout
 from ..runner.installer import HOME, build_runner_command
 from ..staging import Stage, scanner, snapshots
-from ..staging.index import build_manifest, read_script
+from ..staging.index import build_manifest, read_layout_script
 from ..staging.model import InputDirectory, InputEntry, InputFile, Manifest
 from ..staging.node_cache import InputChangedError, ProgressCallback
+from ..staging.secret_files import resolve_folders
 from . import uv
 from .index import build_index, limit_times, locate_root
 from .record import ProjectRecord, hash_path, list_used_nodes
 from .scan import MAX_PRODUCT_BYTES, ProjectSource
 
-MAX_INLINE_BYTES, MAX_INLINE_FILES = 4 << 20, 500
+MAX_INLINE_BYTES = 4 << 20
+MAX_INLINE_FILES = 500
 """Up to these, files take the open connection."""
 TIMEOUT = 300.0
 _MAX_REPLY_BYTES = 64 << 20
@@ -42,6 +49,10 @@ _MAX_HARD_LINKS = 20_000
 """A larger data set is a symbolic link, because each job creates and removes them."""
 _MEASURE = portable(f'du -sk "{HOME.removesuffix("/jobs")}/workspaces"')
 _MEASURE_TIMEOUT = 20.0
+_REUSE_SECONDS = 60
+"""For this long, the jobs of an array share what was sent for the first."""
+_MAX_CMAKE_FOLDERS = 20
+_MAX_SURVEY_LINES = 10_000
 _PREFIX = 16
 """Digits of a digest that the node lists."""
 _WORKSPACE_WEIGHT = 32 << 20
@@ -50,25 +61,32 @@ _WORKSPACE_WEIGHT = 32 << 20
 
 @dataclass(frozen=True, slots=True)
 class StagedProject:
+    """What a job needs to start in its workspace, after its files were sent."""
+
     script: str = ""
+    """The shell text that updates the workspace."""
     mounts: tuple[Mount, ...] = ()
     """What a sandbox has to show."""
 
 
 @dataclass(slots=True)
 class _Survey:
-    """What a node has (runner/workspace.sh)."""
+    """A node's report of what it has: its settings, its cached contents, and those in the workspace."""
 
     values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    """The values of the lines `NAME VALUE`, by name: `clock`, `directory`, `machine`, `uv` and `data`."""
     cached: frozenset[str] = frozenset()
+    """The first `_PREFIX` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
+    """The same for the files in the workspace."""
 
     @classmethod
     def parse(cls, output: bytes) -> _Survey:
+        """Parse the output of the runner's command `survey` (runner/workspace.sh)."""
         head, _, workspace = os.fsdecode(output).partition("\nworkspace\n")
         lines = head.split("\n")
         survey = cls(cached=frozenset(lines), in_workspace=frozenset(workspace.split("\n")))
-        for line in lines[:10_000]:
+        for line in lines[:_MAX_SURVEY_LINES]:
             name, _, value = line.partition(" ")
             if value:
                 survey.values[name].append(value)
@@ -76,11 +94,27 @@ class _Survey:
 
     @property
     def clock(self) -> int:
-        seconds, _, fraction = self.values["clock"][0].partition(".")
+        """The node's time, in nanoseconds since 1970."""
+        seconds, _, fraction = self.get_value("clock").partition(".")
         return int(seconds) * 10**9 + int(fraction.ljust(9, "0"))
+
+    @property
+    def directory(self) -> str:
+        """The absolute path of the node's directory for workspaces and data sets."""
+        return self.get_value("directory")
+
+    def get_value(self, name: str) -> str:
+        """Return the value of the first line with this name, or ""."""
+        values = self.values[name]
+        return values[0] if values else ""
+
+    def has_data_set(self, name: str) -> bool:
+        return f"{name}.used" in self.values["data"]
 
 
 class WorkspaceSender:
+    """Sends projects to nodes for the jobs of one queue, and remembers which node has which workspace."""
+
     def __init__(
         self, queue: str, stage: Callable[[], Stage], connect: Callable[[Node], Awaitable[Connection]]
     ) -> None:
@@ -96,21 +130,33 @@ class WorkspaceSender:
         """By node: the keys of `weigh` that it has."""
 
     async def weigh(self, spec: Spec) -> Mapping[str, int]:
-        """Return what a node saves by having a workspace of the project, and the newest one. Raises GridtuiError."""
-        nodes = await asyncio.to_thread(ProjectRecord(get_checkout(spec).root).list_nodes)
-        self._note_nodes(get_checkout(spec).root, nodes)
+        """Return how many bytes a node saves for a job by having its workspace, and by having the newest one.
+
+        The keys are those in `holdings`, which this also updates. Raises GridtuiError.
+        """
+        root = get_checkout(spec).root
+        nodes = await asyncio.to_thread(ProjectRecord(root).list_nodes)
+        self._note_nodes(root, nodes)
+
         notes = await asyncio.to_thread(snapshots.read_notes, spec.snapshot) if spec.snapshot else {}
         weight = _WORKSPACE_WEIGHT + notes.get("bytes", 0)
-        return {f"workspace {get_checkout(spec).root}": 3 * weight, f"newest {get_checkout(spec).root}": weight}
+        return {f"workspace {root}": 3 * weight, f"newest {root}": weight}
 
     def find_preferred(self, spec: Spec) -> Sequence[str]:
+        """Return a list with the node that has the project's newest workspace, or an empty one."""
         return self._nodes.get(get_checkout(spec).root, ())[:1]
 
     def _note_nodes(self, root: str, nodes: Sequence[str]) -> None:
+        """Note which nodes have a workspace of the project `root`. The first of them has the newest."""
+        any_key = f"workspace {root}"
+        newest_key = f"newest {root}"
         for node in {*self._nodes.get(root, ()), *nodes}:
-            keys = [f"workspace {root}", f"newest {root}"]
-            own = keys[: (node in nodes) + (node in nodes[:1])]
-            self.holdings[node] = self.holdings.get(node, frozenset()).difference(keys).union(own)
+            keys = self.holdings.get(node, frozenset()) - {any_key, newest_key}
+            if node in nodes:
+                keys |= {any_key}
+            if node in nodes[:1]:
+                keys |= {newest_key}
+            self.holdings[node] = keys
         self._nodes[root] = nodes
 
     def invalidate(self) -> None:
@@ -120,104 +166,131 @@ class WorkspaceSender:
     async def send(
         self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
-        """`is_alone` means that the job gets the workspace that is free now. Raises SshError, StagingError or InputError."""
-        spec = request.spec
-        place = (login_key(node), get_checkout(request.spec).root)
+        """Send a node what it lacks of a job's project. Raises SshError, StagingError or InputError.
+
+        `is_alone` means that the job gets the workspace that is free now, so the files in that need not be sent.
+        """
+        root = get_checkout(request.spec).root
+        place = (login_key(node), root)
         submission = request.key.id.number, request.level
+        is_in_array = request.key.id.index is not None
+
         async with self._locks[place]:
-            last, sent_at, staged = self._staged.get(place, (None, 0.0, StagedProject()))
-            if last == submission and time.monotonic() - sent_at < 60 and request.key.id.index is not None:
-                return staged
-            for attempt in range(scanner.READ_ATTEMPTS, 0, -1):
-                try:
-                    staged = await self._send(node, request, is_alone, on_progress)
-                    break
-                except InputChangedError as error:
-                    if attempt == 1:
-                        raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
-                    if spec.snapshot:
-                        await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, get_checkout(spec).root)
-            if not spec.late_inputs:
+            if is_in_array and place in self._staged:
+                last_submission, sent_at, staged = self._staged[place]
+                if last_submission == submission and time.monotonic() - sent_at < _REUSE_SECONDS:
+                    return staged
+            staged = await self._send_with_retries(node, request, is_alone, on_progress)
+            if not request.spec.late_inputs:
                 self._staged[place] = submission, time.monotonic(), staged
+
+        # Of a job on several nodes, only the first node counts.
         if not request.key.rank:
-            self._note_nodes(
-                get_checkout(spec).root, await asyncio.to_thread(_record_node, get_checkout(spec).root, node.name)
-            )
+            nodes = await asyncio.to_thread(_record_node, root, node.name)
+            self._note_nodes(root, nodes)
         return staged
 
+    async def _send_with_retries(
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
+    ) -> StagedProject:
+        """Call `_send`, and try again if a file has changed meanwhile, or the snapshot's copy of it is damaged."""
+        spec = request.spec
+        attempts_left = scanner.READ_ATTEMPTS
+        while True:
+            try:
+                return await self._send(node, request, is_alone, on_progress)
+            except InputChangedError as error:
+                attempts_left -= 1
+                if not attempts_left:
+                    raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
+                if spec.snapshot:
+                    await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, get_checkout(spec).root)
+
     async def send_tools(self, node: Node, request: StartRequest, on_progress: ProgressCallback) -> StagedProject:
-        """Like `send`, for a job that needs no workspace."""
+        """Like `send`, for a job that needs no workspace: it gets only uv, if it wants that."""
         if not await asyncio.to_thread(uv.is_wanted, request.spec):
             return StagedProject()
-        names, script = await self._send_uv(node, await self._survey(node, "", 0), on_progress)
-        return StagedProject(script + f"use_data {quote(*names)}\n" * bool(names))
+        survey = await self._survey(node, name="", generation=0)
+        set_names, script = await self._send_uv(node, survey, on_progress)
+        if set_names:
+            script += _format_call("use_data", *set_names)
+        return StagedProject(script)
 
     async def _send(
         self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
+        """Send a job's data sets, uv and the project's files, and build its script. The arguments are as in `send`."""
         spec = request.spec
-        root = locate_root(request.spec, request.level)
+        root = locate_root(spec, request.level)
+        workspace = self._name_workspace(request)
         async with contextlib.AsyncExitStack() as stack:
             snapshot = spec.snapshot
             if not snapshot:
                 source = ProjectSource.of(spec)
-                snapshot = (await stack.enter_async_context(snapshots.take_snapshots([source])))[source]
+                taken = await stack.enter_async_context(snapshots.take_snapshots([source]))
+                snapshot = taken[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
-            name = f"{self._queue}.{hash_path(get_checkout(spec).root)}/{f'{request.level.word}-' if request.level else ''}"
             survey, (entries, sources) = await asyncio.gather(
-                self._survey(node, name, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
+                self._survey(node, workspace, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
             )
-            sets = {
-                path: await self._send_data(node, survey, path, data, on_progress)
-                for path, data in notes["data"].items()
-            }
-        directory = f"{survey.values['directory'][0]}/data/sets"
-        names = [*sets.values()]
+            sets_by_path = {}
+            for path, data_snapshot in notes["data"].items():
+                sets_by_path[path] = await self._send_data(node, survey, path, data_snapshot, on_progress)
+
+        set_names = list(sets_by_path.values())
         script = ""
         if not spec.sandbox.image and await asyncio.to_thread(uv.is_wanted, spec):
-            tools, script = await self._send_uv(node, survey, on_progress, bool(request.level))
-            names += tools
-        links = dict[str, str]()
-        hard_links = ""
-        for path, own in sets.items():
-            first, *others = _place_data(spec, root, path, entries)
-            # A sandbox would take over hard links.
-            is_small = (
-                not request.level
-                and (await asyncio.to_thread(snapshots.read_notes, notes["data"][path]))["count"] <= _MAX_HARD_LINKS
-            )
-            hard_links += f"link_data {quote(own, first)}\n" * is_small
-            links |= dict.fromkeys((first, *others), f"{directory}/{own}/data") | ({first: ""} if is_small else {})
+            uv_sets, script = await self._send_uv(node, survey, on_progress, is_sandboxed=bool(request.level))
+            set_names += uv_sets
+        sets_directory = f"{survey.directory}/data/sets"
+        links, link_script = await _plan_data_links(request, entries, sets_by_path, notes["data"], sets_directory)
+
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
         needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes["optional"], is_alone)
-        contents = {
-            digest: content for digest, content in index.contents.items() if digest[:_PREFIX] not in survey.cached
-        }
+        contents = {digest: text for digest, text in index.contents.items() if digest[:_PREFIX] not in survey.cached}
         await self._send_files(node, needed, optional, sources, contents, on_progress)
-        script += f"use_data {quote(*names)}\n" * bool(names)
-        script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{get_checkout(spec).folder}'.rstrip('/'), *index.parts)}\n"
-        caches = [os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")]
-        if caches:
-            script += f"unconfigure_cmake {quote(*caches[:20])}\n"
-        script += hard_links + f"warn_of_absent {quote(root)}\n" * bool(notes["optional"])
-        return StagedProject(script, tuple(Mount(f"{directory}/{name}") for name in names))
+
+        if set_names:
+            script += _format_call("use_data", *set_names)
+        start_folder = f"{root}/{get_checkout(spec).folder}".rstrip("/")
+        script += _format_call("enter_workspace", workspace, str(notes["generation"]), start_folder, *index.parts)
+        script += _format_cmake_reset(root, entries) + link_script
+        if notes["optional"]:
+            script += _format_call("warn_of_absent", root)
+        return StagedProject(script, tuple(Mount(f"{sets_directory}/{name}") for name in set_names))
+
+    def _name_workspace(self, request: StartRequest) -> str:
+        """Return how the names of a job's workspaces begin. Each sandbox level has workspaces of its own."""
+        project = hash_path(get_checkout(request.spec).root)
+        level = f"{request.level.word}-" if request.level else ""
+        return f"{self._queue}.{project}/{level}"
 
     async def _survey(self, node: Node, name: str, generation: int) -> _Survey:
+        """Ask a node what it has, also in the workspace `name` if one is given. Raises SshError or StagingError."""
         output = await self.run(node, build_runner_command("survey", name, str(generation)), "list the workspace")
         survey = await asyncio.to_thread(_Survey.parse, output)
-        clock, directory = ("".join(survey.values[name][:1]) for name in ("clock", "directory"))
-        if not re.fullmatch(r"[0-9]{1,12}(\.[0-9]{1,9})?", clock) or not re.fullmatch(r"/[^\0]{1,1000}", directory):
+
+        has_clock = re.fullmatch(r"[0-9]{1,12}(\.[0-9]{1,9})?", survey.get_value("clock"))
+        has_directory = re.fullmatch(r"/[^\0]{1,1000}", survey.directory)
+        if not has_clock or not has_directory:
             raise StagingError(f"{node.name}: cannot list the workspace: unexpected reply")
         return survey
 
     async def run(self, node: Node, command: str, action: str, content: bytes = b"") -> bytes:
-        """Return the output of a command. Raises SshError or StagingError."""
-        done = await (await self._connect(node)).run(command, input=content, timeout=TIMEOUT, limit=_MAX_REPLY_BYTES)
-        if done.exit_status or done.truncated:
+        """Run a command on a node with `content` as its input, and return its output.
+
+        Raises SshError, or a StagingError that says "cannot `action`".
+        """
+        connection = await self._connect(node)
+        done = await connection.run(command, input=content, timeout=TIMEOUT, limit=_MAX_REPLY_BYTES)
+        if done.truncated:
+            raise StagingError(f"{node.name}: cannot {action}: the reply is too long")
+        if done.exit_status:
             # The last line of tar only says that there were errors.
             errors = [line for line in done.stderr.splitlines() if not line.startswith(b"tar: Exiting with")]
-            reason = clean(b"".join(errors[-1:]), 300) or f"exit status {done.exit_status}"
-            raise StagingError(f"{node.name}: cannot {action}: {'the reply is too long' if done.truncated else reason}")
+            last_error = errors[-1] if errors else b""
+            reason = clean(last_error, 300) or f"exit status {done.exit_status}"
+            raise StagingError(f"{node.name}: cannot {action}: {reason}")
         return done.stdout
 
     async def _send_files(
@@ -229,13 +302,21 @@ class WorkspaceSender:
         contents: Mapping[str, bytes],
         on_progress: ProgressCallback,
     ) -> None:
-        """`needed` and `optional` have the sizes by digest."""
+        """Put files and texts into a node's input cache.
+
+        All mappings are by digest. `needed` and `optional` have the sizes of the files, and `sources` their local
+        paths. The optional ones are sent only if they are small enough together. `contents` has texts that are in no
+        file.
+        """
         with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
             paths = await self._stage().recover(needed, sources, Path(folder))
             if sum(optional.values()) <= MAX_PRODUCT_BYTES:
                 paths |= await self._stage().recover(optional, sources, Path(folder), is_optional=True)
             sizes = {digest: needed.get(digest, optional.get(digest, 0)) for digest in paths}
-            if len(sizes) > MAX_INLINE_FILES or sum(sizes.values()) > MAX_INLINE_BYTES or (sizes and node.bwlimit):
+
+            is_large = len(sizes) > MAX_INLINE_FILES or sum(sizes.values()) > MAX_INLINE_BYTES
+            if is_large or (sizes and node.bwlimit):
+                # Use rsync. The manifest has no index, but it needs an id, or it would count as empty.
                 self._stage().invalidate_cache(node.name)
                 manifest = Manifest(sources=paths, digests=sizes, id="-")
                 await self._stage().send(node, manifest, on_progress=on_progress)
@@ -247,12 +328,16 @@ class WorkspaceSender:
     async def _send_data(
         self, node: Node, survey: _Survey, path: str, snapshot: str, on_progress: ProgressCallback
     ) -> str:
-        """Return the name of the set."""
+        """Make sure that a node has an unchanged data set with this snapshot of `path`. Returns the set's name."""
         name = f"{hash_path(path)}-{snapshot[:16]}"
-        check = build_runner_command("check", name)
-        if f"{name}.used" not in survey.values["data"] or await self.run(node, check, "check the data"):
-            entries, sources = await asyncio.to_thread(snapshots.load, snapshot)
-            await self._create_set(node, survey, name, entries, sources, on_progress)
+        if survey.has_data_set(name):
+            # This prints something if a job has changed the set.
+            is_changed = await self.run(node, build_runner_command("check", name), "check the data")
+            if not is_changed:
+                return name
+
+        entries, sources = await asyncio.to_thread(snapshots.load, snapshot)
+        await self._create_set(node, survey, name, entries, sources, on_progress)
         return name
 
     async def _create_set(
@@ -264,32 +349,39 @@ class WorkspaceSender:
         sources: Mapping[str, str],
         on_progress: ProgressCallback,
     ) -> None:
+        """Send the files of a data set, and lay them out on the node. `sources` has a local path for each digest."""
         manifest = await asyncio.to_thread(_build_data_manifest, entries, sources, survey.clock)
-        await self.run(node, build_runner_command("check", ""), "check the data")  # it may reuse their files
+        # Check all other sets first, because the new one may reuse their files.
+        await self.run(node, build_runner_command("check", ""), "check the data")
         await self._stage().send_data(node, manifest, on_progress)
-        text = f"cd {quote(survey.values['directory'][0])}/data || exit\nset -- {quote(name, manifest.id)}\n"
-        await self.run(
-            node, "exec /bin/sh", "store the data", os.fsencode(text + read_script("times") + read_script("data"))
-        )
+
+        script = f"cd {quote(survey.directory)}/data || exit\n"
+        script += f"set -- {quote(name, manifest.id)}\n"
+        script += read_layout_script("data.sh")
+        await self.run(node, "exec /bin/sh", "store the data", os.fsencode(script))
 
     async def _send_uv(
         self, node: Node, survey: _Survey, on_progress: ProgressCallback, is_sandboxed: bool = False
     ) -> tuple[list[str], str]:
-        """Return the name of uv's data set, unless the node has its own, and a script that tells the job where it is."""
-        own = survey.values["uv"]
-        if own and not is_sandboxed:
-            return [], f"add_tools {quote(os.path.dirname(own[0]))}\n"
-        machine = "".join(survey.values["machine"][:1])
+        """Make uv available to a job. Returns the names of the data sets that it needs, and a script for its start.
+
+        A job outside a sandbox uses the node's own uv, if it has one. If the download fails, the script only warns.
+        """
+        own_uv = survey.get_value("uv")
+        if own_uv and not is_sandboxed:
+            return [], _format_call("add_tools", os.path.dirname(own_uv))
+
+        machine = survey.get_value("machine")
         name = f"uv.{hash_path(machine)}-{uv.VERSION}"
-        if f"{name}.used" not in survey.values["data"]:
+        if not survey.has_data_set(name):
             on_progress(f"downloading uv {uv.VERSION}")
             try:
                 directory = await asyncio.to_thread(uv.prepare_directory, machine)
             except GridtuiError as error:  # the login's profile may still provide one
-                return [], f"log_warning {quote(clean(str(error), 500))}\n"
+                return [], _format_call("log_warning", clean(str(error), 500))
             entries, sources = await asyncio.to_thread(uv.scan_directory, directory)
             await self._create_set(node, survey, name, entries, sources, on_progress)
-        return [name], f"add_tools {quote(survey.values['directory'][0])}/data/sets/{name}/data\n"
+        return [name], f"add_tools {quote(survey.directory)}/data/sets/{name}/data\n"
 
 
 async def measure_workspaces(pool: Pool, logins: Sequence[Node]) -> dict[str, int]:
@@ -299,15 +391,17 @@ async def measure_workspaces(pool: Pool, logins: Sequence[Node]) -> dict[str, in
 
     async def measure(login: Node) -> None:
         with contextlib.suppress(SshError):
-            done = await (await pool.connect(login)).run(_MEASURE, timeout=_MEASURE_TIMEOUT)
+            connection = await pool.connect(login)
+            done = await connection.run(_MEASURE, timeout=_MEASURE_TIMEOUT)
             if match := re.match(rb"([0-9]{1,15})\s", done.stdout):
-                sizes[login.name] = int(match[1]) << 10
+                sizes[login.name] = int(match[1]) * 1024
 
     await asyncio.gather(*(measure(login) for login in logins if login.name in used))
     return sizes
 
 
 def _record_node(root: str, node: str) -> list[str]:
+    """Note that a node has got a job of a project. Returns the nodes with a workspace of it, the newest first."""
     record = ProjectRecord(root)
     with contextlib.suppress(GridtuiError):  # it only guides placement
         with record.edit() as state:
@@ -316,43 +410,104 @@ def _record_node(root: str, node: str) -> list[str]:
     return [node]
 
 
+def _format_call(function: str, *arguments: str) -> str:
+    """Return a line of shell that calls a function of the runner."""
+    return f"{function} {quote(*arguments)}\n"
+
+
+def _format_cmake_reset(root: str, entries: Iterable[InputEntry]) -> str:
+    """Return the call of `unconfigure_cmake` for the project's CMake build folders, or "" if it has none."""
+    folders = [os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")]
+    if not folders:
+        return ""
+    return _format_call("unconfigure_cmake", *folders[:_MAX_CMAKE_FOLDERS])
+
+
+async def _plan_data_links(
+    request: StartRequest,
+    entries: Sequence[InputEntry],
+    sets_by_path: Mapping[str, str],
+    snapshots_by_path: Mapping[str, str],
+    sets_directory: str,
+) -> tuple[dict[str, str], str]:
+    """Decide how a job's data sets appear in its workspace. The two mappings are by each set's local path.
+
+    Returns the targets of the symbolic links by their paths, and a script that lays out the small sets as hard links.
+    The place of such a set has an empty target.
+    """
+    root = locate_root(request.spec, request.level)
+    links = {}
+    script = ""
+    for path, set_name in sets_by_path.items():
+        places = _place_data(request.spec, root, path, entries)
+        for place in places:
+            links[place] = f"{sets_directory}/{set_name}/data"
+        if request.level:
+            continue  # a sandbox would take over hard links
+
+        notes = await asyncio.to_thread(snapshots.read_notes, snapshots_by_path[path])
+        if notes["count"] <= _MAX_HARD_LINKS:
+            links[places[0]] = ""
+            script += _format_call("link_data", set_name, places[0])
+    return links, script
+
+
 def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry]) -> list[str]:
-    """Return where a data set appears: at its own place, and if that is outside the project, also in the job's folder."""
-    path = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-    is_inside = path.startswith(f"{get_checkout(spec).root}/")
-    name = (
-        path.removeprefix(f"{get_checkout(spec).root}/")
-        if is_inside
-        else os.path.join(get_checkout(spec).folder, os.path.basename(path))
-    )
+    """Return the paths in the workspace at which a data set appears. `root` is the project's path there.
+
+    A set inside the project stays at its place. One outside appears in the job's folder, and also at its own path if
+    the project has its own path too. Raises InputError if one of the project's entries is in the way.
+    """
+    checkout = get_checkout(spec)
+    path = resolve_folders(path)
+    is_inside = path.startswith(f"{checkout.root}/")
+    name = os.path.join(checkout.folder, os.path.basename(path))
+    if is_inside:
+        name = path.removeprefix(f"{checkout.root}/")
     if any(entry.name == name for entry in entries):
         raise InputError(f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use")
-    return [f"{root}/{name}", *[path] * (not is_inside and root == get_checkout(spec).root)]
+
+    places = [f"{root}/{name}"]
+    if not is_inside and root == checkout.root:
+        places.append(path)
+    return places
 
 
 def _find_missing(
     entries: Iterable[InputEntry], survey: _Survey, optional: Sequence[str], is_alone: bool
 ) -> tuple[dict[str, int], dict[str, int]]:
-    """Return the sizes of the needed and of the optional contents that the node lacks."""
-    missing: tuple[dict[str, int], dict[str, int]] = {}, {}
-    prefixes = tuple(f"{name}/" for name in optional)
+    """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
+
+    `optional` has names of files and folders. `is_alone` means that the job gets the workspace of the survey.
+    """
+    needed_sizes = {}
+    optional_sizes = {}
+    optional_prefixes = tuple(f"{name}/" for name in optional)
     for entry in entries:
-        if isinstance(entry, InputFile) and entry.digest[:_PREFIX] not in survey.cached:
-            is_optional = f"{entry.name}/".startswith(prefixes)
-            if not (is_alone or is_optional) or entry.digest[:_PREFIX] not in survey.in_workspace:
-                missing[is_optional][entry.digest] = entry.size
-    return missing
+        if not isinstance(entry, InputFile) or entry.digest[:_PREFIX] in survey.cached:
+            continue
+        is_in_workspace = entry.digest[:_PREFIX] in survey.in_workspace
+        if f"{entry.name}/".startswith(optional_prefixes):
+            if not is_in_workspace:
+                optional_sizes[entry.digest] = entry.size
+        elif not (is_alone and is_in_workspace):
+            needed_sizes[entry.digest] = entry.size
+    return needed_sizes, optional_sizes
 
 
 def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: Mapping[str, bytes]) -> bytes:
-    """Raises InputChangedError."""
+    """Return a tar archive with the files at `paths` and with `contents`, each named by its digest.
+
+    All mappings are by digest. Raises InputChangedError if a file is gone or has another content.
+    """
     contents = dict(contents)
-    stream = io.BytesIO()
     for digest, path in paths.items():
         with contextlib.suppress(OSError), scanner.open_nonblocking(path) as source:
             contents[digest] = source.read(sizes[digest])
         if hashlib.sha256(contents.get(digest, b"-")).hexdigest() != digest:
             raise InputChangedError(f"input {clean(path, 300)} changed while it was sent")
+
+    stream = io.BytesIO()
     with tarfile.open(fileobj=stream, mode="w", format=tarfile.USTAR_FORMAT) as archive:
         for digest, content in contents.items():
             member = tarfile.TarInfo(digest)
@@ -363,7 +518,11 @@ def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: 
 
 
 def _build_data_manifest(entries: Sequence[InputEntry], sources: Mapping[str, str], clock: int) -> Manifest:
-    """Files of one content share their mode and time. All users may read them, for sandboxes; the parents are private."""
+    """Return the manifest of a data set, with read-only files and no times after the node's `clock`.
+
+    Files of one content become hard links, so they share their mode and time. All users may read them, for sandboxes;
+    the parents are private.
+    """
     files = [entry for entry in entries if isinstance(entry, InputFile)]
     times = limit_times((entry.mtime or 0 for entry in files), clock)
     programs = {entry.digest for entry in files if entry.mode & 0o100}
@@ -372,6 +531,8 @@ def _build_data_manifest(entries: Sequence[InputEntry], sources: Mapping[str, st
         if isinstance(entry, InputFile):
             mode = 0o555 if entry.digest in programs else 0o444
             return replace(entry, mode=mode, mtime=times.get(entry.mtime or 0, entry.mtime))
-        return replace(entry, mode=0o755) if isinstance(entry, InputDirectory) else entry
+        if isinstance(entry, InputDirectory):
+            return replace(entry, mode=0o755)
+        return entry
 
     return build_manifest(map(adjust, entries), sources)

@@ -1,6 +1,7 @@
-"""Supply uv where it is missing: the static program from its makers' wheel on PyPI, verified by a hash that is fixed here.
+"""Supply uv, the Python package manager, to machines that lack it.
 
-To update, copy the names and hashes of a release from https://pypi.org/simple/uv/. The functions block.
+We take the static program from its makers' wheel on PyPI, and verify it by a hash that is fixed here. To update, copy
+the names and hashes of a release from https://pypi.org/simple/uv/. The functions block.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from ..._base.scripts import read_script
 from ..._base.store import files
 from ...errors import StagingError, UsageError
 from ...model import clean
@@ -33,30 +35,28 @@ _WHEELS = {
     "darwin-x86_64": ("macosx_10_12_x86_64", "c3ca48aa0e7c8a9af3af6317f4e9c7be139df337a0bb3c6259512cc650f18680"),
     "darwin-arm64": ("macosx_11_0_arm64", "ad07db18d9b73584fdd080232756121175c8444f09a1c2198c5652f5ff28a796"),
 }
-"""By `uname -m`."""
+"""The platform tag and the SHA-256 of each wheel, by the machine type that `uname -m` prints."""
 _INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL")
 _TIMEOUT = 30.0
 _MAX_PROJECT_FILE_BYTES = 64_000_000
 _MAX_BYTES = 100 << 20
-_WRAPPER = """#!/bin/sh
-# What uv downloads stays in gridtui's directory, so that `gridtui clean` removes it. A sandbox cannot write there.
-own=${0%/*/*/*/*/*}/uv
-mkdir -p "$own" 2>/dev/null && [ -w "$own" ] || own=$HOME/.gridtui-uv
-export UV_CACHE_DIR="${UV_CACHE_DIR:-$own/cache}" UV_PYTHON_INSTALL_DIR="${UV_PYTHON_INSTALL_DIR:-$own/python}"
-case ${0##*/} in uvx) set -- tool run "$@" ;; esac
-exec "${0%/*}/program/uv" "$@"
-"""
+_UV_COMMAND = re.compile(r"(?<![\w./-])uvx?\s")
+"""Finds the word `uv` or `uvx` in a command, but not as the end of a path or of another name."""
 
 
 def is_wanted(spec: Spec) -> bool:
-    """A Makefile or script of a project with uv.lock may call it too."""
+    """Whether a job may call uv: its command does, or its project has uv.lock, so that a Makefile or script may."""
+    if _UV_COMMAND.search(spec.command):
+        return True
     folders = (spec.project, get_checkout(spec).root or spec.project)
-    return bool(re.search(r"(?<![\w./-])uvx?\s", spec.command)) or any(Path(at, "uv.lock").exists() for at in folders)
+    return any(Path(folder, "uv.lock").exists() for folder in folders)
 
 
 def _find_local() -> str:
-    """Return uv for this machine. Raises GridtuiError."""
-    machine = "darwin-" * (sys.platform == "darwin") + platform.machine()
+    """Return the path of uv for this machine, and download it if it is not installed. Raises GridtuiError."""
+    machine = platform.machine()
+    if sys.platform == "darwin":
+        machine = f"darwin-{machine}"
     return shutil.which("uv") or str(prepare_directory(machine) / "program" / "uv")
 
 
@@ -64,17 +64,22 @@ def prepare_directory(machine: str) -> Path:
     """Return a directory with the commands `uv` and `uvx`, downloading it at the first use. Raises GridtuiError."""
     if machine not in _WHEELS:
         raise StagingError(f"cannot supply uv for {clean(machine, 30)}", hint="install uv on the node")
-    tools = files.ensure_state_dir() / "jobs" / "uv"
-    directory = tools / f"{VERSION}-{machine}"
-    if not (directory / "uv").exists():
-        program = _download(*_WHEELS[machine])
-        with files.translate_errors(directory, "be written"):
-            (directory / "program").mkdir(parents=True, exist_ok=True)
-        for name, content in (("program/uv", program), ("uvx", _WRAPPER.encode()), ("uv", _WRAPPER.encode())):
-            files.write(directory / name, content, 0o700)
-        for other in tools.iterdir():
-            if not other.name.startswith(f"{VERSION}-"):
-                shutil.rmtree(other, ignore_errors=True)
+    all_versions = files.ensure_state_dir() / "jobs" / "uv"
+    directory = all_versions / f"{VERSION}-{machine}"
+    if (directory / "uv").exists():
+        return directory
+
+    program = _download(*_WHEELS[machine])
+    wrapper = read_script(Path(__file__).with_name("uv_wrapper.sh")).encode()
+    with files.translate_errors(directory, "be written"):
+        (directory / "program").mkdir(parents=True, exist_ok=True)
+    files.write(directory / "program" / "uv", program, 0o700)
+    files.write(directory / "uvx", wrapper, 0o700)
+    files.write(directory / "uv", wrapper, 0o700)  # last, because it shows that the directory is complete
+
+    for other in all_versions.iterdir():
+        if not other.name.startswith(f"{VERSION}-"):
+            shutil.rmtree(other, ignore_errors=True)
     return directory
 
 
@@ -83,27 +88,23 @@ def read_program(machine: str) -> bytes:
 
 
 def scan_directory(directory: Path) -> tuple[Sequence[InputEntry], dict[str, str]]:
-    scanned = list(scanner.scan_input(Input(str(directory), "data"), scanner.describe_with(scanner.DigestCache())))
+    """Return the entries of a directory as a data set for nodes, and a local path for each digest."""
+    describe = scanner.describe_with(scanner.DigestCache())
+    scanned = list(scanner.scan_input(Input(str(directory), "data"), describe))
     paths = {entry.digest: path for entry, path in scanned if isinstance(entry, InputFile)}
     return [entry for entry, _ in scanned], paths
 
 
 def _download(tag: str, digest: str) -> bytes:
-    import html
+    """Return the program from the wheel with this platform tag and SHA-256. Raises StagingError."""
     import http.client
     import zipfile
-    from urllib.parse import urljoin, urlsplit
+    from urllib.parse import urlsplit
     from urllib.request import urlopen
 
-    index = next(filter(None, map(os.environ.get, _INDEX_VARIABLES)), "https://pypi.org/simple")
+    index = _get_package_index()
     try:
-        with urlopen(f"{index.rstrip('/')}/uv/", timeout=_TIMEOUT) as reply:  # noqa: S310
-            page = reply.url
-            links = re.findall(r'href="([^"#]*)', reply.read(_MAX_BYTES).decode("utf-8", "replace"))
-        url = next((html.unescape(link) for link in links if f"uv-{VERSION}-" in link and f"{tag}.whl" in link), "")
-        if not url:
-            raise ValueError("it does not have this version")
-        with urlopen(urljoin(page, url), timeout=_TIMEOUT) as reply:  # noqa: S310
+        with urlopen(_find_wheel(index, tag), timeout=_TIMEOUT) as reply:  # noqa: S310
             wheel = reply.read(_MAX_BYTES)
         if hashlib.sha256(wheel).hexdigest() != digest:
             raise ValueError("the file has a wrong hash")
@@ -114,12 +115,40 @@ def _download(tag: str, digest: str) -> bytes:
             f"cannot download uv {VERSION} from {urlsplit(index).hostname}: {reason}",
             hint="install uv on the node, or set UV_DEFAULT_INDEX here to a mirror of PyPI",
         ) from None
+
     with zipfile.ZipFile(io.BytesIO(wheel)) as archive:
         return archive.read(f"uv-{VERSION}.data/scripts/uv")
 
 
+def _get_package_index() -> str:
+    """Return the URL of the user's mirror of PyPI, or else of PyPI."""
+    for name in _INDEX_VARIABLES:
+        if os.environ.get(name):
+            return os.environ[name]
+    return "https://pypi.org/simple"
+
+
+def _find_wheel(index: str, tag: str) -> str:
+    """Return the URL of our version's wheel, from uv's page in a package index. Raises ValueError if it has none."""
+    import html
+    from urllib.parse import urljoin
+    from urllib.request import urlopen
+
+    with urlopen(index.rstrip("/") + "/uv/", timeout=_TIMEOUT) as reply:  # noqa: S310
+        page_url: str = reply.url
+        page: str = reply.read(_MAX_BYTES).decode("utf-8", "replace")
+    links: list[str] = re.findall(r'href="([^"#]*)', page)
+    for link in links:
+        if f"uv-{VERSION}-" in link and f"{tag}.whl" in link:
+            return urljoin(page_url, html.unescape(link))
+    raise ValueError("it does not have this version")
+
+
 def export_requirements(path: Path) -> str:
-    """Return the dependencies of uv.lock or pyproject.toml, without the project itself. A lock file wins. Raises UsageError."""
+    """Return the dependencies of uv.lock or pyproject.toml as requirements, without the project itself.
+
+    If uv.lock is beside the path, that is used. Raises UsageError.
+    """
     import subprocess
     import tomllib
 

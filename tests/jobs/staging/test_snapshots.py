@@ -186,7 +186,8 @@ async def test_a_full_disk(tmp_path: Path, root: Path, monkeypatch: pytest.Monke
     with pytest.raises(StateError) as caught:
         await take(tmp_path / "small", tmp_path / "more")
     assert str(caught.value) == (
-        f"{root} cannot hold a copy of the inputs: No space left on device; free some space there, or submit with --late-inputs"
+        f"{root} cannot hold a copy of the inputs: No space left on device; "
+        "free some space there, or submit with --late-inputs"
     )
     assert left(root) == {"objects": 0, "snapshots": 0}, "it takes no space itself"
 
