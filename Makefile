@@ -31,8 +31,8 @@ SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kube
 # Run on nodes by whatever their /bin/sh is.
 # The runner's parts are checked together, because they share variables.
 RUNNER_PARTS = $(shell $(BIN)/python -c 'from gridtui.jobs.runner.installer import list_parts; print(*list_parts())')
-UNCHECKED := $(wildcard gridtui/jobs/staging/*.sh) %/onnode.sh %/htcondor/files/owner.sh %/policy/files/policy.sh
-NODE_SCRIPTS = $(filter-out $(RUNNER_PARTS:$(CURDIR)/%=%) $(UNCHECKED),$(shell find gridtui playbooks -name '*.sh'))
+NODE_SCRIPTS = $(filter-out $(RUNNER_PARTS:$(CURDIR)/%=%),$(shell find gridtui playbooks -type f -name '*.sh'))
+ALL_SCRIPTS = $(sort $(SCRIPTS) $(shell find gridtui playbooks tests examples -type f -name '*.sh'))
 
 .PHONY: demo test test-portable test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:
@@ -83,6 +83,8 @@ playbooks: $(VENV)/.dev
 
 # Scripts use `local`. The runner also uses `-nt` and `-ef`, which dash, bash and busybox have, and passes programs in single quotes.
 scripts: $(VENV)/.dev
+	@! grep --line-number --extended-regexp '^.{121}' $(ALL_SCRIPTS) || \
+		{ echo "these lines are longer than 120 characters" >&2; exit 1; }
 	tests/needs.sh shellcheck
 	shellcheck $(SCRIPTS)
 	shellcheck --shell=sh --exclude=SC3043 $(NODE_SCRIPTS)
