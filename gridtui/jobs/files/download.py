@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import filecmp
-import itertools
 import os
 import secrets
 from collections.abc import AsyncIterator, Sequence
@@ -37,7 +36,7 @@ class DownloadSource(Protocol):
 
 @dataclass(slots=True)
 class JobDownload:
-    """What has arrived."""
+    """A summary of a download: how many logs and files have arrived, where from, and where they are."""
 
     logs: int = 0
     files: int = 0
@@ -48,9 +47,24 @@ class JobDownload:
     errors: dict[str, str] = field(default_factory=dict)
     """The last error of each node."""
 
+    def add_fetch(self, fetch: LeftoverResult) -> None:
+        """Count the result of fetching the files of one attempt."""
+        self.nodes.add(fetch.node)
+        if fetch.error:
+            self.errors[fetch.node] = str(fetch.error)
+        elif fetch.remaining:
+            self.errors[fetch.node] = f"some files of job {fetch.key.id} remain on the node"
+        if fetch.fetched:
+            self.files += len(fetch.fetched.names)
+            self.renamed += len(fetch.fetched.renamed)
+            self.directories.add(fetch.into)
+
 
 async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, attempt: int | None = None) -> JobDownload:
-    """Save each log as `job-ID.log` in `into`, which may have placeholders, and with `files` call `Jobs.fetch`. Raises GridtuiError."""
+    """Save the log of a job, or of each job of an array, as `job-ID.log` in the directory `into`.
+
+    `into` may have placeholders. With `files`, also fetch the files that are still on nodes. Raises GridtuiError.
+    """
     result = JobDownload()
     slots = asyncio.Semaphore(MAX_OPEN_LOGS)
 
@@ -67,29 +81,27 @@ async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, atte
                     return
             else:
                 result.logs += 1
-                result.renamed += saved != path
+                if saved != path:
+                    result.renamed += 1
                 result.directories.add(str(path.parent))
 
-    await asyncio.gather(*itertools.starmap(save_logs, (await _group_by_node(jobs, id)).items()))
-    for leftover_result in await jobs.fetch([id], into=into) if files else ():
-        result.nodes.add(leftover_result.node)
-        if leftover_result.error or leftover_result.remaining:
-            result.errors[leftover_result.node] = str(
-                leftover_result.error or f"some files of job {leftover_result.key.id} remain on the node"
-            )
-        if leftover_result.fetched:
-            result.files += len(leftover_result.fetched.names)
-            result.renamed += len(leftover_result.fetched.renamed)
-            result.directories.add(leftover_result.into)
+    jobs_by_node = await _group_by_node(jobs, id)
+    await asyncio.gather(*(save_logs(node, node_jobs) for node, node_jobs in jobs_by_node.items()))
+    if files:
+        for fetch in await jobs.fetch([id], into=into):
+            result.add_fetch(fetch)
     return result
 
 
 async def _group_by_node(jobs: DownloadSource, id: JobId) -> dict[str, list[Job]]:
-    """The jobs that have had an attempt."""
-    elements = [] if id.index is None else [jobs.show(id).job]
-    while id.index is None and (page := jobs.list(numbers=[id.number], limit=PAGE_SIZE, skip=len(elements))):
-        elements += page
-        await asyncio.sleep(0)
+    """Return the job `id`, or all jobs of the array `id`, by node. Jobs that have never started are left out."""
+    elements: list[Job] = []
+    if id.index is None:
+        while page := jobs.list(numbers=[id.number], limit=PAGE_SIZE, skip=len(elements)):
+            elements += page
+            await asyncio.sleep(0)  # let other tasks run
+    else:
+        elements.append(jobs.show(id).job)
     groups: dict[str, list[Job]] = {}
     for job in elements:
         if job.attempt:
@@ -98,6 +110,7 @@ async def _group_by_node(jobs: DownloadSource, id: JobId) -> dict[str, list[Job]
 
 
 async def _save_log(chunks: AsyncIterator[bytes], path: Path) -> Path:
+    """Write a log to `path`, or to a similar name if that is taken, and return the path used. Raises UsageError."""
     part = path.with_name(f".gridtui-{secrets.token_hex(8)}")
     try:
         await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
@@ -109,19 +122,25 @@ async def _save_log(chunks: AsyncIterator[bytes], path: Path) -> Path:
         finally:
             await asyncio.to_thread(part.unlink, missing_ok=True)
     except OSError as error:
-        raise UsageError(f"cannot write {clean(str(path), 200)}: {(error.strerror or '').lower()}") from None
+        reason = (error.strerror or "").lower()
+        raise UsageError(f"cannot write {clean(str(path), 200)}: {reason}") from None
 
 
 def _move_to_free_name(part: Path, wanted: Path) -> Path:
+    """Move the file `part` to `wanted`, or else to the first free name of `NAME-2.log`, `NAME-3.log` and so on.
+
+    If one of these files already has the same content, nothing moves. Returns the path that has the content.
+    """
     path = wanted
     number = 1
-    while not (path.is_file() and filecmp.cmp(part, path, shallow=False)):
+    while True:
+        if path.is_file() and filecmp.cmp(part, path, shallow=False):
+            return path
         try:
-            path.touch(exist_ok=False)
+            path.touch(exist_ok=False)  # reserves the name
         except FileExistsError:
             number += 1
             path = wanted.with_stem(f"{wanted.stem}-{number}")
         else:
             os.replace(part, path)
-            break
-    return path
+            return path

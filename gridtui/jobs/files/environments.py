@@ -1,4 +1,7 @@
-"""Tell the files of a venv or conda environment from the results beside them. An environment works on no other machine."""
+"""Tell the files of a venv or conda environment from the results beside them.
+
+An environment works on no other machine, so its files are not delivered.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +26,17 @@ def list_installed(environment: Path) -> Iterator[Path]:
         yield from environment.glob(pattern)
     if (environment / "lib64").is_symlink():
         yield environment / "lib64"
-    for record in environment.glob("lib*/py*/site-packages/*.dist-info/RECORD"):  # PEP 376
+
+    # pip lists a package's files in the first column of RECORD, relative to site-packages (PEP 376).
+    for record in environment.glob("lib*/py*/site-packages/*.dist-info/RECORD"):
+        site_packages = record.parents[1]
         with contextlib.suppress(OSError, ValueError, csv.Error), record.open(encoding="utf-8") as stream:
-            outside = (row[0] for row in csv.reader(stream) if row and row[0].startswith("../"))
-            yield from (Path(os.path.normpath(record.parents[1] / name)) for name in outside)
+            for row in csv.reader(stream):
+                if row and row[0].startswith("../"):  # `_SKELETON` already covers site-packages itself
+                    yield Path(os.path.normpath(site_packages / row[0]))
+
+    # conda lists them in one JSON file per package.
     for record in environment.glob("conda-meta/*.json"):
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-            yield from (environment / name for name in json.loads(record.read_bytes())["files"])
+            for name in json.loads(record.read_bytes())["files"]:
+                yield environment / name

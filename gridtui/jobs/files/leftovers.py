@@ -1,6 +1,8 @@
 """Fetch or discard the files that ended jobs left on their nodes. Works while another process dispatches.
 
-The queue records the files of each attempt. A fetch removes them from the node only after all have arrived.
+The queue records the files of each attempt (one try to run a job) as `Attempt.kept`. A fetch removes them from the node
+only after all have arrived. An attempt is "stranded" if its node was lost, and no dispatcher has reached that node
+since. An engine is the way in which a job runs: over SSH, or through a scheduler such as Slurm.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ class LeftoverResult:
 
 
 class LeftoverFiles:
-    """Implements `Jobs.fetch` and `Jobs.discard`."""
+    """Fetches or discards the files that jobs have on nodes. It implements `Jobs.fetch` and `Jobs.discard`."""
 
     def __init__(self, queue: Queue, engines: EngineSet, concurrency: int) -> None:
         self._queue = queue
@@ -70,15 +72,25 @@ class LeftoverFiles:
         """An unreachable node is tried only once per engine."""
 
     async def fetch(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
+        """Fetch the files of running jobs, and then those of ended jobs. Return one result per attempt.
+
+        `outputs` has patterns that select files, and `into` is the local directory. Both may be empty, for the default.
+        """
+        # Reject invalid arguments before contacting any node.
         parse_patterns(outputs)
         check_placeholders(into)
-        results = await self.fetch_running(ids, outputs, into)
-        return results + await self._for_each_attempt(
+
+        of_running = await self.fetch_running(ids, outputs, into)
+        of_ended = await self._for_each_attempt(
             ids, lambda attempt, on_node: self._fetch(attempt, on_node, outputs, into)
         )
+        return of_running + of_ended
 
     async def fetch_running(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
-        """Skips the jobs of schedulers, and results that have to be verified first."""
+        """Fetch what running jobs have written so far.
+
+        This skips the jobs of schedulers, and results that have to be verified first.
+        """
 
         async def fetch(attempt: Attempt) -> LeftoverResult:
             engine = cast("SshEngine", self._engines.get(SSH_ENGINE).unguarded)
@@ -91,14 +103,17 @@ class LeftoverFiles:
             return LeftoverResult(attempt.key, attempt.node, directory, early.moved, error=early.error, note=early.note)
 
         attempts = [placed.attempt for placed in self._queue.placed() if is_among(placed.attempt.key.id, ids)]
-        attempts = [
-            item
-            for item in attempts
-            if features_of(item.engine).fetches_unfinished and not self._queue.spec(item.key.id.number).verify
-        ]
-        return await asyncio.gather(*(fetch(attempt) for attempt in attempts if attempt.started and not attempt.ended))
+        fetchable = [attempt for attempt in attempts if self._allows_early_fetch(attempt)]
+        running = [attempt for attempt in fetchable if attempt.started and not attempt.ended]
+        return await asyncio.gather(*(fetch(attempt) for attempt in running))
+
+    def _allows_early_fetch(self, attempt: Attempt) -> bool:
+        if not features_of(attempt.engine).fetches_unfinished:
+            return False
+        return not self._queue.spec(attempt.key.id.number).verify
 
     async def discard(self, ids: Sequence[JobId]) -> list[LeftoverResult]:
+        """Delete the files that these ended jobs have on nodes."""
 
         async def discard(attempt: Attempt, on_node: UnfetchedFiles) -> LeftoverResult:
             await self._record_remaining(attempt, None)
@@ -109,30 +124,36 @@ class LeftoverFiles:
     async def _for_each_attempt(
         self, ids: Sequence[JobId], work: Callable[[Attempt, UnfetchedFiles], Coroutine[Any, Any, LeftoverResult]]
     ) -> list[LeftoverResult]:
-        async def one(attempt: Attempt) -> LeftoverResult:
+        """Call `work` for each ended attempt of these jobs that has files on its node. Errors become results.
+
+        `work` gets the attempt, and the files that its node has now.
+        """
+
+        async def work_on(attempt: Attempt) -> LeftoverResult:
             async with self._slots:
                 try:
                     earlier_error = self._unreachable.get((attempt.engine, attempt.node))
                     if earlier_error:
                         raise earlier_error
-                    return await work(attempt, await self._engines.get(attempt.engine).files(attempt.node, attempt.key))
+                    on_node = await self._engines.get(attempt.engine).files(attempt.node, attempt.key)
+                    return await work(attempt, on_node)
                 except GridtuiError as error:
                     if isinstance(error, SshError):
                         self._unreachable[attempt.engine, attempt.node] = error
                     return LeftoverResult(attempt.key, attempt.node, remaining=attempt.kept, error=error)
 
-        stranded = (
-            self._ask_for_stranded(key, node)
-            for key, node in self._queue.engines.list_stranded().items()
-            if is_among(key.id, ids) and self._queue.job(key.id).state in ENDED
-        )
-        errors = list(filter(None, await asyncio.gather(*stranded)))
-        return errors + await asyncio.gather(
-            *(one(attempt) for attempt in find_leftovers(self._queue, ids) if attempt.kept)
-        )
+        inquiries = []
+        for key, node in self._queue.engines.list_stranded().items():
+            if is_among(key.id, ids) and self._queue.job(key.id).state in ENDED:
+                inquiries.append(self._ask_for_stranded(key, node))
+        failures = [failure for failure in await asyncio.gather(*inquiries) if failure]
+
+        with_files = [attempt for attempt in find_leftovers(self._queue, ids) if attempt.kept]
+        results = await asyncio.gather(*(work_on(attempt) for attempt in with_files))
+        return failures + results
 
     async def _ask_for_stranded(self, key: AttemptKey, node: str) -> LeftoverResult | None:
-        """Record the files of a lost attempt whose node no dispatcher has met again. Returns only a failure."""
+        """Ask a node for the files of a stranded attempt, and record them. Return the failure, or None on success."""
         engine = self._engines.get(SSH_ENGINE)
         try:
             reports = await engine.poll(node, [key])
@@ -153,41 +174,61 @@ class LeftoverFiles:
     async def _fetch(
         self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str
     ) -> LeftoverResult:
+        """Fetch files of one ended attempt, and record which ones remain. `on_node` is what its node has now."""
         key = attempt.key
         node = attempt.node
         kept = attempt.kept or on_node
         if not on_node.files:
             await self._record_remaining(attempt, None)
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
+
         spec = self._queue.spec(key.id.number)
-        directory = expand_placeholders(
-            with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into, key.id, spec.name
-        )
-        # Fetch by name only if all names are known. Non-ASCII names may have been changed by sanitising.
-        whole = not outputs and (len(kept.names) < kept.files or not all(map(str.isascii, kept.names)))
-        wanted = outputs or (_ALL_FILES if whole else [f"./{glob.escape(name)}" for name in kept.names])
+        template = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
+        directory = expand_placeholders(template, key.id, spec.name)
+        takes_everything = not outputs and not _are_all_names_known(kept)
+        if outputs:
+            wanted = outputs
+        elif takes_everything:
+            wanted = _ALL_FILES
+        else:
+            wanted = [f"./{glob.escape(name)}" for name in kept.names]
         arrived = incoming_directory(directory, key)
         fetched = await self._engines.get(attempt.engine).fetch(
             node, key, wanted, arrived, self._logs.prepare(key), spec.output_limit
         )
         if not fetched:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
-            if outputs:
-                raise StagingError(f"no file matches {clean(', '.join(outputs), 150)}; {node} has {format_files(kept)}")
-            error = StagingError(
-                f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
-            )
-            return LeftoverResult(key, node, remaining=kept, error=error, is_exhausted=True)
+            return _report_nothing_fetched(attempt, kept, outputs)
 
         guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
-        counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
+        counted = 0
+        if takes_everything:
+            counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files)
         async with self._rename_lock:
-            moved = await asyncio.to_thread(
-                move_into_place, directory, key, fetched, wanted, find_taken(directory, key, guard), guard
-            )
-        remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
+            taken = find_taken(directory, key, guard)
+            moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, taken, guard)
+
+        remaining = subtract_fetched(on_node if takes_everything else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
-        return LeftoverResult(key, node, str(directory), moved, remaining, is_exhausted=not (outputs or whole))
+        has_asked_by_name = not outputs and not takes_everything
+        return LeftoverResult(key, node, str(directory), moved, remaining, is_exhausted=has_asked_by_name)
+
+
+def _are_all_names_known(kept: UnfetchedFiles) -> bool:
+    """Whether the files can be fetched by their names. Sanitising may have changed a name that is not ASCII."""
+    return len(kept.names) >= kept.files and all(name.isascii() for name in kept.names)
+
+
+def _report_nothing_fetched(attempt: Attempt, kept: UnfetchedFiles, outputs: Sequence[str]) -> LeftoverResult:
+    """Return the result of a fetch that has brought no file. Raises StagingError if the user gave patterns."""
+    node = attempt.node
+    if outputs:
+        patterns = clean(", ".join(outputs), 150)
+        raise StagingError(f"no file matches {patterns}; {node} has {format_files(kept)}")
+    error = StagingError(
+        f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
+    )
+    return LeftoverResult(attempt.key, node, remaining=kept, error=error, is_exhausted=True)
 
 
 install_aliases(__name__)

@@ -4,6 +4,8 @@
 <state>/jobs/<queue>/<number>/<index or ->.<attempt>/          the outputs, if the job has no `into`
 <state>/jobs/<queue>/<number>/<index or ->.checkpoint/         see checkpoints.py
 <state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
+
+An attempt is one try to run a job. A job that runs on several nodes at once has one numbered rank on each.
 """
 
 from __future__ import annotations
@@ -14,8 +16,6 @@ import os
 import shutil
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import replace
-from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,6 +32,19 @@ if TYPE_CHECKING:
     from ..dispatch.engine_set import EngineSet
     from ..queue import Queue
 
+CHUNK_SIZE = 64 << 10
+MIN_INTERVAL = 0.1
+"""Seconds between two reads of a followed log, right after new output."""
+MAX_INTERVAL = 1.0
+"""Seconds between two reads after a quiet period."""
+_STATE_INTERVAL = 0.05
+"""Seconds between two looks at the job's state, while waiting for the next read."""
+FOLLOW_TIMEOUT = 60.0
+"""Seconds without a response after which following fails."""
+
+_Reader = Callable[[bytes], list[tuple[bool, bytes]]]
+"""Turns the next chunk of a log into pieces (is standard error, data). An empty chunk ends the log."""
+
 
 class JobLogStore:
     """The stored logs. Each inventory has a directory, which is named like the prefix of its attempts' keys."""
@@ -45,22 +58,29 @@ class JobLogStore:
 
     def outputs(self, key: AttemptKey, spec: Spec) -> Path:
         """Return the directory for an attempt's outputs."""
-        if spec.project and not spec.into:
-            is_sent = any(job_input.name == PROJECT_INPUT for job_input in spec.inputs)
-            return Path(spec.project, "" if is_sent else expand_placeholders("job-{number}/{index}", key.id, ""))
-        return expand_placeholders(spec.into, key.id, spec.name) if spec.into else self._path(key, "")
+        if spec.into:
+            return expand_placeholders(spec.into, key.id, spec.name)
+        if not spec.project:
+            return self._path(key, "")
+        is_project_sent = any(job_input.name == PROJECT_INPUT for job_input in spec.inputs)
+        if is_project_sent:
+            return Path(spec.project)
+        return Path(spec.project, expand_placeholders("job-{number}/{index}", key.id, ""))
 
     def checkpoints(self, key: AttemptKey) -> Path:
+        """Return the directory of a job's checkpoints, `<index>.checkpoint`. All its attempts share it."""
         return self.log(key).with_suffix("").with_suffix(".checkpoint")
 
     def delivered(self, key: AttemptKey) -> Path:
+        """Return the file that lists what a job's attempts have delivered to its project."""
         return self.checkpoints(key).with_suffix(".delivered.json")
 
     def early(self, key: AttemptKey) -> Path:
-        """Return the record of the files that were fetched while the attempt ran. It exists before the first."""
+        """Return the file that lists what was fetched while the attempt ran."""
         return self._path(key, ".early.json")
 
     def start_early_delivery(self, key: AttemptKey) -> None:
+        """Create the file of `early`. It has to exist before the first fetch from a running attempt."""
         self.prepare(key)
         if not self.early(key).exists():
             write_json(self.early(key), {"schema": 1})
@@ -96,34 +116,26 @@ class JobLogStore:
         return path
 
     def copy(self, key: AttemptKey, spec: Spec) -> str:
-        """Copy a stored log to `spec.log`, and return a message or "". Blocks."""
-        logs = (
-            [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
-            if spec.log
-            else []
-        )
+        """Copy a stored log to the file that the user has chosen with `--log`, if any. Blocks.
+
+        Returns a message about a failure or a file that was moved out of the way, and otherwise "".
+        """
+        if not spec.log:
+            return ""
+        logs = [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
         logs = [(log, reader) for log, reader in logs if log.exists()]
         if not logs:
             return ""
         from .replacement import ReplacementGuard
 
         try:
-            path = expand_placeholders(spec.log, key.id, spec.name)
-            if key.id.index is not None and is_shared_path(spec.log):  # one file per array element
-                path = path.with_name(f"{path.stem}-{key.id}{path.suffix}")
-            path.parent.mkdir(parents=True, exist_ok=True)
-            if path.exists() and not path.is_file():
-                raise ValueError("not a regular file")
+            path = _prepare_copy_path(key, spec)
             part = path.with_name(f".{path.name}.{key}")
             guard = ReplacementGuard(path.parent, key.id)
             try:
-                with part.open("wb") as target:
-                    for log, feed in logs:
-                        with log.open("rb") as source:
-                            for chunk in chain(iter(partial(source.read, CHUNK_SIZE), b""), [b""]):
-                                target.writelines(data for _, data in feed(chunk))
-                # The log of an earlier attempt remains in the store.
-                if not any(self.log(replace(key, attempt=number)).exists() for number in range(1, key.attempt)):
+                _concatenate_logs(logs, part)
+                # The copy of an earlier attempt's log may be replaced, because that log remains in the store.
+                if not self._has_earlier_log(key):
                     guard.make_room(part, path)
                 os.replace(part, path)
             finally:
@@ -132,6 +144,10 @@ class JobLogStore:
             reason = error.strerror if isinstance(error, OSError) else str(error)
             return f"cannot copy the log to {clean(spec.log, 200)}: {reason}"
         return guard.describe(spec.project)
+
+    def _has_earlier_log(self, key: AttemptKey) -> bool:
+        earlier_keys = (replace(key, attempt=number) for number in range(1, key.attempt))
+        return any(self.log(earlier).exists() for earlier in earlier_keys)
 
     def remove(self, numbers: Iterable[int]) -> None:
         """Delete the logs and outputs of pruned submissions, except in directories that the user chose."""
@@ -146,21 +162,41 @@ class JobLogStore:
         return directory / f"{index}.{key.attempt}{rank}{suffix}"
 
 
-CHUNK_SIZE = 64 << 10
-MIN_INTERVAL, MAX_INTERVAL = 0.1, 1.0
-"""Seconds between reads: right after new output, and after a quiet period."""
-_STATE_INTERVAL = 0.05
-FOLLOW_TIMEOUT = 60.0
-"""Seconds without a response after which following fails."""
+def _prepare_copy_path(key: AttemptKey, spec: Spec) -> Path:
+    """Return the path for the user's copy of a log, and create its directory. Raises ValueError if it is no file."""
+    path = expand_placeholders(spec.log, key.id, spec.name)
+    if key.id.index is not None and is_shared_path(spec.log):  # one file per array element
+        path = path.with_name(f"{path.stem}-{key.id}{path.suffix}")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.exists() and not path.is_file():
+        raise ValueError("not a regular file")
+    return path
 
 
-def _build_readers(spec: Spec) -> list[Callable[[bytes], list[tuple[bool, bytes]]]]:
-    """Return a function for each log of an attempt, which turns its chunks into (is standard error, data)."""
+def _concatenate_logs(logs: Iterable[tuple[Path, _Reader]], path: Path) -> None:
+    """Pass each log through its reader, and write the results one after the other to `path`."""
+    with path.open("wb") as target:
+        for log, reader in logs:
+            with log.open("rb") as source:
+                while chunk := source.read(CHUNK_SIZE):
+                    target.writelines(data for _, data in reader(chunk))
+                target.writelines(data for _, data in reader(b""))
+
+
+def _build_readers(spec: Spec) -> list[_Reader]:
+    """Return a reader for each log of an attempt, in the order of the ranks."""
     has_log_per_rank = features_of(spec.engine).uses_runner
     if spec.has_ranks and (spec.mpi or has_log_per_rank):
-        logs = spec.nodes if has_log_per_rank else 1
-        return [RankLabeller(rank, spec.mpi).feed for rank in range(logs)]
-    return [StreamSplitter().feed if spec.project else lambda chunk: [(False, chunk)] * bool(chunk)]
+        log_count = spec.nodes if has_log_per_rank else 1
+        return [RankLabeller(rank, spec.mpi).feed for rank in range(log_count)]
+    if spec.project:
+        return [StreamSplitter().feed]
+    return [_read_as_stdout]
+
+
+def _read_as_stdout(chunk: bytes) -> list[tuple[bool, bytes]]:
+    """The reader for a log that does not tell the two streams apart."""
+    return [(False, chunk)] if chunk else []
 
 
 async def read_streams(
@@ -171,38 +207,47 @@ async def read_streams(
     follow: bool,
     on_unreachable: Callable[[str], None] | None,
 ) -> AsyncGenerator[tuple[bool, bytes]]:
-    """Implement `Jobs.read_streams`. Ranks are read one after the other, and followed together."""
+    """Yield the output of a job as (is standard error, data), for `Jobs.read_streams`.
+
+    `read_log` explains the arguments. Ranks are read one after the other, but with `follow` at the same time.
+    """
     readers = _build_readers(queue.spec(id.number))
     logs = JobLogStore(queue.id)
 
     async def read(rank: int) -> AsyncIterator[tuple[bool, bytes]]:
         async for chunk in read_log(queue, logs, engines, id, number, follow, on_unreachable, rank):
-            for pair in readers[rank](chunk):
-                yield pair
-        for pair in readers[rank](b""):
-            yield pair
+            for piece in readers[rank](chunk):
+                yield piece
+        for piece in readers[rank](b""):
+            yield piece
 
     if len(readers) == 1 or not follow:
         for rank in range(len(readers)):
-            async for pair in read(rank):
-                yield pair
+            async for piece in read(rank):
+                yield piece
         return
+
+    # Each rank's task puts its pieces here, and then None or its error.
     arrived: asyncio.Queue[tuple[bool, bytes] | Exception | None] = asyncio.Queue(len(readers))
 
     async def pump(rank: int) -> None:
         try:
-            async for pair in read(rank):
-                await arrived.put(pair)
+            async for piece in read(rank):
+                await arrived.put(piece)
             await arrived.put(None)
         except Exception as error:
             await arrived.put(error)
 
     tasks = [asyncio.create_task(pump(rank)) for rank in range(len(readers))]
     try:
-        for _ in tasks:
-            while (item := await arrived.get()) is not None:
-                if isinstance(item, Exception):
-                    raise item
+        unfinished = len(tasks)
+        while unfinished:
+            item = await arrived.get()
+            if item is None:
+                unfinished -= 1
+            elif isinstance(item, Exception):
+                raise item
+            else:
                 yield item
     finally:
         for task in tasks:
@@ -220,19 +265,19 @@ async def read_log(
     on_unreachable: Callable[[str], None] | None = None,
     rank: int = 0,
 ) -> AsyncIterator[bytes]:
-    """Yield the raw log of one rank; see `Jobs.logs`."""
+    """Yield the raw log of one rank of a job, from its node or from the store. See `Jobs.logs`.
+
+    `number` chooses an attempt, and None means the latest. With `follow`, wait for more output until that attempt has
+    ended, or without `number` until the job has ended. `on_unreachable` gets notices for the user; without it, the
+    first failure to reach the node is raised.
+    """
     queue.job(id)  # raises UsageError for an unknown job
-    offset = 0
-    delay = MIN_INTERVAL
-    finished = 0
-    current = number
-    requeues = 0
-    limit = queue.spec(id.number).output_limit
-    clock = asyncio.get_running_loop().time
-    since: float | None = None
+    position = _LogPosition(queue, engines, id, follow, on_unreachable)
+    current = number  # the attempt that is being read, if one is chosen
+    finished = 0  # the last attempt that was read to its end
     while True:
         job = queue.job(id)
-        if number is None and (current or 0) > job.attempt:  # it was taken back from a backlog
+        if number is None and (current or 0) > job.attempt:  # it was taken back from a node's backlog
             current = None
         attempt = _find_attempt(queue, id, current or job.attempt)
         if attempt is None or attempt.key.attempt == finished:
@@ -240,50 +285,106 @@ async def read_log(
                 return
             await asyncio.sleep(MIN_INTERVAL)  # not placed yet
             continue
+
         current = attempt.key.attempt
         if rank:
             attempt = replace(attempt, key=attempt.key.of_rank(rank), node=attempt.peers[rank - 1])
-        if requeues != len(attempt.earlier_nodes):  # the scheduler has started the attempt again, with a new log
-            offset = 0
-            requeues = len(attempt.earlier_nodes)
-        if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
-            for chunk in _read_stored(logs, attempt, offset):
+        position.rewind_if_requeued(attempt)
+        is_stored = current != job.attempt or (job.state not in PLACED and attempt.ended is not None)
+        if is_stored:
+            for chunk in _read_stored(logs, attempt, position.offset):
                 yield chunk
             if number is not None or not follow:
                 return
-            offset = 0
-            delay = MIN_INTERVAL
-            since = None
+            position.reset()
             finished = current
             current = None
             continue
+
         if job.state in (JobState.RUNNING, JobState.FROZEN):
-            try:  # a borrowed engine may be closed between two reads
-                while data := await engines.get(attempt.engine).read(attempt.node, attempt.key, offset, CHUNK_SIZE):
-                    offset += len(data)
-                    delay = MIN_INTERVAL
-                    yield data
-                    if on_unreachable and offset - len(data) < limit - limit // 16 <= offset:
-                        on_unreachable(
-                            f"the log has reached --output-limit {size(limit)}; its end follows after the job"
-                        )
-                since = None
+            try:
+                while chunk := await position.read_from_node(attempt):
+                    yield chunk
+                    position.report_output_limit(len(chunk))
             except (SshError, EngineError) as error:
                 if queue.job(id).state not in PLACED:
                     continue  # the dispatcher has stored the log and closed the connection
-                # The dispatcher starts a job with ranks again elsewhere.
-                is_late = since is not None and clock() - since > FOLLOW_TIMEOUT and not attempt.peers
-                if not follow or on_unreachable is None or is_late:
+                if not position.tolerate_failure(error, attempt):
                     raise
-                if since is None:
-                    since = clock()
-                    on_unreachable(f"{error}; retrying{'' if attempt.peers else f' for {FOLLOW_TIMEOUT:g} s'}")
         if not follow:
             return
-        due = clock() + delay
-        while clock() < due and queue.job(id).state is job.state:  # noqa: ASYNC110 - another process may end it
+        await position.wait_for_output(job.state)
+
+
+class _LogPosition:
+    """How far `read_log` has read a log, and how long it waits before it asks the node again."""
+
+    def __init__(
+        self, queue: Queue, engines: EngineSet, id: JobId, follow: bool, on_notice: Callable[[str], None] | None
+    ) -> None:
+        self._queue = queue
+        self._engines = engines
+        self._id = id
+        self._follow = follow
+        self._on_notice = on_notice
+        self._output_limit = queue.spec(id.number).output_limit
+        self._clock = asyncio.get_running_loop().time
+        self._requeues = 0
+        self.offset = 0
+        """The number of bytes that were read."""
+        self._delay = MIN_INTERVAL
+        self._failing_since: float | None = None
+
+    def reset(self) -> None:
+        """Prepare for the log of the next attempt."""
+        self.offset = 0
+        self._delay = MIN_INTERVAL
+        self._failing_since = None
+
+    def rewind_if_requeued(self, attempt: Attempt) -> None:
+        """Go back to the beginning if a scheduler has started the attempt again, which begins a new log."""
+        if self._requeues != len(attempt.earlier_nodes):
+            self.offset = 0
+            self._requeues = len(attempt.earlier_nodes)
+
+    async def read_from_node(self, attempt: Attempt) -> bytes:
+        """Return the next chunk of a running attempt's log, or b"" if it has no more for now."""
+        engine = self._engines.get(attempt.engine)  # each time, because a borrowed engine may be closed between reads
+        chunk = await engine.read(attempt.node, attempt.key, self.offset, CHUNK_SIZE)
+        if chunk:
+            self.offset += len(chunk)
+            self._delay = MIN_INTERVAL
+        else:
+            self._failing_since = None
+        return chunk
+
+    def report_output_limit(self, chunk_size: int) -> None:
+        """Tell the user if the log stops growing with the chunk that was just read."""
+        limit = self._output_limit
+        head_size = limit - limit // 16  # the node keeps the last sixteenth for the end of the output
+        if self._on_notice and self.offset - chunk_size < head_size <= self.offset:
+            self._on_notice(f"the log has reached --output-limit {size(limit)}; its end follows after the job")
+
+    def tolerate_failure(self, error: Exception, attempt: Attempt) -> bool:
+        """Return whether to try again after a failed read. If so, tell the user about the first failure in a row."""
+        if not self._follow or self._on_notice is None:
+            return False
+        waits_for_ever = bool(attempt.peers)  # the dispatcher starts a job with ranks again elsewhere
+        if self._failing_since is not None:
+            return waits_for_ever or self._clock() - self._failing_since <= FOLLOW_TIMEOUT
+
+        self._failing_since = self._clock()
+        duration = "" if waits_for_ever else f" for {FOLLOW_TIMEOUT:g} s"
+        self._on_notice(f"{error}; retrying{duration}")
+        return True
+
+    async def wait_for_output(self, state: JobState) -> None:
+        """Pause until the next read is due, or the job leaves `state`. The pauses grow while the log is quiet."""
+        due = self._clock() + self._delay
+        # Poll the queue, because another process may end the job.
+        while self._clock() < due and self._queue.job(self._id).state is state:  # noqa: ASYNC110
             await asyncio.sleep(_STATE_INTERVAL)
-        delay = min(MAX_INTERVAL, delay * 1.5)
+        self._delay = min(MAX_INTERVAL, self._delay * 1.5)
 
 
 def _find_attempt(queue: Queue, id: JobId, number: int) -> Attempt | None:
@@ -303,7 +404,8 @@ def _read_stored(logs: JobLogStore, attempt: Attempt, offset: int) -> Iterator[b
     try:
         with path.open("rb") as stream:
             stream.seek(offset)
-            yield from iter(lambda: stream.read(CHUNK_SIZE), b"")
+            while chunk := stream.read(CHUNK_SIZE):
+                yield chunk
     except FileNotFoundError:
         return
     except OSError as error:

@@ -1,4 +1,15 @@
-"""Jobs that run in a copy of a local folder (`Spec.project`): their defaults, and the return of the files that they change."""
+"""Jobs that run in a copy of a local folder (`Spec.project`): their defaults, and the return of their changed files.
+
+These terms are used here:
+
+- A workspace is the copy on a node that is kept between jobs. It mirrors the root, which is the project or a
+  directory above it. The job's "checkout" has that root, the project's folder within it, and the git commit.
+- A product is a file that only jobs have written. A source is a file that the user has created.
+- Fetched files first arrive in an incoming directory (`arrived`), and are then delivered: moved into the project.
+  There, a name has `PARENT` in place of `..`; `locate_arrival` translates it. A directory's name ends with a slash.
+- The guard protects the user's files, and "sets aside" those that must make room (replacement.py). `guard.sent` has
+  the files that the job got. An "early" file was fetched while the job was running.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +20,7 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -51,48 +62,74 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
     """Add the inputs, outputs and sandbox that a project implies. Raises UsageError."""
     if not os.path.isdir(spec.project):
         raise UsageError(f"the project {clean(spec.project, 200)} is not a directory")
+
     inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
     if is_sent(spec.project):
-        # Checkpoints of an earlier run are usually ignored files.
-        paths = {name for text in spec.checkpoints for name in glob.glob(text, root_dir=spec.project, recursive=True)}
-        names = {path.rstrip("/") for path in paths if not is_set_aside(path)} - {item.name for item in inputs}
-        if names:
-            secrets = SecretFiles()
-            names = {name for name in names if not secrets.has_path(os.path.join(spec.project, name))}
-        inputs += (
-            Input(os.path.join(spec.project, name), name)
-            for name in sorted(names)
-            if names.isdisjoint(map(str, Path(name).parents))
-        )
+        inputs += _list_earlier_checkpoints(spec, {job_input.name for job_input in inputs})
         inputs.append(Input(spec.project, PROJECT_INPUT))
-    real = os.path.realpath(spec.project)
-    root = ""
-    if has_workspace and is_sent(spec.project) and "\n" not in real:
-        wanted = get_checkout(spec).root
-        contains_project = bool(wanted) and f"{real}/".startswith(f"{wanted}/")
-        root = wanted if contains_project and is_sent(wanted) else real
-    folder = real.removeprefix(root).lstrip("/") if root else ""
-    log = spec.log
-    if not log and "#SBATCH" in headers.find_schedulers(spec.command) and "{" not in spec.project:
-        log = os.path.join(spec.project, "slurm-{number}_{index}.out" if is_array else "slurm-{number}.out")
+
+    real_path = os.path.realpath(spec.project)
+    root = _choose_root(spec, real_path) if has_workspace else ""
+    folder = real_path.removeprefix(root).lstrip("/") if root else ""
     return replace(
         with_checkout(spec, root=root, folder=folder),
         inputs=tuple(inputs),
         outputs=spec.outputs or PROJECT_OUTPUTS,
-        log=log,
+        log=spec.log or _choose_slurm_log(spec, is_array),
         sandbox=replace(spec.sandbox, network=True, weakest=True),
-        # The nodes probably see it too, so a copy would be wasted.
+        # The nodes probably see a network file system too, so a copy would be wasted.
         late_inputs=spec.late_inputs or bool(filesystem.network_type(Path(spec.project))),
     )
+
+
+def _list_earlier_checkpoints(spec: Spec, input_names: set[str]) -> list[Input]:
+    """Return the project's files that match the job's checkpoint patterns, as further inputs.
+
+    They are usually ignored files, and so would not be sent with the project. Files of secrets are left out.
+    """
+    paths: set[str] = set()
+    for pattern in spec.checkpoints:
+        paths.update(glob.glob(pattern, root_dir=spec.project, recursive=True))
+    names = {path.rstrip("/") for path in paths if not is_set_aside(path)} - input_names
+    if names:
+        secrets = SecretFiles()
+        names = {name for name in names if not secrets.has_path(os.path.join(spec.project, name))}
+
+    inputs = []
+    for name in sorted(names):
+        is_sent_with_parent = any(str(parent) in names for parent in Path(name).parents)
+        if not is_sent_with_parent:
+            inputs.append(Input(os.path.join(spec.project, name), name))
+    return inputs
+
+
+def _choose_root(spec: Spec, real_path: str) -> str:
+    """Return the directory that the workspace mirrors, or "" if the project at `real_path` cannot have a workspace."""
+    if not is_sent(spec.project) or "\n" in real_path:
+        return ""
+    wanted = get_checkout(spec).root
+    contains_project = bool(wanted) and f"{real_path}/".startswith(f"{wanted}/")
+    return wanted if contains_project and is_sent(wanted) else real_path
+
+
+def _choose_slurm_log(spec: Spec, is_array: bool) -> str:
+    """Return the log file that sbatch would write for a script with `#SBATCH` lines, and "" for other jobs."""
+    if "#SBATCH" not in headers.find_schedulers(spec.command):
+        return ""
+    if "{" in spec.project:  # it would be taken for a placeholder
+        return ""
+    name = "slurm-{number}_{index}.out" if is_array else "slurm-{number}.out"
+    return os.path.join(spec.project, name)
 
 
 def describe_unfetched(changes: Changes, node: str) -> list[str]:
     """Return notes on what a job has written outside its workspace."""
     notes = []
     # The project's own path is watched too. A path inside it says more.
-    paths = [path for path in changes.outside if not any(other.startswith(f"{path}/") for other in changes.outside)]
+    outside = list(dict.fromkeys(changes.outside))
+    paths = [path for path in outside if not any(other.startswith(f"{path}/") for other in outside)]
     if paths:
-        listed = ", ".join(clean(path, 200) for path in list(dict.fromkeys(paths))[:MAX_NAMES])
+        listed = ", ".join(clean(path, 200) for path in paths[:MAX_NAMES])
         notes.append(
             f"not fetched, because it is outside the job's folder: {listed} changed on {node} while the job ran;"
             " fix: gridtui pull, or use a relative path"
@@ -106,45 +143,59 @@ def describe_unfetched(changes: Changes, node: str) -> list[str]:
 
 
 class ProjectMerge:
-    """Moves an attempt's files from its incoming directory into the project. A file that changed locally stays, and the job's gets a new name."""
+    """Moves an attempt's files from its incoming directory into the project.
+
+    A file that has changed locally stays, and the job's version gets a new name.
+    """
 
     def __init__(self, project: Path, key: AttemptKey, record: Path, guard: ReplacementGuard) -> None:
-        """`record` lists what earlier attempts have delivered."""
+        """`record` is the file that lists what the job's earlier attempts have delivered."""
         self._project = project
         self._key = key
         self._record = record
         self._guard = guard
         self._submitted = 0.0
         self._delivered: dict[str, int] = {}
-        """The ctime of each file. Names are relative to the project, and may begin with `../`."""
+        """The ctime of each file that this job has delivered. Names are relative to the project, as in `../a`."""
         self._spec = Spec("true")
         self._changes = Changes()
         self._history: dict[str, list[Any]] = {}
-        """What all jobs have delivered, by the name relative to the root (workspaces/record.py)."""
+        """[ctime, origin] of what any job has delivered, by the name relative to the root (workspaces/record.py)."""
         self._origins: dict[str, Origin] = {}
+        """The origin of each file that this merge has delivered."""
         self.arrived: list[str] = []
+        """The final names of the delivered files."""
         self.notes: list[str] = []
+        """Messages for the user. Some may be empty."""
         self.withheld: set[str] = set()
         """The fetched files that must not enter the project. They have to stay on the node."""
         self.links: list[str] = []
-        """Those that were made from the list of changes, by the node's names."""
+        """The links that were taken from the node's list of changes instead of being fetched, by the node's names."""
 
     def run(
         self, fetched: Sequence[str], checkpoint: Path | None, spec: Spec | None = None, changes: Changes | None = None
     ) -> None:
-        """`checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`."""
+        """Deliver the `fetched` files, and apply the other `changes` that the node has listed, such as deletions.
+
+        The directory `checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`.
+        """
         with Queue.open() as queue:
             self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
-        self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())
-        self._spec, self._changes = spec or self._spec, changes or self._changes
-        arrived = incoming_directory(self._project, self._key)
+        if self._key.attempt > 1:
+            self._guard.earlier.update(self._delivered)
+        self._spec = spec or self._spec
+        self._changes = changes or self._changes
         record = ProjectRecord(get_checkout(self._spec).root)
         self._history = record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
+
+        arrived = incoming_directory(self._project, self._key)
         try:
             with files.translate_errors(self._project, "take the job's files"):
-                names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
+                names = list(fetched)
+                if checkpoint:
+                    names += _add_checkpoint(checkpoint, arrived)
                 names = self._divert_function_results(arrived, names)
                 names += self._add_links(arrived, set(names))
                 _limit_times([arrived / name for name in names])
@@ -170,213 +221,319 @@ class ProjectMerge:
         return [name for name in names if not name.startswith(folder)]
 
     def _locate(self, name: str) -> str:
-        """Return the name relative to the root."""
+        """Turn a name that is relative to the project into one that is relative to the root."""
         return os.path.normpath(os.path.join(get_checkout(self._spec).folder, name))
 
     def _is_wanted(self, name: str) -> bool:
+        """Whether a name matches the job's output patterns."""
         return any(pattern.matches(locate_arrival(name)) for pattern in parse_patterns(self._spec.outputs))
 
     def _is_product(self, name: str) -> bool:
         """Whether jobs alone have written a local file."""
-        ctime, origin = self._history.get(self._locate(name), (0, ""))
+        delivered_ctime, origin = self._history.get(self._locate(name), (0, ""))
         info = os.lstat(self._project / name)
-        return bool(origin == Origin.PRODUCT and (S_ISDIR(info.st_mode) or ctime == info.st_ctime_ns))
+        is_untouched = S_ISDIR(info.st_mode) or delivered_ctime == info.st_ctime_ns
+        return bool(origin == Origin.PRODUCT and is_untouched)
+
+    def _is_source(self, name: str) -> bool:
+        """Whether the user has created a file, as far as the history of deliveries tells."""
+        _, origin = self._history.get(self._locate(name), (0, Origin.SOURCE))
+        return bool(origin == Origin.SOURCE)
 
     @cached_property
     def _tracked(self) -> Container[str]:
-        return list_tracked(get_checkout(self._spec).root) or () if uses_workspace(self._spec) else ()
+        """The absolute paths of the files that git tracks. It is empty for a job without a workspace."""
+        if not uses_workspace(self._spec):
+            return ()
+        return list_tracked(get_checkout(self._spec).root) or ()
 
     def _is_in_repository(self, name: str) -> bool:
         """Whether a name is inside one of the user's `.git`, as opposed to one that a job has made."""
-        match = re.match(r"(?is)((?:.*?/)?\.git)(?:/|$)", name)
-        return bool(
-            match
-            and os.path.lexists(self._project / match[1])
-            and self._locate(f"{match[1]}/HEAD") not in self._history
-        )
+        match = re.match(r"(?is)((?:.*?/)?\.git)(?:/|$)", name)  # captures `lib/.git` in `lib/.git/config`
+        if not match:
+            return False
+        git_directory = match[1]
+        if not os.path.lexists(self._project / git_directory):
+            return False
+        is_made_by_job = self._locate(f"{git_directory}/HEAD") in self._history
+        return not is_made_by_job
 
     def _describe_surprises(self, arrived: Path, names: Container[str]) -> None:
-        """Name the arriving files that the user has deleted meanwhile, or has of another commit."""
-        if any(map(self._is_in_repository, self._changes.files)):
+        """Add notes on what the user may not expect of the arriving files `names`.
+
+        The job may have changed the git repository, or files that were deleted here, or files of another commit. In the
+        first case, this also makes the guard keep every file that is replaced.
+        """
+        if any(self._is_in_repository(name) for name in self._changes.files):
             self._guard.keeps_all = True  # after `git stash`, the node would have the only copy of the user's edits
             self.notes.append("the job's commits, branches and stashes are not applied here; its changes to files are")
-        sent = [name for name in self._changes.files if name in self._guard.sent and locate_arrival(name) in names]
-        sent = [name for name in sent if not self._is_in_repository(name)]
-        sent = [
-            name for name in sent if not self._guard.has_content(arrived / locate_arrival(name), self._guard.sent[name])
-        ]
-        gone = [name for name in sent if not os.path.lexists(self._project / name) and name not in self._delivered]
+
+        changed = [name for name in self._changes.files if self._is_changed_input(name, arrived, names)]
+        gone = [name for name in changed if not os.path.lexists(self._project / name) and name not in self._delivered]
         if gone:
             self.notes.append(f"{format_names(gone)} came back, although deleted here meanwhile")
-        sources = [
-            name for name in sent if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] == Origin.SOURCE
-        ]
-        commit = get_checkout(self._spec).commit
-        if not (sources and commit):
+
+        sources = [name for name in changed if self._is_source(name)]
+        if sources:
+            self._describe_other_commit(sources)
+
+    def _is_changed_input(self, name: str, arrived: Path, arriving_names: Container[str]) -> bool:
+        """Whether the job got a file, and returns it with other content. The files in `.git` do not count."""
+        if name not in self._guard.sent:
+            return False
+        place = locate_arrival(name)
+        if place not in arriving_names or self._is_in_repository(name):
+            return False
+        return not self._guard.has_content(arrived / place, self._guard.sent[name])
+
+    def _describe_other_commit(self, changed_sources: Sequence[str]) -> None:
+        """Add a note if the project may no longer be at the commit at which the job has changed these files."""
+        job_commit = get_checkout(self._spec).commit
+        if not job_commit:
             return
-        changed = f"has changed {format_names(sources)}"
+        short = job_commit[:7]
+        changed = f"has changed {format_names(changed_sources)}"
         try:
-            if describe_commit(str(self._project))[0] != commit:
-                self.notes.append(f"the job ran at another commit, {commit[:7]}, and {changed}")
+            current_commit = describe_commit(str(self._project))[0]
         except InputError as error:
-            self.notes.append(
-                f"the job ran at {commit[:7]}, and {changed}; the current commit is unknown: {error.message}"
-            )
+            self.notes.append(f"the job ran at {short}, and {changed}; the current commit is unknown: {error.message}")
+            return
+        if current_commit != job_commit:
+            self.notes.append(f"the job ran at another commit, {short}, and {changed}")
 
     def _add_links(self, arrived: Path, known: Container[str]) -> list[str]:
-        """Create the links that no transfer lets pass: those with the node's path, and those to `..`."""
+        """Create the job's links that are not among the `known` arrivals in the incoming directory, and return them.
+
+        No transfer lets a link pass that has the node's path, or leads to `..`. So they come from the list of changes.
+        """
         added = []
         for name, target in self._changes.links.items():
-            path = arrived / (place := locate_arrival(name))
-            if (
-                place not in known
-                and self._is_wanted(name)
-                and os.path.realpath(path) == str(arrived.resolve() / place)
-            ):
+            place = locate_arrival(name)
+            if place in known or not self._is_wanted(name):
+                continue
+            path = arrived / place
+            passes_through_link = os.path.realpath(path) != str(arrived.resolve() / place)
+            if not passes_through_link:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.symlink_to(target)
                 added.append(place)
-        foreign = list(filter(self._is_wanted, self._changes.foreign_links))
+
+        foreign = [name for name in self._changes.foreign_links if self._is_wanted(name)]
         if foreign:
             self.notes.append(f"the link {format_names(foreign)} leads out of the project, so only jobs get it")
-        self.links = [*added, *map(locate_arrival, foreign)]
+        self.links = added + [locate_arrival(name) for name in foreign]
         return added
 
     def _apply_deletions(self, arrivals: Sequence[str], record: ProjectRecord) -> None:
-        """Set aside the products that the job has deleted, and with `delete` its sources. The others stay."""
+        """Set aside the local files that the job has deleted in its copy, as far as that is safe.
+
+        Products go. Sources go only with `--delete`, or if one of the `arrivals` needs their name. A file that has
+        changed here always stays.
+        """
         guard = self._guard
-        staying = list[str]()
-        moved = list[str]()
-        discarded = list[Path]()
-        needed = {str(path) for name in arrivals for path in (Path(name), *Path(name).parents)}
+        needed = {str(path) for path in _add_parents(arrivals)}
+        # These were fetched while the job ran, and it has deleted them since.
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
-        # A journal goes only after its database, and a folder after its contents.
-        names = filter(self._is_wanted, {*self._changes.deleted, *early})
-        for name in sorted(names, key=lambda name: (-self._locate(name).count("/"), name)):
+
+        kept: list[str] = []
+        moved_sources: list[str] = []
+        moved_products: list[Path] = []
+        for name in self._sort_deletions({*self._changes.deleted, *early}):
             path = self._project / name
             sent = guard.sent.get(name)
-            is_journal = name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name)
-            is_foreign = os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed
-            if not os.path.lexists(path) or self._is_in_repository(name) or is_journal or is_foreign:
+            if self._ignores_deletion(name, needed):
                 continue
             if sent is None and name not in early and not self._spec.late_inputs:
                 continue  # the job has not seen this file
-            is_product = (
-                self._is_product(name) and f"{get_checkout(self._spec).root}/{self._locate(name)}" not in self._tracked
-            )
-            is_seen = name in early or guard.has_content(path, sent)
-            if not is_seen or not (is_product or self._spec.delete or locate_arrival(name) in needed):
-                staying += [name] * (path.is_symlink() or not path.is_dir())
+
+            is_product = self._is_product(name) and not self._is_tracked(name)
+            is_unchanged = name in early or guard.has_content(path, sent)
+            may_go = is_product or self._spec.delete or locate_arrival(name) in needed
+            if not (is_unchanged and may_go):
+                if path.is_symlink() or not path.is_dir():
+                    kept.append(name)
             elif isinstance(sent, InputDirectory):
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError):  # not empty
                     path.rmdir()
             elif is_product:
-                discarded.append(guard.set_aside(name))
+                moved_products.append(guard.set_aside(name))
             else:
                 guard.set_aside(name)
-                moved.append(name)
-        if discarded:
-            record.expire_later(discarded)
+                moved_sources.append(name)
+
+        if moved_products:
+            record.expire_later(moved_products)
+        self._describe_deletions(moved_sources, kept)
+
+    def _sort_deletions(self, names: Collection[str]) -> list[str]:
+        """Return the names that match the job's outputs, the deepest first and then alphabetically.
+
+        So a folder goes after its contents, and an SQLite journal after its database.
+        """
+        wanted = [name for name in names if self._is_wanted(name)]
+        return sorted(wanted, key=lambda name: (-self._locate(name).count("/"), name))
+
+    def _ignores_deletion(self, name: str, needed: Container[str]) -> bool:
+        """Whether the job's deletion of a file is neither applied nor reported. `needed` has the arriving names."""
+        if name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name):
+            return True  # the journal of a database that is still here
+        if os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed:
+            return True  # gridtui has removed or renamed it, not the job
+        return not os.path.lexists(self._project / name) or self._is_in_repository(name)
+
+    def _is_tracked(self, name: str) -> bool:
+        root = get_checkout(self._spec).root
+        return f"{root}/{self._locate(name)}" in self._tracked
+
+    def _describe_deletions(self, moved: Sequence[str], kept: Sequence[str]) -> None:
         if moved:
-            self.notes.append(
-                f"the job deleted {format_names(sorted(moved))}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/"
-            )
-        if staying:
+            listed = format_names(sorted(moved))
+            self.notes.append(f"the job deleted {listed}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/")
+        if kept:
+            listed = format_names(sorted(kept))
             reason = "changed here" if self._spec.delete else "--delete applies such deletions"
-            self.notes.append(f"the job deleted {format_names(sorted(staying))}, which you still have ({reason})")
+            self.notes.append(f"the job deleted {listed}, which you still have ({reason})")
 
     def _remember(self, record: ProjectRecord) -> None:
-        """Note the products, so that the next run gets them although they are ignored."""
-        gone = {self._locate(name) for name in (*self._changes.deleted, *self._changes.files)}
-        links = {self._locate(name): target for name, target in self._changes.foreign_links.items()}
+        """Add the delivered files to the project's record, so that the next run gets even the ignored products."""
+        outdated = {self._locate(name) for name in (*self._changes.deleted, *self._changes.files)}
+        new_links = {self._locate(name): target for name, target in self._changes.foreign_links.items()}
         with record.edit("delivered") as delivered:
-            delivered["links"] = {
-                name: to for name, to in delivered.get("links", {}).items() if name not in gone
-            } | links
+            old_links = delivered.get("links", {})
+            valid_links = {name: target for name, target in old_links.items() if name not in outdated}
+            delivered["links"] = valid_links | new_links
             for name, origin in self._origins.items():
                 place = self._locate(name)
-                if place.partition("/")[0] not in ("..", ".git"):
+                top_folder = place.partition("/")[0]
+                if top_folder not in ("..", ".git"):
                     delivered.setdefault("files", {})[place] = [self._delivered.get(name, 0), origin]
         with record.edit() as state:
             state["delivered"] = time.time_ns()
 
     def _find_origin(self, name: str) -> Origin:
-        """Call it before the file arrives."""
-        if not os.path.lexists(self._project / name) or self._is_product(name):
+        """Return who will have written a file once the job's version is delivered. Call it before the delivery."""
+        path = self._project / name
+        if not os.path.lexists(path) or self._is_product(name):
             return Origin.PRODUCT
-        if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] != Origin.SOURCE:
+        if not self._is_source(name):
             return Origin.EDITED
-        is_replaced = self._guard.sent and name not in self._guard.sent and not (self._project / name).is_dir()
+        # If the job did not get the local file, it has written its own from scratch.
+        is_replaced = self._guard.sent and name not in self._guard.sent and not path.is_dir()
         return Origin.PRODUCT if is_replaced else Origin.SOURCE
 
     def _merge(self, into: Path, names: Sequence[str], prefix: str) -> None:
-        """`prefix` leads from the project to `into`: `../`, or a link."""
+        """Deliver the files `names` from the incoming directory of `into` to `into` itself.
+
+        `prefix` is the way from the project to `into`: "" for the project itself, `../`, or a link such as `out/`.
+        """
         arrived = incoming_directory(into, self._key)
-        guard = self._guard
-        names = self._merge_links(into, self._merge_parent(into, names, prefix), prefix)
-        withheld, installed = _find_excluded(
-            names, arrived, into, lambda name: self._locate(prefix + name) in self._history
-        )
+        names = self._merge_parent(into, names, prefix)
+        names = self._merge_links(into, names, prefix)
+
+        def is_delivered(name: str) -> bool:
+            return self._locate(prefix + name) in self._history
+
+        withheld = _find_forbidden(names, into, is_delivered)
+        useless = _find_useless(names, arrived, into)
         self.withheld.update(locate_arrival(prefix + name) for name in withheld)
+        names = [name for name in names if name not in withheld and name not in useless]
+        names = [name for name in names if self._is_written_by_job(into, prefix, name)]
 
-        def is_news(name: str) -> bool:
-            sent = guard.sent.get(prefix + name.rstrip("/"))
-            if prefix + name in self._delivered or not guard.has_content(arrived / name, sent):
-                return True
-            if list_journals(arrived / name):
-                return True
-            return has_new_time(arrived / name, sent) and guard.has_content(into / name, sent)
-
-        def is_taken(name: str, place: str) -> bool:
-            try:
-                stat = os.lstat(into / place)
-            except OSError:
-                return False
-            if S_ISDIR(stat.st_mode):
-                return True
-            is_ours = self._delivered.get(prefix + place) == stat.st_ctime_ns
-            if is_ours or is_same_file(bytes(arrived / name), bytes(into / place)):
-                return False
-            if place != name:
-                return True
-            sent = guard.sent.get(prefix + place)
-            if sent:
-                return not guard.has_content(into / place, sent)
-            if guard.sent and not prefix and not is_set_aside(place):
-                guard.ignored.add(place)
-            return stat.st_ctime >= self._submitted
-
-        def has_conflict(name: str, place: str) -> bool:
-            parts = list_database(into, name) if place == name else []
-            return any(is_taken(part, part) for part in parts) if parts else is_taken(name, place)
+        parents = {str(parent) for parent in _find_parents(names)} - {"."}
+        paths = parents | {name.rstrip("/") for name in names}
+        origins = {name: self._find_origin(prefix + name) for name in paths}
 
         def find_taken(places: Mapping[bytes, bytes]) -> list[bytes]:
-            return [name for name, place in places.items() if has_conflict(os.fsdecode(name), os.fsdecode(place))]
+            taken = []
+            for name, place in places.items():
+                if self._has_conflict(into, prefix, os.fsdecode(name), os.fsdecode(place)):
+                    taken.append(name)
+            return taken
 
-        names = [name for name in names if name not in withheld and name not in installed and is_news(name)]
-        parents = {str(parent) for name in names for parent in Path(name).parents} - {"."}
-        origins = {name: self._find_origin(prefix + name) for name in {*parents, *(name.rstrip("/") for name in names)}}
-        depth = len(Path(self._locate(prefix)).parts) if uses_workspace(self._spec) and not prefix.strip("./") else 0
-        moved = move_into_place(into, self._key, names, (), find_taken, guard, depth)
-        self.notes.append(moved.note and prefix + moved.note)
+        depth = 0  # how many directories above `into` a delivered link may lead
+        if uses_workspace(self._spec) and not _leads_through_link(prefix):
+            depth = len(Path(self._locate(prefix)).parts)
+        moved = move_into_place(into, self._key, names, (), find_taken, self._guard, depth)
+
+        self.notes.append(prefix + moved.note if moved.note else "")
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:
-            with contextlib.suppress(OSError):
-                info = os.lstat(into / name)
-                if not S_ISDIR(info.st_mode):
-                    self._delivered[prefix + name] = info.st_ctime_ns
-                if not S_ISDIR(info.st_mode) or origins.get(name) is Origin.PRODUCT:
-                    self._origins[prefix + name] = origins.get(name, Origin.PRODUCT)
+            self._note_delivery(into / name, prefix + name, origins.get(name))
+
+    def _note_delivery(self, path: Path, name: str, origin: Origin | None) -> None:
+        """Note the ctime and origin of a delivered file, or a directory that jobs have created.
+
+        `origin` is None for a file that has got a new name.
+        """
+        with contextlib.suppress(OSError):
+            info = os.lstat(path)
+            if not S_ISDIR(info.st_mode):
+                self._delivered[name] = info.st_ctime_ns
+                self._origins[name] = origin or Origin.PRODUCT
+            elif origin is Origin.PRODUCT:
+                self._origins[name] = origin
+
+    def _is_written_by_job(self, into: Path, prefix: str, name: str) -> bool:
+        """Whether an incoming file has to be delivered. That is not so for an input that the job has left alone."""
+        guard = self._guard
+        incoming = incoming_directory(into, self._key) / name
+        sent = guard.sent.get(prefix + name.rstrip("/"))
+        if prefix + name in self._delivered or not guard.has_content(incoming, sent):
+            return True
+        if list_journals(incoming):  # the changes to this database are in its journal
+            return True
+        # Only the time is new. Pass it on, unless the user has changed the file meanwhile.
+        return has_new_time(incoming, sent) and guard.has_content(into / name, sent)
+
+    def _has_conflict(self, into: Path, prefix: str, name: str, place: str) -> bool:
+        """Like `_is_taken`, but the name of an SQLite database is taken if that of any of its files is."""
+        database_parts = list_database(into, name) if place == name else []
+        if database_parts:
+            return any(self._is_taken(into, prefix, part, part) for part in database_parts)
+        return self._is_taken(into, prefix, name, place)
+
+    def _is_taken(self, into: Path, prefix: str, name: str, place: str) -> bool:
+        """Whether the incoming file `name` must not get the name `place` in `into`, because a local file has to stay.
+
+        If the job did not get that local file, this also tells the guard that it is an ignored file.
+        """
+        guard = self._guard
+        local = into / place
+        try:
+            info = os.lstat(local)
+        except OSError:
+            return False
+        if S_ISDIR(info.st_mode):
+            return True
+
+        incoming = incoming_directory(into, self._key) / name
+        is_from_this_job = self._delivered.get(prefix + place) == info.st_ctime_ns
+        if is_from_this_job or is_same_file(bytes(incoming), bytes(local)):
+            return False
+        if place != name:
+            return True  # a renamed file replaces nothing
+
+        sent = guard.sent.get(prefix + place)
+        if sent:
+            return not guard.has_content(local, sent)
+        if guard.sent and not prefix and not is_set_aside(place):
+            guard.ignored.add(place)
+        return info.st_ctime >= self._submitted  # the local file has changed since the submission
 
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
-        """Deliver what the job wrote to `..`, and return the names that are left. No node may write beyond the repository."""
+        """Deliver what the job wrote to `..`, and return the names that still have to be delivered to `into`.
+
+        No node may write beyond the repository. Files that would land there go to the folder `outside-JOB/` instead.
+        """
         source = incoming_directory(into, self._key) / PARENT
         parent = into.resolve().parent
         above = [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]
         if not above:
             return names
         names = [name for name in names if not name.startswith(f"{PARENT}/")]
-        if not prefix.strip("./") and (top := find_repository(parent)) and is_sent(str(top)):
+
+        repository = None if _leads_through_link(prefix) else find_repository(parent)
+        if repository and is_sent(str(repository)):
             self._merge_elsewhere(source, parent, above, f"{prefix}../")
             return names
         folder = f"outside-{self._key.id}"
@@ -385,29 +542,67 @@ class ProjectMerge:
         return [*names, *(f"{folder}/{name}" for name in above)]
 
     def _merge_links(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
-        """Deliver through the user's links to directories that the job did not get, such as an ignored `out -> ../store`."""
-        for folder in sorted({str(parent) for name in names for parent in Path(f"{name}x").parents} - {"."}):
-            link, source = into / folder, incoming_directory(into, self._key) / folder
-            if (
-                not (link.is_symlink() and link.is_dir() and source.is_dir())
-                or self._locate(prefix + folder) in self._history
-            ):
+        """Deliver the files that belong behind the user's links to directories, and return the other names.
+
+        Suppose that `out -> ../store` is ignored. The job did not get this link, and has created a directory `out`.
+        """
+        # With the added letter, `out/` counts as its own parent.
+        parents = _find_parents([f"{name}x" for name in names])
+        folders = {str(parent) for parent in parents} - {"."}
+        for folder in sorted(folders):
+            link = into / folder
+            source = incoming_directory(into, self._key) / folder
+            if not (link.is_symlink() and link.is_dir() and source.is_dir()):
                 continue
+            if self._locate(prefix + folder) in self._history:
+                continue  # a job has made this link
             is_private = any(part.lower() in (".git", ".ssh") for part in link.resolve().parts)
-            if not is_private and is_sent(str(link)) and not source.is_symlink():
-                inside = [name.removeprefix(f"{folder}/") for name in names if name.startswith(f"{folder}/")]
-                names = [name for name in names if not name.startswith(f"{folder}/")]
-                self._merge_elsewhere(source, link, inside, f"{prefix}{folder}/")
+            if is_private or not is_sent(str(link)) or source.is_symlink():
+                continue
+
+            inside = [name.removeprefix(f"{folder}/") for name in names if name.startswith(f"{folder}/")]
+            names = [name for name in names if not name.startswith(f"{folder}/")]
+            self._merge_elsewhere(source, link, inside, f"{prefix}{folder}/")
         return names
 
     def _merge_elsewhere(self, source: Path, into: Path, names: Sequence[str], prefix: str) -> None:
+        """Make `source` the incoming directory of `into`, and deliver its files as `_merge` does."""
         shutil.rmtree(incoming_directory(into, self._key), ignore_errors=True)
         shutil.move(source, incoming_directory(into, self._key))
-        self._merge(into, list(filter(None, names)), prefix)
+        self._merge(into, [name for name in names if name], prefix)
+
+
+def _leads_through_link(prefix: str) -> bool:
+    """Whether a prefix of `ProjectMerge._merge` has a link, as opposed to being empty or only `../`."""
+    return bool(prefix.strip("./"))
+
+
+def _find_parents(names: Sequence[str]) -> set[Path]:
+    """Return all directories above these relative names, including `.`."""
+    parents: set[Path] = set()
+    for name in names:
+        parents.update(Path(name).parents)
+    return parents
+
+
+def _add_parents(names: Sequence[str]) -> set[Path]:
+    """Return these relative names as paths, together with all directories above them."""
+    return {Path(name) for name in names} | _find_parents(names)
+
+
+def _is_within(name: str, paths: set[Path]) -> bool:
+    """Whether a name is one of these paths, or is below one."""
+    if not paths:
+        return False
+    path = Path(name)
+    return path in paths or not paths.isdisjoint(path.parents)
 
 
 def _limit_times(paths: Sequence[Path]) -> None:
-    """Move times out of the future, in their order. After a node with a fast clock, make would miss the next edit."""
+    """Move the modification times that are in the future into the past, keeping their order.
+
+    Otherwise, after a job on a node with a fast clock, make would miss the user's next edit.
+    """
     now = time.time_ns()
     times = {path: path.lstat().st_mtime_ns for path in paths}
     limited = limit_times(times.values(), now)
@@ -416,34 +611,44 @@ def _limit_times(paths: Sequence[Path]) -> None:
             os.utime(path, ns=(now, limited[mtime]), follow_symlinks=False)
 
 
-def _find_excluded(
-    names: Sequence[str], arrived: Path, into: Path, is_delivered: Callable[[str], bool]
-) -> tuple[set[str], set[str]]:
-    """Return the names that must not come from a node, and those that are of no use here: byte code and environments."""
-    lineages = {name: (Path(name), *Path(name).parents) for name in names}
-    paths = {path for lineage in lineages.values() for path in lineage}
-    # A disk may ignore case.
-    forbidden = {path for path in paths if path.name.lower() == ".git" and os.path.lexists(into / path)}
-    forbidden = {
-        path for path in forbidden if not is_delivered(f"{path}/HEAD")
-    }  # as after `git clone` in an earlier job
-    forbidden |= {path for path in paths if path.name.lower() == OWN_DIRECTORY}
+def _find_forbidden(names: Sequence[str], into: Path, is_delivered: Callable[[str], bool]) -> set[str]:
+    """Return the names that must not come from a node: those in the user's `.git`, or in gridtui's own directory.
+
+    `is_delivered` tells whether a job has delivered a name before.
+    """
+    forbidden = set()
+    for path in _add_parents(names):
+        last_part = path.name.lower()  # a disk may ignore case
+        if last_part == OWN_DIRECTORY:
+            forbidden.add(path)
+        elif last_part == ".git" and os.path.lexists(into / path):
+            is_made_by_job = is_delivered(f"{path}/HEAD")  # as after `git clone` in an earlier job
+            if not is_made_by_job:
+                forbidden.add(path)
+    return {name for name in names if _is_within(name, forbidden)}
+
+
+def _find_useless(names: Sequence[str], arrived: Path, into: Path) -> set[str]:
+    """Return the names that are of no use on this machine: byte code, and the files of Python environments."""
+    paths = _add_parents(names)
     environments = {path for path in paths if is_environment(arrived / path) or is_environment(into / path)}
-    useless = {Path(os.path.relpath(path, arrived)) for top in environments for path in list_installed(arrived / top)}
-    useless |= {path for path in paths if path.name == "__pycache__"}
-    return {name for name in names if not forbidden.isdisjoint(lineages[name])}, {
-        name
-        for name, lineage in lineages.items()
-        if not useless.isdisjoint(lineage) or (name.endswith("/") and not environments.isdisjoint(lineage))
-    }
+    useless = {path for path in paths if path.name == "__pycache__"}
+    for environment in environments:
+        for installed in list_installed(arrived / environment):
+            useless.add(Path(os.path.relpath(installed, arrived)))
+
+    useless_names = {name for name in names if _is_within(name, useless)}
+    empty_directories = {name for name in names if name.endswith("/") and _is_within(name, environments)}
+    return useless_names | empty_directories
 
 
 def _add_checkpoint(checkpoint: Path, arrived: Path) -> list[str]:
+    """Copy the files of a checkpoint that the incoming directory `arrived` lacks into it, and return their names."""
     added = []
     for path in checkpoint.rglob("*"):
         name = path.relative_to(checkpoint)
         target = arrived / name
-        is_inside = target.parent.resolve() == arrived.resolve() / name.parent
+        is_inside = target.parent.resolve() == arrived.resolve() / name.parent  # no link leads elsewhere
         if path.is_file() and not path.is_symlink() and is_inside and not os.path.lexists(target):
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(path, target)

@@ -1,7 +1,12 @@
 """The rule for a user's files: one is replaced only if the job saw that content, or if another copy remains.
 
-Every file that a job delivers passes `ReplacementGuard.make_room`: outputs, a project's changes, checkpoints, the files of ranks and
-the copy of the log. Any other content moves to `.gridtui/replaced/JOB/`, where gridtui never deletes it.
+Every file that a job delivers passes `ReplacementGuard.make_room`: outputs, a project's changes, checkpoints, the files
+of ranks and the copy of the log. Any other content is "set aside": it moves to `.gridtui/replaced/JOB/`, where gridtui
+never deletes it.
+
+A job has "seen" the files that it got as inputs, or from a checkpoint. An "early" file was fetched while the job was
+still running. Its "status" is its size and time on the node at that moment. A "journal" is a file that belongs to an
+SQLite database, such as `data.db-wal`.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import json
 import os
 import re
 import shutil
+import stat
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -38,19 +44,21 @@ class ReplacementGuard:
     def __init__(
         self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None, early: Path | None = None
     ) -> None:
-        """`early` is the attempt's record of `JobLogStore.early`."""
+        """Protect the directory `into`. `early` is the file that lists the early files (`JobLogStore.early`)."""
         self._early_path = early
         self.keeps_all = False
-        """Also set aside what the job has seen."""
+        """Whether to set aside even the files that the job has seen."""
         self.is_running = False
-        """The job may not have finished writing."""
+        """Whether the job is still running, and so may not have finished writing."""
         self._into = into
         self._id = id
         self._checkpoints = checkpoints
         self._directory = into / OWN_DIRECTORY / "replaced" / str(id)
         self._digests = DigestCache()
         self._moved: list[str] = []
+        """The names that were set aside."""
         self._delivered: set[Path] = set()
+        """The destinations for which `make_room` was called."""
         self.ignored: set[str] = set()
         """Files of a project that `.gridtuiignore` could have sent."""
         self.earlier: set[str] = set()
@@ -67,14 +75,16 @@ class ReplacementGuard:
 
     @cached_property
     def _early(self) -> dict[str, dict[str, Any]]:
-        """`ctimes` of the local files and the node's `statuses`, by path."""
-        with contextlib.suppress(StateError):
-            record = files.read_json(self._early_path) if self._early_path else None
-            return {name: dict((record or {}).get(name, {})) for name in ("ctimes", "statuses")}
-        return {"ctimes": {}, "statuses": {}}
+        """The record of early files. It has the local `ctimes` and the node's `statuses`, both by path."""
+        record = None
+        if self._early_path:
+            with contextlib.suppress(StateError):
+                record = files.read_json(self._early_path)
+        record = record or {}
+        return {"ctimes": dict(record.get("ctimes", {})), "statuses": dict(record.get("statuses", {}))}
 
     def is_early(self, path: Path) -> bool:
-        """Whether a file is as it was fetched while the attempt ran."""
+        """Whether a file was fetched while the job ran, and has not changed here since."""
         with contextlib.suppress(OSError, KeyError):
             return bool(self._early["ctimes"][str(path)] == path.lstat().st_ctime_ns)
         return False
@@ -82,17 +92,22 @@ class ReplacementGuard:
     def has_early(self, name: str, status: str) -> bool:
         """Whether this version was fetched. A file that the user has deleted since is fetched again."""
         path = str(self._into / name)
-        return self._early["statuses"].get(path) == status and (
-            path not in self._early["ctimes"] or os.path.lexists(path)
-        )
+        if self._early["statuses"].get(path) != status:
+            return False
+        was_deleted = path in self._early["ctimes"] and not os.path.lexists(path)
+        return not was_deleted
 
     def list_early(self) -> list[str]:
-        paths = filter(self.is_early, map(Path, self._early["ctimes"]))
+        """Return the names of the early files in this destination that have not changed since their fetch."""
+        recorded = [Path(path) for path in self._early["ctimes"]]
+        paths = [path for path in recorded if self.is_early(path)]
         return [str(path.relative_to(self._into)) for path in paths if path.is_relative_to(self._into)]
 
     def record_early(self, names: Iterable[str], statuses: Mapping[str, str]) -> None:
+        """Add an early fetch to the record: the local files `names`, and the `statuses` of the node's files."""
         assert self._early_path
-        for path in (self._into / name for name in names):
+        for name in names:
+            path = self._into / name
             with contextlib.suppress(OSError):
                 self._early["ctimes"][str(path)] = path.lstat().st_ctime_ns
         self._early["statuses"] |= {str(self._into / name): status for name, status in statuses.items()}
@@ -100,15 +115,19 @@ class ReplacementGuard:
 
     @cached_property
     def _restored(self) -> Mapping[str, InputEntry]:
+        """The files that the attempt got from a checkpoint."""
         return self._checkpoints.read_restored() if self._checkpoints else {}
 
     def has_content(self, path: Path, entry: InputEntry | None) -> bool:
+        """Whether a local file, link or directory equals the input `entry`. False if it cannot be read."""
         with contextlib.suppress(OSError, InputError):
             match entry:
                 case InputFile(digest=digest, size=size, mode=mode):
-                    result = path.stat()
-                    is_alike = result.st_size == size and not (result.st_mode ^ mode) & 0o100
-                    return is_alike and self._digests(str(path))[0] == digest
+                    info = path.stat()
+                    if info.st_size != size or info.st_mode & stat.S_IXUSR != mode & stat.S_IXUSR:
+                        return False
+                    local_digest = self._digests(str(path))[0]
+                    return local_digest == digest
                 case InputSymlink(target=target):
                     return os.readlink(path) == target
                 case InputDirectory():
@@ -116,9 +135,10 @@ class ReplacementGuard:
         return False
 
     def make_room(self, source: Path, destination: Path) -> bool:
-        """Call this just before `source` takes the name `destination`. Raises OSError.
+        """Set aside the file `destination` if replacing it with `source` would lose content. Raises OSError.
 
-        Returns True if `destination` was continued in place instead, for programs that follow it.
+        Call this just before the move. Returns True if the move is no longer needed, because the new part of `source`
+        was appended to `destination`. That helps programs which follow the file.
         """
         self._delivered.add(destination)
         is_early = self.is_early(destination)
@@ -126,61 +146,74 @@ class ReplacementGuard:
             return True
         if not os.path.lexists(destination) or is_same_file(bytes(source), bytes(destination)):
             return False
+
         name = os.path.relpath(destination, self._into)
         journals = [path for path in list_journals(destination) if path not in self._delivered]
-        is_seen = any(self.has_content(destination, seen.get(name)) for seen in (self.sent, self._restored))
-        # A link to a file outside the project was sent as that file.
-        is_seen &= not (destination.is_symlink() and isinstance(self.sent.get(name), InputFile))
-        if (
-            (is_early or (is_seen and not self.is_running and not self.keeps_all))
-            and not journals
-            and name not in self.invented
-        ):
-            return False
-        copy = self._choose_place(name)
-        shutil.move(destination, copy)
+        is_seen = self._has_job_seen(destination, name)
+        keeps_seen_files = self.is_running or self.keeps_all
+        is_replaceable = is_early or (is_seen and not keeps_seen_files)
+        if not is_replaceable or journals or name in self.invented:
+            self._set_aside_with_journals(destination, name, journals)
+        return False
+
+    def _has_job_seen(self, path: Path, name: str) -> bool:
+        """Whether the job got the present content of a local file, as an input or from a checkpoint."""
+        is_seen = any(self.has_content(path, seen.get(name)) for seen in (self.sent, self._restored))
+        # A link to a file outside the project was sent as that file, so the job has not seen the link.
+        was_followed = path.is_symlink() and isinstance(self.sent.get(name), InputFile)
+        return is_seen and not was_followed
+
+    def _set_aside_with_journals(self, path: Path, name: str, journals: Sequence[Path]) -> None:
+        """Set aside a file, and then its journals, whose new names match the new name of the file."""
+        new_path = self._choose_place(name)
+        shutil.move(path, new_path)
         self._moved.append(name)
         for journal in journals:
             self._moved.append(os.path.relpath(journal, self._into))
-            shutil.move(journal, find_free_name(copy.with_name(copy.name + journal.name[len(destination.name) :])))
-        return False
+            suffix = journal.name[len(path.name) :]
+            shutil.move(journal, find_free_name(new_path.with_name(new_path.name + suffix)))
 
     def set_aside(self, name: str) -> Path:
         """Move away a file that the job has deleted, and return its new path. Raises OSError."""
         return Path(shutil.move(self._into / name, self._choose_place(name)))
 
     def _choose_place(self, name: str) -> Path:
+        """Return a free path to which a file can be set aside, and create its directory."""
         create_own_directory(self._into)
-        path = self._directory.joinpath(*("parent" if part == ".." else part for part in Path(name).parts))
+        parts = ["parent" if part == ".." else part for part in Path(name).parts]
+        path = self._directory.joinpath(*parts)
         path.parent.mkdir(parents=True, exist_ok=True)
         return find_free_name(path)
 
     def describe(self, project: str = "") -> str:
-        """Say what was moved, and how a project sends it next time."""
+        """Return a message that says which files were set aside and why, or "" if there are none."""
         if not self._moved:
             return ""
         place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
         text = f"moved the previous {format_names(self._moved)} to {clean(str(place), 200)}/"
+
         ignored = sorted(self.ignored.intersection(self._moved))
-        if not ignored:
-            if self.earlier.intersection(self._moved):
-                return f"{text}, because a new attempt gets only the files of --checkpoint"
-            return f"{text}, because the job may not have finished the new one" if self.is_running else text
-        name = os.path.commonpath(ignored) or ignored[0]
-        pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)
-        return (
-            f"{text}, because ignored files are not sent; fix: add this line to .gridtuiignore: !{clean(pattern, 200)}"
-        )
+        if ignored:
+            name = os.path.commonpath(ignored) or ignored[0]
+            pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)  # escape wildcards, backslashes and a final space
+            fix = f"add this line to .gridtuiignore: !{clean(pattern, 200)}"
+            return f"{text}, because ignored files are not sent; fix: {fix}"
+        if self.earlier.intersection(self._moved):
+            return f"{text}, because a new attempt gets only the files of --checkpoint"
+        if self.is_running:
+            return f"{text}, because the job may not have finished the new one"
+        return text
 
 
 def create_own_directory(into: Path) -> None:
+    """Create `.gridtui/` in a directory, with a `.gitignore` that hides it from git."""
     (into / OWN_DIRECTORY).mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(FileExistsError), (into / OWN_DIRECTORY / ".gitignore").open("x") as stream:
         stream.write("*\n")
 
 
 def _append(source: Path, destination: Path) -> bool:
-    """Add the rest of `source` to `destination`, if that is its beginning."""
+    """If `destination` is the beginning of `source`, append the rest to it and return True."""
     if any(path.is_symlink() or not path.is_file() for path in (source, destination)):
         return False
     if not os.access(destination, os.W_OK):
@@ -198,15 +231,17 @@ def format_names(names: Sequence[str], count: int = 0) -> str:
     """Format `result.json, log.txt and 3 more`. `count` includes files whose names are unknown."""
     shown = [clean(name, 60) for name in names[:MAX_NAMES]]
     more = (count or len(names)) - len(shown)
-    return ", ".join(shown) + (f" and {more:,} more" if more else "")
+    listed = ", ".join(shown)
+    return f"{listed} and {more:,} more" if more else listed
 
 
 def find_free_name(wanted: Path) -> Path:
-    """Return `out.txt`, or else `out-2.txt` and so on."""
+    """Return `wanted` if no file has that name. Otherwise add a number: `out-2.txt`, `out-3.txt` and so on."""
     path = wanted
     number = 1
     while os.path.lexists(path):
-        path = wanted.with_stem(f"{wanted.stem}-{(number := number + 1)}")
+        number += 1
+        path = wanted.with_stem(f"{wanted.stem}-{number}")
     return path
 
 

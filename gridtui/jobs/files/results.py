@@ -1,6 +1,8 @@
 """Move fetched files to their destination, and account for the files that remain on nodes.
 
-Name conflicts are resolved by renaming. A file that keeps its name must pass the rule in `replacement.py`.
+Files first arrive in a temporary "incoming" directory inside their destination. Name conflicts are resolved by
+renaming. A file that keeps its name must pass the rule in `replacement.py`. In lists of names, a directory ends with a
+slash. An attempt is one try to run a job, and `AttemptKey` identifies it.
 """
 
 from __future__ import annotations
@@ -35,29 +37,39 @@ class MovedFiles:
     def note(self) -> str:
         """A one-line description of the renamed files, if any."""
         texts = [f"{clean(old, 60)} renamed to {clean(new, 80)}" for old, new in self.renamed.items()]
-        more = f" and {len(texts) - MAX_NAMES:,} more" if len(texts) > MAX_NAMES else ""
-        return f"{', '.join(texts[:MAX_NAMES])}{more}: the name was taken" if texts else ""
+        if not texts:
+            return ""
+        listed = ", ".join(texts[:MAX_NAMES])
+        unlisted = len(texts) - MAX_NAMES
+        if unlisted > 0:
+            listed += f" and {unlisted:,} more"
+        return f"{listed}: the name was taken"
 
 
 def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: int) -> int:
-    """Count the fetched files that are certainly part of the engine's `total`, which excludes unchanged inputs. Blocks."""
+    """Count the fetched files that the job has certainly created or changed. Blocks.
+
+    The files are in `directory`. `total` is the engine's count of such files on the node. Unchanged inputs may have
+    been fetched too, but are not a part of that count.
+    """
     files = [name for name in fetched if not name.endswith("/")]
-    sent = [
-        name
-        for name in files
-        if any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
-    ]
-    sent = files if spec.project else sent
-    counted = len(files) - len(sent)
     if uses_workspace(spec):
         return len(files)  # a workspace returns no unchanged inputs
-    if counted < total and sent and spec.snapshot:
+
+    possible_inputs = [name for name in files if spec.project or _is_among_inputs(name, spec)]
+    counted = len(files) - len(possible_inputs)
+    if counted < total and possible_inputs and spec.snapshot:
         from ..staging import snapshots
 
         with contextlib.suppress(InputError):  # without the snapshot, any of them may be an input
-            before = snapshots.load_relative(spec)
-            counted += sum(name not in before or _has_changed(directory / name, before[name]) for name in sent)
+            sent = snapshots.load_relative(spec)
+            counted += sum(name not in sent or _has_changed(directory / name, sent[name]) for name in possible_inputs)
     return counted
+
+
+def _is_among_inputs(name: str, spec: Spec) -> bool:
+    """Whether a name is that of an input, or is inside an input directory."""
+    return any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
 
 
 def _has_changed(path: Path, before: InputEntry) -> bool:
@@ -67,46 +79,63 @@ def _has_changed(path: Path, before: InputEntry) -> bool:
     from ..staging.scanner import DigestCache
 
     with contextlib.suppress(OSError, InputError):
-        is_alike = path.stat().st_size == before.size and not has_new_time(path, before)
-        return not is_alike or DigestCache()(str(path))[0] != before.digest
+        if path.stat().st_size != before.size or has_new_time(path, before):
+            return True
+        digests = DigestCache()
+        digest = digests(str(path))[0]
+        return digest != before.digest
     return False
 
 
 def has_new_time(path: Path, before: InputEntry | None) -> bool:
-    """Whether the job has written an input again. Not every node keeps fractions of a second. Raises OSError."""
-    sent_at = before.mtime if isinstance(before, InputFile) else None
-    return sent_at is not None and path.lstat().st_mtime_ns not in (sent_at, sent_at - sent_at % 10**9)
+    """Whether a file has another modification time than the input `before`, so the job wrote it. Raises OSError."""
+    if not isinstance(before, InputFile) or before.mtime is None:
+        return False
+    whole_seconds = before.mtime - before.mtime % 10**9  # not every node keeps fractions of a second
+    return path.lstat().st_mtime_ns not in (before.mtime, whole_seconds)
 
 
 def subtract_fetched(kept: UnfetchedFiles, fetched: Sequence[str], counted: int = 0) -> UnfetchedFiles | None:
-    """Subtract the fetched files, of which `counted` are certainly part of `kept`.
+    """Return which of the files `kept` on a node remain after a fetch, or None if none remains.
 
-    Errs on the high side, because an attempt without remaining files is deleted from its node.
+    `kept` may name only some of the files that it counts. `counted` is the number of fetched files that are certainly
+    among them. The result errs on the high side, because an attempt without remaining files is deleted from its node.
     """
-    local = {clean(os.fsencode(name)) for name in fetched}  # sanitised like the engine's names
-    names = tuple(name for name in kept.names if name not in local)
-    files = len(names)
-    if kept.files > len(kept.names):
-        files = kept.files - max(len(kept.names) - len(names), counted)
-    # Sizes of single files are unknown.
-    return UnfetchedFiles(names, files, kept.bytes if files == kept.files else 0) if files > 0 else None
+    fetched_names = {clean(os.fsencode(name)) for name in fetched}  # sanitised like the engine's names
+    remaining_names = tuple(name for name in kept.names if name not in fetched_names)
+
+    has_unnamed_files = kept.files > len(kept.names)
+    if has_unnamed_files:
+        fetched_by_name = len(kept.names) - len(remaining_names)
+        remaining_count = kept.files - max(fetched_by_name, counted)
+    else:
+        remaining_count = len(remaining_names)
+    if remaining_count <= 0:
+        return None
+
+    size = kept.bytes if remaining_count == kept.files else 0  # sizes of single files are unknown
+    return UnfetchedFiles(remaining_names, remaining_count, size)
 
 
 def format_files(kept: UnfetchedFiles) -> str:
     """Format files as `result.json, log.txt and 3 more`."""
     if not kept.names:
-        return f"{kept.files:,} file{'' if kept.files == 1 else 's'}"
+        return "1 file" if kept.files == 1 else f"{kept.files:,} files"
     return format_names(kept.names, kept.files)
 
 
 def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
-    """Return ended attempts with files on nodes or renamed outputs, each job's newest first. Raises UsageError or StateError."""
+    """Return the ended attempts of these jobs that have files on nodes, or renamed outputs.
+
+    The newest attempt of each job comes first. Raises UsageError or StateError.
+    """
     wanted = set(ids)
     attempts = []
     for number in sorted({id.number for id in wanted}):
-        queue.spec(number)
-        whole = JobId(number) in wanted
-        attempts += [attempt for attempt in queue.results.list_leftovers(number) if whole or attempt.key.id in wanted]
+        queue.spec(number)  # raises for an unknown job
+        wants_whole_array = JobId(number) in wanted
+        leftovers = queue.results.list_leftovers(number)
+        attempts += [attempt for attempt in leftovers if wants_whole_array or attempt.key.id in wanted]
     return attempts
 
 
@@ -124,22 +153,34 @@ def move_into_place(
     guard: ReplacementGuard,
     depth: int = 0,
 ) -> MovedFiles:
-    """Move incoming files to `into`, renaming on conflicts. Blocks. Raises OutputError, StagingError and errors of `taken`."""
+    """Move the `fetched` files from the attempt's incoming directory to `into`, and remove that directory. Blocks.
+
+    `taken` tells which names are in use; those files are renamed. `patterns` are the job's output patterns. `guard`
+    protects the files that are replaced. Links may lead `depth` directories above `into`.
+
+    Raises OutputError, StagingError and the errors of `taken`.
+    """
     directory = incoming_directory(into, key)
     files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
     try:
         new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
-        outputs = place_outputs(
-            directory, into, [os.fsencode(name.rstrip("/")) for name in fetched], new_names, guard.make_room, depth
-        )
+        names = [os.fsencode(name.rstrip("/")) for name in fetched]
+        outputs = place_outputs(directory, into, names, new_names, guard.make_room, depth)
     except OSError as error:
-        raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
+        raise _explain_unwritable(into, error) from error
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     if outputs.missing or not outputs.ok:
         gone = [f"{clean(name, 300)} did not arrive" for name in outputs.missing]
-        raise StagingError("; ".join([*outputs.errors, *gone][:3]))
-    return MovedFiles(outputs.names, {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()})
+        problems = [*outputs.errors, *gone]
+        raise StagingError("; ".join(problems[:3]))
+    renamed = {os.fsdecode(old): os.fsdecode(new) for old, new in new_names.items()}
+    return MovedFiles(outputs.names, renamed)
+
+
+def _explain_unwritable(into: Path, error: OSError) -> OutputError:
+    reason = (error.strerror or str(error)).lower()
+    return OutputError(f"{clean(str(into), 300)}: {reason}")
 
 
 def deliver(
@@ -158,31 +199,38 @@ def deliver(
         shutil.rmtree(incoming, ignore_errors=True)
         shutil.move(source, incoming)
     except OSError as error:
-        raise OutputError(f"{clean(str(into), 300)}: {(error.strerror or str(error)).lower()}") from error
+        raise _explain_unwritable(into, error) from error
     return move_into_place(into, key, fetched, patterns, taken, guard)
 
 
 def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known: Sequence[str]) -> list[str]:
-    """Move a rank's files to those of the earlier ranks, and return all names. Another `out.txt` becomes `out.rank1.txt`.
+    """Add the outputs of one rank (one node of a job on several nodes) to those of the earlier ranks.
 
-    Blocks. Raises EngineError.
+    The rank's files `names` move from `arrived` to `into`, which already has the files `known`. A second `out.txt` with
+    other content becomes `out.rank1.txt`. Returns all names in `into`. Blocks. Raises EngineError.
     """
-    merged = dict.fromkeys(known)
+    merged = dict.fromkeys(known)  # a set that keeps its order
     try:
         for name in names:
-            source, path = arrived / name, Path(name)
-            if name in merged and (name.endswith("/") or is_same_file(bytes(source), bytes(into / name))):
+            source = arrived / name
+            is_directory = name.endswith("/")
+            if name in merged and (is_directory or is_same_file(bytes(source), bytes(into / name))):
                 continue
-            while str(path) in merged:
-                path = path.with_name(f"{path.stem}.rank{rank}{path.suffix}")
-            if not (into / path.parent).resolve().is_relative_to(into.resolve()):
+
+            free_name = Path(name)
+            while str(free_name) in merged:
+                free_name = free_name.with_name(f"{free_name.stem}.rank{rank}{free_name.suffix}")
+            parent = into / free_name.parent
+            if not parent.resolve().is_relative_to(into.resolve()):
                 raise EngineError(f"the output {clean(name, 200)} of rank {rank} is below a link")
-            (into / path.parent).mkdir(parents=True, exist_ok=True)
-            if name.endswith("/"):
-                (into / path).mkdir(exist_ok=True)
+
+            parent.mkdir(parents=True, exist_ok=True)
+            if is_directory:
+                (into / free_name).mkdir(exist_ok=True)
+                merged[f"{free_name}/"] = None
             else:
-                source.replace(into / path)
-            merged[str(path) + "/" * name.endswith("/")] = None
+                source.replace(into / free_name)
+                merged[str(free_name)] = None
     except OSError as error:
         raise EngineError(f"cannot add the outputs of rank {rank}: {error.strerror}") from error
     shutil.rmtree(arrived, ignore_errors=True)

@@ -1,4 +1,9 @@
-"""Fetch what a running job has written so far. Later fetches, and the last one, continue these files in place."""
+"""Fetch what a running job has written so far. Later fetches, and the last one, continue these files in place.
+
+Such files are called "early". The "status" of a file is its size and time on the node, and shows whether it has changed
+since the last fetch. Files first arrive in an "incoming" directory, and are then delivered: moved to their destination,
+under the protection of a `ReplacementGuard`.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +33,7 @@ from .results import MovedFiles, incoming_directory, move_into_place
 
 DEFAULT_DIRECTORY = "job-{number}/{index}"
 _LINE = re.compile(r"([0-9]+ [-0-9.]+) \./(.+)")
+"""A line of the node's listing, with the status and the name of a file: `1024 1700000000.25 ./out/a.txt`."""
 
 
 class EarlyFetch(NamedTuple):
@@ -43,11 +49,12 @@ class EarlyFetch(NamedTuple):
 
 @contextlib.asynccontextmanager
 async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[None]:
-    """Keep other processes from delivering this job's files. Raises StateError."""
+    """Wait until no other process delivers this job's files, and keep them from it meanwhile. Raises StateError."""
     with contextlib.ExitStack() as stack:
         while True:
             with contextlib.suppress(LockedError):
-                stack.enter_context(files.lock(f"delivery-{key.id.index or 0}", logs.prepare(key).parent))
+                index = key.id.index or 0
+                stack.enter_context(files.lock(f"delivery-{index}", logs.prepare(key).parent))
                 break
             await asyncio.sleep(0.05)
         yield
@@ -60,42 +67,72 @@ async def fetch_running(
     key = attempt.key
     spec = queue.spec(attempt.key.id.number)
     logs = JobLogStore(queue.id)
-    is_merged = bool(spec.project) and not (into or spec.into)
-    into = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
-    directory = logs.outputs(key, spec) if is_merged else expand_placeholders(into, key.id, spec.name)
+    is_merged = bool(spec.project) and not (into or spec.into)  # the files go back into the project
+    template = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
+    directory = logs.outputs(key, spec) if is_merged else expand_placeholders(template, key.id, spec.name)
+
     await asyncio.to_thread(logs.start_early_delivery, key)
     async with lock_delivery(logs, key):
-        folder, _, listing = os.fsdecode(await engine.list_written(attempt.node, key)).partition("\n")
-        if any(other.key == key and other.ended for other in queue.attempts(key.id)):
-            folder = ""  # the dispatcher has not waited for the lock, or has been first
+        node_folder, listing = await _list_running(queue, engine, attempt)
         guard = ReplacementGuard(directory, key.id, early=logs.early(key))
-        written = _select(listing if folder else "", outputs or spec.outputs, guard)
-        if not written:
+        statuses = _select_changed(listing, outputs or spec.outputs, guard)
+        if not statuses:
             return EarlyFetch(directory, MovedFiles((), {}))
-        arrived = incoming_directory(directory, key)
-        fetched = list[str]()
+
         try:
-            async with _pin_files(engine, attempt, folder, set(written)) as (source, readable):
-                known = {name for name in readable if guard.is_early(directory / name)}
-                for names, basis in ((known, directory), (readable - known, None)):
-                    if names:
-                        fetched += await engine.fetch_written(attempt.node, key, source, sorted(names), arrived, basis)
-            parts, note = await asyncio.to_thread(_divert_databases, directory, key, fetched)
-            others = [name for name in fetched if name not in parts]
-            moved, notes = await asyncio.to_thread(_deliver, spec, key, directory, others, guard, is_merged)
+            fetched = await _transfer(engine, attempt, node_folder, set(statuses), directory, guard)
+            database_parts, database_note = await asyncio.to_thread(_divert_databases, directory, key, fetched)
+            others = [name for name in fetched if name not in database_parts]
+            moved, delivery_notes = await asyncio.to_thread(_deliver, spec, key, directory, others, guard, is_merged)
         finally:
-            await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
-        await asyncio.to_thread(guard.record_early, moved.names, {name: written[name] for name in fetched})
-    moved = replace(moved, names=(*moved.names, *sorted(parts.intersection(fetched))))
-    note = "; ".join(filter(None, (guard.describe(spec.project), *notes, note)))
-    return EarlyFetch(directory, moved, note, await _explain_missing(engine, attempt, written.keys() - fetched))
+            await asyncio.to_thread(shutil.rmtree, incoming_directory(directory, key), ignore_errors=True)
+        await asyncio.to_thread(guard.record_early, moved.names, {name: statuses[name] for name in fetched})
+
+    diverted = sorted(database_parts.intersection(fetched))
+    moved = replace(moved, names=(*moved.names, *diverted))
+    notes = [guard.describe(spec.project), *delivery_notes, database_note]
+    error = await _explain_missing(engine, attempt, statuses.keys() - fetched)
+    return EarlyFetch(directory, moved, "; ".join(note for note in notes if note), error)
+
+
+async def _list_running(queue: Queue, engine: SshEngine, attempt: Attempt) -> tuple[str, str]:
+    """Return an attempt's folder on its node, and the listing of its files. Both are empty if it has ended."""
+    key = attempt.key
+    reply = await engine.list_written(attempt.node, key)
+    node_folder, _, listing = os.fsdecode(reply).partition("\n")
+    # It may have ended meanwhile: the dispatcher has not waited for the delivery lock, or has had it first.
+    has_ended = any(other.key == key and other.ended for other in queue.attempts(key.id))
+    if has_ended or not node_folder:
+        return "", ""
+    return node_folder, listing
+
+
+async def _transfer(
+    engine: SshEngine, attempt: Attempt, node_folder: str, names: set[str], directory: Path, guard: ReplacementGuard
+) -> list[str]:
+    """Copy files from the node to the incoming directory of `directory`, and return the names that have arrived."""
+    key = attempt.key
+    arrived = incoming_directory(directory, key)
+    fetched: list[str] = []
+    async with _pin_files(engine, attempt, node_folder, names) as (source, readable):
+        known = {name for name in readable if guard.is_early(directory / name)}
+        new = readable - known
+        if known:  # the versions in `directory` serve as the basis of the transfer
+            fetched += await engine.fetch_written(attempt.node, key, source, sorted(known), arrived, directory)
+        if new:
+            fetched += await engine.fetch_written(attempt.node, key, source, sorted(new), arrived, None)
+    return fetched
 
 
 @contextlib.asynccontextmanager
 async def _pin_files(
     engine: SshEngine, attempt: Attempt, folder: str, names: set[str]
 ) -> AsyncIterator[tuple[str, set[str]]]:
-    """Yield a directory on the node from which no job can redirect a transfer, and those of the names that it has."""
+    """Provide the files `names` of the job's `folder` in a directory on the node that is safe to copy from.
+
+    Otherwise, a job in a sandbox could replace a file with a link, and so redirect the transfer to a file that it may
+    not read. Yields that directory, and those of the names that it has.
+    """
     if attempt.level is SandboxLevel.PLAIN:  # the job can read whatever the login can
         yield folder, names
         return
@@ -123,91 +160,120 @@ async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str
 
 
 def _parse_listing(listing: str) -> dict[str, str]:
-    """Return the size and time of each file."""
-    return {match[2]: match[1] for match in map(_LINE.fullmatch, listing.split("\n")) if match}
+    """Return the status (size and time) of each file in a node's listing, by name."""
+    statuses = {}
+    for line in listing.split("\n"):
+        if match := _LINE.fullmatch(line):
+            status, name = match.groups()
+            statuses[name] = status
+    return statuses
 
 
-def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> dict[str, str]:
-    """Return the size and time of the matching files that differ from the last fetch."""
+def _select_changed(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> dict[str, str]:
+    """Return the status of each listed file that matches `outputs`, and has changed since the last fetch."""
     patterns = parse_patterns(outputs or PROJECT_OUTPUTS)
     statuses = _parse_listing(listing)
-    if not all({"", ".", ".."}.isdisjoint(name.split("/")) for name in statuses):
-        raise StagingError("cannot list the job's files: unexpected reply")
-    written: dict[str, str] = {}
+    for name in statuses:
+        if any(part in ("", ".", "..") for part in name.split("/")):
+            raise StagingError("cannot list the job's files: unexpected reply")
+
+    selected: dict[str, str] = {}
     for name, status in statuses.items():
-        base = strip_journal_suffix(name)
-        if any(pattern.matches(base) or pattern.matches(name) for pattern in patterns) and not guard.has_early(
-            name, status
-        ):
-            # The parts of a database are of use only together.
-            written |= {
-                part: statuses.get(part, "")
-                for part in (base, f"{base}-wal", f"{base}-journal", name)
-                if part in statuses or part == base
-            }
-    return written
+        base = strip_journal_suffix(name)  # `data.db` for SQLite's `data.db-wal`; most names stay the same
+        is_wanted = any(pattern.matches(base) or pattern.matches(name) for pattern in patterns)
+        if not is_wanted or guard.has_early(name, status):
+            continue
+        # The parts of a database are of use only together.
+        selected[base] = statuses.get(base, "")
+        for part in (f"{base}-wal", f"{base}-journal", name):
+            if part in statuses:
+                selected[part] = statuses[part]
+    return selected
 
 
 def _locate_databases(directory: Path, key: AttemptKey) -> Path:
+    """Return the directory for the copies of a running job's SQLite databases."""
     return directory / OWN_DIRECTORY / "running" / str(key.id)
 
 
 def remove_database_copies(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> None:
-    """Remove the copies of the databases that have arrived. Any other may be the only one left."""
+    """Remove the early copies of the databases whose final versions are among `fetched`.
+
+    The copy of any other database stays, because it may be the only one left.
+    """
     copies = _locate_databases(directory, key)
     arrived = set(fetched)
     for folder, _, names in os.walk(copies, topdown=False):
         with contextlib.suppress(OSError):  # not empty
-            for path in (Path(folder, name) for name in names):
+            for name in names:
+                path = Path(folder, name)
                 if strip_journal_suffix(str(path.relative_to(copies))) in arrived:
                     path.unlink()
             os.rmdir(folder)
 
 
 def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> tuple[set[str], str]:
-    """Keep SQLite databases away from their real names, where a mere reader would change them. Return their parts and a note."""
+    """Move the fetched SQLite databases to `.gridtui/running/JOB/`, so that they do not get their real names yet.
+
+    There, a mere reader would change them. Returns all names that their parts may have, and a note for the user, which
+    is "" if there is no database.
+    """
     arrived = incoming_directory(directory, key)
     copies = _locate_databases(directory, key)
+    databases = [name for name in fetched if _is_main_database_file(arrived, name)]
+    if not databases:
+        return set(), ""
+
     parts = set[str]()
-    databases = [
-        name for name in fetched if list_database(arrived, name)[:1] == [name] and not (arrived / name).is_symlink()
-    ]
     with files.translate_errors(copies, "be written"):
         for name in databases:
             create_own_directory(directory)
             (copies / name).parent.mkdir(parents=True, exist_ok=True)
-            for part in (name + suffix for suffix in ("-shm", "-wal", "-journal", "")):
+            for part in (f"{name}-shm", f"{name}-wal", f"{name}-journal", name):
                 (copies / part).unlink(missing_ok=True)
-                if part in fetched and not part.endswith("-shm") and not (arrived / part).is_symlink():
+                holds_data = not part.endswith("-shm")
+                if part in fetched and holds_data and not (arrived / part).is_symlink():
                     os.replace(arrived / part, copies / part)
                 parts.add(part)
-    where = f"{OWN_DIRECTORY}/running/{key.id}/"
-    return parts, f"until the job ends, read {format_names(databases)} in {where}" * bool(databases)
+    return parts, f"until the job ends, read {format_names(databases)} in {OWN_DIRECTORY}/running/{key.id}/"
+
+
+def _is_main_database_file(folder: Path, name: str) -> bool:
+    """Whether a file is an SQLite database itself, and neither its journal nor a link."""
+    parts = list_database(folder, name)
+    return bool(parts) and parts[0] == name and not (folder / name).is_symlink()
 
 
 def _deliver(
     spec: Spec, key: AttemptKey, directory: Path, fetched: Sequence[str], guard: ReplacementGuard, is_merged: bool
 ) -> tuple[MovedFiles, Sequence[str]]:
+    """Move the fetched files to `directory`. Return their final names, and notes for the user.
+
+    `is_merged` means that `directory` is the job's project.
+    """
     guard.is_running = True
     if is_merged:
         merge = ProjectMerge(directory, key, JobLogStore(key.queue).delivered(key), guard)
         merge.run(fetched, None, spec)
         return MovedFiles(tuple(merge.arrived), {}), merge.notes
-    return move_into_place(directory, key, fetched, (), find_taken(directory, key, guard), guard), ()
+    moved = move_into_place(directory, key, fetched, (), find_taken(directory, key, guard), guard)
+    return moved, ()
 
 
 def find_taken(directory: Path, key: AttemptKey, guard: ReplacementGuard) -> ConflictCheck:
-    """`job fetch` replaces no file but those that it has fetched earlier."""
-    new = os.fsencode(incoming_directory(directory, key))
-    old = os.fsencode(directory)
+    """Return a function that tells which incoming files need another name, because theirs is taken in `directory`.
+
+    It gets {incoming name: planned name}. `job fetch` replaces no file but those that it has fetched earlier.
+    """
+    incoming = os.fsencode(incoming_directory(directory, key))
+
+    def is_taken(name: bytes, place: bytes) -> bool:
+        local_path = os.path.join(os.fsencode(directory), place)
+        if not os.path.lexists(local_path) or guard.is_early(directory / os.fsdecode(place)):
+            return False
+        return not is_same_file(os.path.join(incoming, name), local_path)
 
     def check(places: Mapping[bytes, bytes]) -> list[bytes]:
-        return [
-            name
-            for name, place in places.items()
-            if os.path.lexists(os.path.join(old, place))
-            and not guard.is_early(directory / os.fsdecode(place))
-            and not is_same_file(os.path.join(new, name), os.path.join(old, place))
-        ]
+        return [name for name, place in places.items() if is_taken(name, place)]
 
     return check

@@ -1,6 +1,7 @@
 """Separate the standard error of a project's job from its standard output, and label the lines of ranks.
 
-An attempt has one log. `runner/project.sh` encloses standard error in two markers, which are APC strings (ECMA-48) that terminals ignore.
+An attempt (one try to run a job) has one log. `runner/project.sh` encloses standard error in two markers, which are APC
+strings (ECMA-48) that terminals ignore. A job that runs on several nodes at once has one numbered rank on each.
 """
 
 from __future__ import annotations
@@ -8,7 +9,9 @@ from __future__ import annotations
 import re
 
 _MARKER = re.compile(rb"\x1b_gridtui:([12])\x1b\\")
+"""Says which stream follows: 1 for standard output, 2 for standard error."""
 _STARTS = (b"\x1b_gridtui:1\x1b", b"\x1b_gridtui:2\x1b")
+"""The two markers without their last byte."""
 
 
 class StreamSplitter:
@@ -17,50 +20,90 @@ class StreamSplitter:
     def __init__(self) -> None:
         self._is_stderr = False
         self._pending = b""
+        """The end of the last chunk, if it may be the beginning of a marker."""
 
     def feed(self, chunk: bytes) -> list[tuple[bool, bytes]]:
-        """Return (is standard error, data). An empty chunk ends the log."""
+        """Take the next chunk, and return its pieces as (is standard error, data). An empty chunk ends the log."""
+        # The parts alternate: data, the stream number of a marker, data, and so on.
         *parts, last = _MARKER.split(self._pending + chunk)
-        sizes = range(min(len(last), len(_STARTS[0])), 0, -1) if chunk else ()
-        held = next((size for size in sizes if any(start.startswith(last[-size:]) for start in _STARTS)), 0)
+
         pieces = []
         for data, stream in zip(parts[::2], parts[1::2], strict=True):
             pieces.append((self._is_stderr, data))
             self._is_stderr = stream == b"2"
-        pieces.append((self._is_stderr, last[: len(last) - held]))
-        self._pending = last[len(last) - held :]
-        return [pair for pair in pieces if pair[1]]
+
+        held_back = _measure_partial_marker(last) if chunk else 0
+        cut = len(last) - held_back
+        pieces.append((self._is_stderr, last[:cut]))
+        self._pending = last[cut:]
+        return [(is_stderr, data) for is_stderr, data in pieces if data]
 
     def join(self, chunk: bytes) -> bytes:
         """Like `feed`, with both streams in one."""
         return b"".join(data for _, data in self.feed(chunk))
 
 
+def _measure_partial_marker(data: bytes) -> int:
+    """Return how many bytes at the end of `data` may be the beginning of a marker."""
+    longest = min(len(data), len(_STARTS[0]))
+    for size in range(longest, 0, -1):
+        if any(start.startswith(data[-size:]) for start in _STARTS):
+            return size
+    return 0
+
+
 MPI_DAEMON = re.compile(rb"\x1b_gridtui-mpi (\S+) ([^\x1b]*)\x1b\\\n?")
 """What the agent of `runner/mpi.sh` writes."""
 _MPI_TAG = re.compile(rb"(?<![^\r\n])\[[^]\s,]+,([0-9]+)\]<std(?:out|err)>: ?")
+"""The tag that mpirun puts at the beginning of a line, such as `[1,3]<stdout>:` for the rank 3."""
 _MAX_LINE = 64 << 10
+"""The number of bytes after which we stop waiting for the end of a line."""
+_LINE_ENDS = (b"\n", b"\r")
 
 
 class RankLabeller:
-    """Splits the log of one rank like `StreamSplitter`, into whole lines that begin with `[RANK]`. Under MPI, that is the process's rank."""
+    """Splits the log of one rank like `StreamSplitter`, into whole lines that begin with `[RANK]`.
+
+    Under MPI, the label is the rank of the process that has written the line.
+    """
 
     def __init__(self, rank: int, is_mpi: bool) -> None:
         self._label = b"[%d] " % rank
         self._is_mpi = is_mpi
         self._splitter = StreamSplitter()
-        self._pending = [b"", b""]
+        self._pending = {False: b"", True: b""}
+        """The unfinished last line of each stream. The key is True for standard error."""
 
     def feed(self, chunk: bytes) -> list[tuple[bool, bytes]]:
-        pieces = []
-        for is_stderr, data in [*self._splitter.feed(chunk), *(() if chunk else ((False, b""), (True, b"")))]:
-            lines = (self._pending[is_stderr] + data).splitlines(keepends=True)
-            is_open = data and not lines[-1].endswith((b"\n", b"\r")) and len(lines[-1]) < _MAX_LINE
-            self._pending[is_stderr] = lines.pop() if is_open else b""
-            if lines and not lines[-1].endswith((b"\n", b"\r")):
-                lines[-1] += b"\n"
-            if self._is_mpi:
-                pieces.append((is_stderr, _MPI_TAG.sub(rb"[\1] ", MPI_DAEMON.sub(b"", b"".join(lines)))))
-            else:
-                pieces.append((is_stderr, b"".join(self._label + line for line in lines)))
-        return [pair for pair in pieces if pair[1]]
+        """Take the next chunk, and return its lines as (is standard error, data). An empty chunk ends the log."""
+        pieces = self._splitter.feed(chunk)
+        if not chunk:
+            pieces += [(False, b""), (True, b"")]  # flush both streams
+
+        labelled = []
+        for is_stderr, data in pieces:
+            lines = self._take_whole_lines(is_stderr, data)
+            text = self._add_labels(lines)
+            if text:
+                labelled.append((is_stderr, text))
+        return labelled
+
+    def _take_whole_lines(self, is_stderr: bool, data: bytes) -> list[bytes]:
+        """Add data to a stream, and return the lines that are complete now. Empty data ends the last line."""
+        lines = (self._pending[is_stderr] + data).splitlines(keepends=True)
+        self._pending[is_stderr] = b""
+        if not lines or lines[-1].endswith(_LINE_ENDS):
+            return lines
+
+        may_continue = bool(data) and len(lines[-1]) < _MAX_LINE
+        if may_continue:
+            self._pending[is_stderr] = lines.pop()
+        else:
+            lines[-1] += b"\n"
+        return lines
+
+    def _add_labels(self, lines: list[bytes]) -> bytes:
+        if self._is_mpi:
+            text = MPI_DAEMON.sub(b"", b"".join(lines))
+            return _MPI_TAG.sub(rb"[\1] ", text)
+        return b"".join(self._label + line for line in lines)
