@@ -1,4 +1,7 @@
-"""Parse job descriptions (options, YAML, scripts) into a `Submission`. PyYAML is imported only to read or write YAML."""
+"""Parse job descriptions (options, YAML, scripts) into a `Submission`.
+
+PyYAML is imported only to read or write YAML.
+"""
 
 from __future__ import annotations
 

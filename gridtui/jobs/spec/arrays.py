@@ -1,6 +1,7 @@
-"""Parse and format array indices (`1-1000:2,5`), job ids (`12.1-10`), dependencies and parameter grids (`lr=0.1,0.01`).
+"""Parse and format array indices (`1-1000:2,5`), job ids (`12.1-10`), dependencies and parameter grids.
 
-Invalid input raises UsageError.
+An array is a submission of many similar jobs. A grid, such as `lr=0.1,0.01`, makes an array with one job for each
+combination of its parameters' values. Invalid input raises UsageError.
 """
 
 from __future__ import annotations
@@ -21,18 +22,21 @@ from . import parsers
 MAX_ARRAY_SIZE = 1_000_000
 
 _RANGE = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?", re.ASCII)
+"""FIRST, FIRST-LAST or FIRST-LAST:STEP."""
 _ID = re.compile(r"([1-9][0-9]{0,8})(?:\.([0-9].*)|-([1-9][0-9]{0,8}))?", re.ASCII)
+"""NUMBER, NUMBER.INDICES or NUMBER-LAST_NUMBER."""
 _INDICES_HINT = "write 1-1000, 1-999:2 or 1-5,8"
 _IDS_HINT = "write 12, 12.7 for an array element, 12.1-10 for several, or 12-15 for several submissions"
 
 _GRID_RANGE = re.compile(r"[0-9]{1,9}-[0-9]{1,9}(?::[0-9]{1,9})?", re.ASCII)
+"""FIRST-LAST or FIRST-LAST:STEP."""
 
 
 class Indices(tuple[int, ...]):
     """Array indices with a concurrency limit."""
 
     at_once = 0
-    """0 means unlimited."""
+    """How many of the jobs may run at once. 0 means unlimited."""
 
 
 def parse_array(text: str) -> Indices:
@@ -61,28 +65,37 @@ def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
         if len(indices) + len(piece) > limit:
             raise UsageError(f"`{clean(text, 60)}` has more than {limit:,} indices")
         indices.extend(piece)
+
     if len(set(indices)) < len(indices):
         seen: set[int] = set()
-        duplicate = next(index for index in indices if index in seen or seen.add(index))  # type: ignore[func-returns-value]
-        raise UsageError(f"duplicate index {duplicate} in `{clean(text, 60)}`")
+        for index in indices:
+            if index in seen:
+                raise UsageError(f"duplicate index {index} in `{clean(text, 60)}`")
+            seen.add(index)
     return tuple(indices)
 
 
 @renamed_keywords(found="indices")
 def format_indices(indices: Sequence[int]) -> str:
-    """The inverse of `parse_indices`, using ranges where possible."""
+    """Format indices as `1-4,9,10-30:10`, using ranges where possible. This is the inverse of `parse_indices`."""
     parts = []
     start = 0
     while start < len(indices):
-        step = indices[start + 1] - indices[start] if start + 1 < len(indices) else 0
+        # Find the longest run from `start` that rises in equal steps.
+        has_next = start + 1 < len(indices)
+        step = indices[start + 1] - indices[start] if has_next else 0
         end = start
         while step > 0 and end + 1 < len(indices) and indices[end + 1] - indices[end] == step:
             end += 1
-        if end - start < (1 if step == 1 else 2):
+
+        length = end - start + 1
+        if step == 1:
+            parts.append(f"{indices[start]}-{indices[end]}")
+        elif length >= 3:
+            parts.append(f"{indices[start]}-{indices[end]}:{step}")
+        else:
             parts.append(str(indices[start]))
-            start += 1
-            continue
-        parts.append(f"{indices[start]}-{indices[end]}" + ("" if step == 1 else f":{step}"))
+            end = start
         start = end + 1
     return ",".join(parts)
 
@@ -99,23 +112,36 @@ def parse_ids(texts: Iterable[str]) -> tuple[JobId, ...]:
 
 
 def format_ids(ids: Iterable[JobId], width: int = 100) -> str:
-    """Format ids as `12.1-4 12.9 13`, which `parse_ids` reads back. In `12.1-4,9`, the 9 would be another submission."""
+    """Format ids as `12.1-4 12.9 13`, which `parse_ids` reads back. A text longer than `width` is cut off.
+
+    Each range repeats its number, because in `12.1-4,9` the 9 would be another submission.
+    """
     words: list[str] = []
-    for number, own in itertools.groupby(sorted(set(ids)), lambda id: id.number):
-        ranges = format_indices([id.index for id in own if id.index is not None])
-        words += (f"{number}.{part}".rstrip(".") for part in ranges.split(","))
+    for number, ids_of_number in itertools.groupby(sorted(set(ids)), lambda id: id.number):
+        indices = [id.index for id in ids_of_number if id.index is not None]
+        if indices:
+            words += (f"{number}.{part}" for part in format_indices(indices).split(","))
+        else:
+            words.append(str(number))
+
     text = " ".join(words)
-    return text if len(text) <= width else f"{text[:width].rpartition(' ')[0]} …"
+    if len(text) <= width:
+        return text
+    whole_words = text[:width].rpartition(" ")[0]
+    return f"{whole_words} …"
 
 
 def _parse_id_range(part: str, text: str) -> Sequence[JobId]:
+    """Parse one of `12`, `12.7`, `12.1-10` and `12-15`. `text` is the user's whole input, for the error message."""
     match = _ID.fullmatch(part)
     if not match:
         raise UsageError(f"invalid job id `{clean(part or text, 60)}`", hint=_IDS_HINT)
-    number = int(match[1])
-    if match[2]:
-        return [JobId(number, index) for index in parse_indices(match[2])]
-    last = int(match[3]) if match[3] else number
+    number_text, indices_text, last_text = match.groups()
+    number = int(number_text)
+    if indices_text:
+        return [JobId(number, index) for index in parse_indices(indices_text)]
+
+    last = int(last_text) if last_text else number
     if last < number or last - number >= MAX_ARRAY_SIZE:
         raise UsageError(f"invalid job range `{clean(part, 60)}`", hint=_IDS_HINT)
     return [JobId(other) for other in range(number, last + 1)]
@@ -139,11 +165,13 @@ def split_condition(text: str) -> tuple[str, AfterCondition]:
         return name.strip(), AfterCondition(word.strip())
     except ValueError:
         near = difflib.get_close_matches(word, [*AfterCondition], 1)
-        hint = f"did you mean {near[0]}?" if near else f"choose from {', '.join(AfterCondition)}"
+        choices = ", ".join(AfterCondition)
+        hint = f"did you mean {near[0]}?" if near else f"choose from {choices}"
         raise UsageError(f"unknown dependency condition `{clean(word, 40)}`", hint=hint) from None
 
 
 def format_after(dependency: After) -> str:
+    """Format a dependency as `12` or `12:any`."""
     return str(dependency.id) if dependency.how is AfterCondition.OK else f"{dependency.id}:{dependency.how}"
 
 
@@ -156,13 +184,18 @@ def parse_grid_parameter(text: str) -> tuple[str, tuple[str, ...]]:
 
 
 def parse_grid_values(text: str) -> tuple[str, ...]:
+    """Split a list of values at its commas, and expand ranges: `a,1-3` gives `a`, `1`, `2` and `3`."""
     values: list[str] = []
     for part in text.split(","):
-        values += map(str, parse_indices(part)) if _GRID_RANGE.fullmatch(part.strip()) else [part.strip()]
+        if _GRID_RANGE.fullmatch(part.strip()):
+            values += map(str, parse_indices(part))
+        else:
+            values.append(part.strip())
     return tuple(values)
 
 
 def check_grid_parameter(name: str, values: Sequence[str]) -> tuple[str, tuple[str, ...]]:
+    """Return a parameter's name and values, or raise UsageError for an invalid name or an empty or repeated value."""
     parsers.check_variable(name, "")
     if not all(values):
         raise UsageError(f"the parameter {name} has an empty value", hint=f"write {name}=VALUE,VALUE or {name}=1-5")
@@ -176,18 +209,24 @@ def expand_grid(grid: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
     count = math.prod(map(len, grid.values()))
     if count > MAX_ARRAY_SIZE:
         raise UsageError(f"the grid has {count:,} combinations; the limit is {MAX_ARRAY_SIZE:,}")
-    pairs = [[f"{name}={shlex.quote(value)}" for value in values] for name, values in grid.items()]
-    return tuple(map(" ".join, itertools.product(*pairs)))
+    assignments_by_parameter = []
+    for name, values in grid.items():
+        assignments_by_parameter.append([f"{name}={shlex.quote(value)}" for value in values])
+    return tuple(" ".join(combination) for combination in itertools.product(*assignments_by_parameter))
 
 
 def split_grid_item(item: str) -> list[tuple[str, str]]:
-    """Return the (name, value) pairs of a grid item."""
-    return [(name, value) for name, _, value in (word.partition("=") for word in shlex.split(item))]
+    """Return the (name, value) pairs of a grid item such as `lr=0.1 seed=3`."""
+    pairs = []
+    for assignment in shlex.split(item):
+        name, _, value = assignment.partition("=")
+        pairs.append((name, value))
+    return pairs
 
 
 def collapse_grid(items: Iterable[str]) -> dict[str, list[str]]:
-    """The inverse of `expand_grid`."""
-    grid: dict[str, dict[str, None]] = {}
+    """Return the values of each parameter in these grid items. This is the inverse of `expand_grid`."""
+    grid: dict[str, dict[str, None]] = {}  # the inner dictionaries are sets that keep their order
     for item in items:
         for name, value in split_grid_item(item):
             grid.setdefault(name, {})[value] = None

@@ -1,6 +1,8 @@
 """Parse YAML job files (docs/reference/jobs.md). Every error has a file, line and column.
 
 Values are taken literally: `NO` is not False, `1:30:00` is not 5400, and `1.10` is not 1.1.
+
+A `node` here is a node of the YAML tree (yaml_reader.py), not a machine. A job's `key` is its name under `jobs:`.
 """
 
 from __future__ import annotations
@@ -9,18 +11,18 @@ import heapq
 import os
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from ..._base.compat import renamed_keywords
 from ...errors import SelectionError, SpecError, UsageError
 from ...model import clean
-from ..model import AfterCondition, Idle
+from ..model import After, AfterCondition, Idle
 from . import arrays, headers, parsers, script, submission
 from .fields import FIELDS, IDLE, FieldShape, JobField
 from .submission import Submission
-from .yaml_reader import InvalidYamlNode, YamlNodeReader, compose
+from .yaml_reader import InvalidYamlNode, YamlEntry, YamlNodeReader, compose
 
 MAX_FILE_BYTES = 4 << 20
 MAX_JOBS = 10_000
@@ -39,8 +41,8 @@ def parse_yaml(
 ) -> list[Submission]:
     """Parse a job file into submissions, in dependency order.
 
-    Paths are relative to `folder`, by default the directory of `source`. `on_warning` gets script headers that all engines ignore. Raises
-    SpecError, with further errors in `others`.
+    `source` is the file's name. Paths are relative to `folder`, by default the directory of `source`. `on_warning` gets
+    script headers that all engines ignore. Raises SpecError, with further errors in `others`.
     """
     reader = _JobFileParser(source, folder or Path(os.path.abspath(source)).parent, on_warning)
     try:
@@ -63,7 +65,8 @@ def read_yaml(path: Path, on_warning: WarningCallback = lambda text: None) -> li
         with path.open("rb") as stream:
             content = stream.read(MAX_FILE_BYTES + 1)
     except OSError as error:
-        raise UsageError(f"cannot read {shown}: {(error.strerror or '').lower()}") from None
+        reason = (error.strerror or "").lower()
+        raise UsageError(f"cannot read {shown}: {reason}") from None
     return parse_yaml(decode_yaml(content, shown), shown, Path(os.path.abspath(path)).parent, on_warning)
 
 
@@ -73,9 +76,9 @@ def decode_yaml(content: bytes, source: str) -> str:
         raise SpecError(
             f"the job file is larger than {MAX_FILE_BYTES >> 20} MB", file=source, hint="pass a file of items to `each`"
         )
-    name = script.detect_wide_encoding(content)
-    if name:
-        raise SpecError(f"unsupported encoding {name}", file=source, hint="save it as UTF-8")
+    encoding = script.detect_wide_encoding(content)
+    if encoding:
+        raise SpecError(f"unsupported encoding {encoding}", file=source, hint="save it as UTF-8")
     try:
         return content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -84,54 +87,68 @@ def decode_yaml(content: bytes, source: str) -> str:
 
 
 class _JobFileParser(YamlNodeReader):
-    """Parser that continues after an error, so that all errors are reported at once."""
+    """Parses one job file. It continues after an error, so that all errors are reported at once.
+
+    `add_error` records an error and returns. `fail` records one and raises InvalidYamlNode, which skips the rest of the
+    field or job.
+    """
 
     def __init__(self, source: str, folder: Path, on_warning: WarningCallback) -> None:
         super().__init__(source, folder)
-        self.warning = on_warning
+        self.on_warning = on_warning
 
     def parse_document(self, root: Any) -> list[Submission]:
+        """Parse a file that has a single job, or `jobs` and perhaps `defaults`."""
         if root is None:
             self.fail(None, "empty job file", "write `jobs:`, or a single job with `run:`")
-        pairs = self.read_mapping(root, "a job file")
-        if not {"jobs", "defaults"} & pairs.keys():
-            return [self.parse_job("", root, pairs, {})]
-        for key, (key_node, _) in pairs.items():
+        entries = self.read_mapping(root, "a job file")
+        if "jobs" not in entries and "defaults" not in entries:
+            return [self.parse_job("", root, entries, {})]
+
+        for key, (key_node, _) in entries.items():
             if key not in ("jobs", "defaults"):
                 self.add_error(key_node, f"unknown key `{clean(key, 60)}`", self.suggest(key, ("jobs", "defaults")))
-        defaults: dict[str, Any] = {}
-        if "defaults" in pairs:
-            inner = self.read_mapping(pairs["defaults"][1], "`defaults`")
-            for key in ("name", *_BODY_KEYS):
-                if key in inner:
-                    self.add_error(inner.pop(key)[0], f"`{key}` is not allowed in `defaults`", "")
-            defaults = self.parse_values(inner)
-        if "jobs" not in pairs:
+        defaults = self.parse_defaults(entries["defaults"].value_node) if "defaults" in entries else {}
+        if "jobs" not in entries:
             self.fail(root, "no jobs defined", "put them under `jobs:`")
-        jobs = dict(self.iter_jobs(pairs["jobs"][1]))
-        parsed: dict[str, tuple[Any, Submission]] = {}
-        for key, node in jobs.items():
+
+        job_nodes = dict(self.iter_jobs(entries["jobs"].value_node))
+        submissions: dict[str, Submission] = {}
+        for key, node in job_nodes.items():
             try:
-                parsed[key] = node, self.parse_job(key, node, self.read_mapping(node, f"job `{key}`"), defaults, jobs)
+                job_entries = self.read_mapping(node, f"job `{key}`")
+                submissions[key] = self.parse_job(key, node, job_entries, defaults, job_nodes.keys())
             except InvalidYamlNode:
                 continue
-        return self.sort_jobs(parsed) if not self.problems else []
+        if self.problems:
+            return []
+        return self.sort_jobs(submissions, job_nodes)
+
+    def parse_defaults(self, node: Any) -> dict[str, Any]:
+        """Parse the mapping `defaults` into values for `build_submission`."""
+        entries = self.read_mapping(node, "`defaults`")
+        for key in ("name", *_BODY_KEYS):
+            if key in entries:
+                forbidden = entries.pop(key)
+                self.add_error(forbidden.key_node, f"`{key}` is not allowed in `defaults`", "")
+        return self.parse_values(entries)
 
     def iter_jobs(self, node: Any) -> Iterator[tuple[str, Any]]:
-        """Yield (name, node) from a mapping or a list of jobs."""
+        """Yield (key, node) for each job in a mapping or a list. A job with an invalid or repeated key is an error."""
+        jobs: list[tuple[str, YamlEntry]] = []
         if node.id == "sequence":
-            pairs = [(self.name_list_item(index, item), item) for index, item in enumerate(node.value, 1)]
-            key_nodes = list(node.value)
+            for index, item in enumerate(node.value, 1):
+                # An item has no node for its key, so errors point to the item itself.
+                jobs.append((self.name_list_item(index, item), YamlEntry(item, item)))
         else:
-            read = self.read_mapping(node, "`jobs`")
-            pairs = [(key, value) for key, (_, value) in read.items()]
-            key_nodes = [key_node for key_node, _ in read.values()]
-        if not pairs:
+            jobs += self.read_mapping(node, "`jobs`").items()
+        if not jobs:
             self.fail(node, "no jobs defined", "")
-        if len(pairs) > MAX_JOBS:
-            self.fail(node, f"too many jobs: {len(pairs):,}, the limit is {MAX_JOBS:,}", "use an array")
+        if len(jobs) > MAX_JOBS:
+            self.fail(node, f"too many jobs: {len(jobs):,}, the limit is {MAX_JOBS:,}", "use an array")
+
         seen = set()
-        for (key, value), key_node in zip(pairs, key_nodes, strict=True):
+        for key, (key_node, value) in jobs:
             if not _KEY.fullmatch(key):
                 self.add_error(
                     key_node,
@@ -145,64 +162,83 @@ class _JobFileParser(YamlNodeReader):
                 yield key, value
 
     def name_list_item(self, index: int, node: Any) -> str:
+        """Return the key of a job in a list: its `name`, or else `job-INDEX`."""
         name = self.read_mapping(node, f"job {index}").get("name")
-        return self.read_text(name[1], "name") if name else f"job-{index}"
+        return self.read_text(name.value_node, "name") if name else f"job-{index}"
 
-    def sort_jobs(self, parsed: Mapping[str, tuple[Any, Submission]]) -> list[Submission]:
-        """Sort topologically, keeping the order of the file where possible."""
-        positions = {key: position for position, key in enumerate(parsed)}
-        keys = list(parsed)
-        pending = {key: {name for name, _ in submission.follows} for key, (_, submission) in parsed.items()}
-        followers: dict[str, list[str]] = {key: [] for key in parsed}
-        for key, names in pending.items():
-            for name in names:
-                followers[name].append(key)
-        ready = [positions[key] for key, names in pending.items() if not names]
-        done = []
+    def sort_jobs(self, submissions: Mapping[str, Submission], job_nodes: Mapping[str, Any]) -> list[Submission]:
+        """Put each job after those that it depends on, and otherwise keep the order of the file. Fails on a cycle.
+
+        Both arguments have the jobs by key.
+        """
+        keys = list(submissions)
+        positions = {key: position for position, key in enumerate(keys)}
+        waits_for: dict[str, set[str]] = {}  # the unsorted jobs, each with its unsorted dependencies
+        followers: dict[str, list[str]] = {key: [] for key in keys}
+        for key, job in submissions.items():
+            waits_for[key] = {dependency for dependency, _ in job.follows}
+            for dependency in waits_for[key]:
+                followers[dependency].append(key)
+
+        ready = [positions[key] for key in keys if not waits_for[key]]  # a heap of positions in the file
+        ordered = []
         while ready:
             key = keys[heapq.heappop(ready)]
-            done.append(parsed[key][1])
-            del pending[key]
+            ordered.append(submissions[key])
+            del waits_for[key]
             for follower in followers[key]:
-                pending[follower].discard(key)
-                if not pending[follower]:
+                waits_for[follower].discard(key)
+                if not waits_for[follower]:
                     heapq.heappush(ready, positions[follower])
-        if pending:
-            cycle = ", ".join(f"`{key}`" for key in list(pending)[:5])
-            self.fail(parsed[next(iter(pending))][0], f"circular dependency: {cycle}", "")
-        return done
+
+        if waits_for:
+            stuck = list(waits_for)
+            listed = ", ".join(f"`{key}`" for key in stuck[:5])
+            self.fail(job_nodes[stuck[0]], f"circular dependency: {listed}", "")
+        return ordered
 
     def parse_job(
         self,
         key: str,
         node: Any,
-        pairs: dict[str, tuple[Any, Any]],
+        entries: dict[str, YamlEntry],
         defaults: Mapping[str, Any],
-        keys: Sequence[str] | Mapping[str, Any] = (),
+        job_keys: Collection[str] = (),
     ) -> Submission:
-        before = len(self.problems)
-        bodies = {word: pairs.pop(word)[1] for word in _BODY_KEYS if word in pairs}
-        command = ""
+        """Parse the mapping of one job. Its fields override `defaults`, which override the headers of its script.
+
+        `key` is "" in a file with a single job. `job_keys` has the keys of all jobs, which `after` may name.
+        """
+        earlier_problems = len(self.problems)
+        run_entry = entries.pop("run", None)
+        script_entry = entries.pop("script", None)
         identity = {"name": parsers.suggest_name(key), "key": key} if key else {}
+
+        command = ""
         header: dict[str, Any] = {}
-        if len(bodies) != 1:
-            self.add_error(node, "cannot combine `run` and `script`" if bodies else "a job needs `run` or `script`", "")
-        elif "run" in bodies:
-            command = self.parse_command(bodies["run"])
+        if run_entry and script_entry:
+            self.add_error(node, "cannot combine `run` and `script`", "")
+        elif run_entry:
+            command = self.parse_command(run_entry.value_node)
+        elif script_entry:
+            command, default_name, header = self.parse_script(script_entry.value_node)
+            identity.setdefault("name", header.pop("name", default_name))
         else:
-            command, suggested, header = self.parse_script(bodies["script"])
-            identity.setdefault("name", header.pop("name", suggested))
-        values = self.parse_values(pairs, keys)
-        if len(self.problems) > before:
+            self.add_error(node, "a job needs `run` or `script`", "")
+
+        own_values = self.parse_values(entries, job_keys)
+        if len(self.problems) > earlier_problems:
             raise InvalidYamlNode
+
+        inherited = _override(header, defaults)
+        values = _override(inherited, identity | own_values)
         try:
-            return submission.build_submission(
-                command, _override(_override(header, defaults), identity | values), self.folder
-            )
+            return submission.build_submission(command, values, self.folder)
         except UsageError as error:
             self.fail(node, error.message, error.hint)
 
     def parse_command(self, node: Any) -> str:
+        """Return the shell text of `run`, which may be text or a list of words."""
         if node.id == "sequence":
             return shlex.join(self.read_text(item, "a word of `run`") for item in node.value)
         text = self.read_text(node, "run")
@@ -227,20 +263,18 @@ class _JobFileParser(YamlNodeReader):
             self.fail(node, str(error), "")
         except UsageError as error:
             self.fail(node, error.message, error.hint)
-        for text_ in header.warnings:
-            self.warning(text_)
+        for warning in header.warnings:
+            self.on_warning(warning)
         return text, parsers.suggest_name(path.name), values | {"sbatch": header.sbatch}
 
-    def parse_values(
-        self, pairs: Mapping[str, tuple[Any, Any]], keys: Sequence[str] | Mapping[str, Any] = ()
-    ) -> dict[str, Any]:
-        """Parse fields into the values for `build_submission`."""
+    def parse_values(self, entries: Mapping[str, YamlEntry], job_keys: Collection[str] = ()) -> dict[str, Any]:
+        """Parse a job's fields into values for `build_submission`. `job_keys` has the jobs that `after` may name."""
         values: dict[str, Any] = {}
-        for key, (key_node, node) in pairs.items():
+        for key, (key_node, node) in entries.items():
             dashed = key.replace("_", "-")
             try:
                 if dashed == "after":
-                    values["after"], values["follows"] = self.parse_after(node, keys)
+                    values["after"], values["follows"] = self.parse_after(node, job_keys)
                 elif dashed == "each":
                     values["each"] = self.parse_items(node)
                 elif dashed == "grid":
@@ -259,6 +293,7 @@ class _JobFileParser(YamlNodeReader):
         return values
 
     def parse_value(self, field: JobField, node: Any) -> Any:
+        """Parse the value of a field according to its shape: a flag, a mapping, a list or a single value."""
         if field.shape is FieldShape.FLAG:
             return self.read_flag(node, field.key)
         if field.shape is FieldShape.PAIRS:
@@ -268,60 +303,72 @@ class _JobFileParser(YamlNodeReader):
         return self.parse_scalar(field, node)
 
     def parse_scalar(self, field: JobField, node: Any) -> Any:
+        """Parse a single value with the field's own parser."""
         text = self.read_text(node, field.key)
         try:
             return field.read(text, self.folder)
         except SelectionError as error:
-            single = node.start_mark.line == node.end_mark.line
-            offset = error.position + (1 if node.style in ("'", '"') else 0) if single else 0
+            # Point to the mistake within the node selection, if that is on one line.
+            offset = 0
+            if node.start_mark.line == node.end_mark.line:
+                is_quoted = node.style in ("'", '"')
+                offset = error.position + 1 if is_quoted else error.position
             self.fail(node, str(error.message), error.hint, offset)
         except UsageError as error:
             self.fail(node, error.message, error.hint)
 
     def parse_pairs(self, field: JobField, node: Any) -> Iterator[tuple[str, Any]]:
-        for key, (key_node, value) in self.read_mapping(node, f"`{field.key}`").items():
+        """Yield (name, value) for each valid entry of a field that is a mapping, such as `env`."""
+        for name, (key_node, value_node) in self.read_mapping(node, f"`{field.key}`").items():
             try:
-                if field.key == "env":
-                    if self.is_null(value):
-                        yield parsers.parse_variable(key, os.environ)
-                    else:
-                        yield parsers.check_variable(key, self.read_text(value, key))
-                elif field.key == "engine-options":
-                    yield parsers.check_engine_option(key, "" if self.is_null(value) else self.read_text(value, key))
-                elif field.key == "labels":
-                    yield parsers.check_label(key, self.read_text(value, key))
-                else:
-                    yield field.read(f"{key}={self.read_text(value, key)}", self.folder)
+                yield self.parse_pair(field, name, value_node)
             except UsageError as error:
                 self.add_error(key_node, error.message, error.hint)
 
+    def parse_pair(self, field: JobField, name: str, node: Any) -> Any:
+        """Return (name, value) for one entry of a field that is a mapping. `node` is the value. Raises UsageError."""
+        if field.key == "env":
+            if self.is_null(node):
+                return parsers.parse_variable(name, os.environ)  # copy the local value
+            return parsers.check_variable(name, self.read_text(node, name))
+        if field.key == "engine-options":
+            value = "" if self.is_null(node) else self.read_text(node, name)
+            return parsers.check_engine_option(name, value)
+
+        value = self.read_text(node, name)
+        if field.key == "labels":
+            return parsers.check_label(name, value)
+        return field.read(f"{name}={value}", self.folder)
+
     def parse_after(
-        self, node: Any, keys: Sequence[str] | Mapping[str, Any]
-    ) -> tuple[Any, tuple[tuple[str, AfterCondition], ...]]:
-        after: list[Any] = []
+        self, node: Any, job_keys: Collection[str]
+    ) -> tuple[tuple[After, ...], tuple[tuple[str, AfterCondition], ...]]:
+        """Parse `after` into the dependencies on job ids, and those on the other jobs of this file (`job_keys`)."""
+        after: list[After] = []
         follows: list[tuple[str, AfterCondition]] = []
         for item in self.read_list(node):
             for part in self.read_text(item, "after").split(","):
                 try:
                     name, condition = arrays.split_condition(part)
-                    if name in keys:
+                    if name in job_keys:
                         follows.append((name, condition))
                     elif name[:1].isdecimal():
                         after += arrays.parse_after(part)
                     else:
-                        self.fail(item, f"unknown job `{clean(name, 60)}`", self.suggest(name, tuple(keys)))
+                        self.fail(item, f"unknown job `{clean(name, 60)}`", self.suggest(name, tuple(job_keys)))
                 except UsageError as error:
                     self.fail(item, error.message, error.hint)
         return tuple(after), tuple(follows)
 
     def parse_grid(self, node: Any) -> Iterator[tuple[str, tuple[str, ...]]]:
-        """List items are literal; in a string, `1-5` is a range."""
+        """Yield (name, values) for each parameter of `grid`. List items are literal; in a text, `1-5` is a range."""
         for key, (key_node, value) in self.read_mapping(node, "`grid`").items():
             try:
                 if value.id == "sequence":
-                    yield arrays.check_grid_parameter(key, [self.read_text(item, key) for item in value.value])
+                    choices = tuple(self.read_text(item, key) for item in value.value)
                 else:
-                    yield arrays.check_grid_parameter(key, arrays.parse_grid_values(self.read_text(value, key)))
+                    choices = arrays.parse_grid_values(self.read_text(value, key))
+                yield arrays.check_grid_parameter(key, choices)
             except UsageError as error:
                 self.add_error(key_node, error.message, error.hint)
 
@@ -332,6 +379,7 @@ class _JobFileParser(YamlNodeReader):
         return self.read_text(node, "arguments")
 
     def parse_items(self, node: Any) -> tuple[str, ...]:
+        """Return the items of `each`, which is a list of them or the name of a file with one per line."""
         try:
             if node.id == "sequence":
                 items = tuple(self.read_text(item, "an item") for item in node.value)
@@ -343,6 +391,7 @@ class _JobFileParser(YamlNodeReader):
         return items
 
     def parse_idle(self, node: Any) -> Idle | None:
+        """Parse `idle`, the policy for jobs on unused desktops. It is a flag or a mapping. `idle: false` gives None."""
         if node.id != "mapping":
             return Idle() if self.read_flag(node, "idle") else None
         values: dict[str, Any] = {}
@@ -355,11 +404,22 @@ class _JobFileParser(YamlNodeReader):
 
 
 def _override(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, Any]:
-    """Override `lower` with `upper`. Mappings are merged. Any kind of array in `upper` replaces any kind in `lower`."""
-    kept = {name: value for name, value in lower.items() if name not in _ARRAY_KEYS or not upper.keys() & _ARRAY_KEYS}
-    pairs = [field.value for field in FIELDS.values() if field.shape is FieldShape.PAIRS]
-    both = {name: {**lower[name], **upper[name]} for name in pairs if name in lower and name in upper}
-    return {**kept, **upper, **both}
+    """Combine two sets of job values, of which `upper` wins.
+
+    Mappings such as `env` are merged. Any kind of array in `upper` replaces any kind in `lower`.
+    """
+    combined = dict(lower)
+    if not _ARRAY_KEYS.isdisjoint(upper):
+        for name in _ARRAY_KEYS:
+            combined.pop(name, None)
+    combined.update(upper)
+
+    for field in FIELDS.values():
+        if field.shape is FieldShape.PAIRS:
+            name = field.value
+            if name in lower and name in upper:
+                combined[name] = {**lower[name], **upper[name]}
+    return combined
 
 
 def read_items(path: Path) -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""The table of job fields. It defines both the command-line options and the YAML keys; docs/reference/jobs.md lists it."""
+"""The table of job fields, which defines both the command-line options and the keys of job files.
+
+docs/reference/jobs.md lists them.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +49,12 @@ class JobField:
 
     @property
     def flag(self) -> str:
+        """The command-line option, such as `--cpus`."""
         return f"--{self.option or self.key}"
 
 
 def _ignore_directory(read: Callable[[str], Any]) -> Callable[[str, Path], Any]:
+    """Adapt a parser that takes only a text, so that it can be a `JobField.read`."""
     return lambda text, _: read(text)
 
 
@@ -70,20 +75,28 @@ def _parse_path(text: str, folder: Path) -> str:
 
 
 def _parse_data(text: str, folder: Path) -> str:
-    """If it is a link, the job looks for it under that name."""
+    """Make the path of a data set absolute, without resolving its last part.
+
+    If that part is a link, the job looks for the data under the link's name.
+    """
     path = Path(text)
-    is_plain = path.name not in ("", "..") and len(path.parts) > 1
-    return str(parsers.make_absolute(str(path.parent), folder) / path.name) if is_plain else _parse_path(text, folder)
+    has_parent_and_name = len(path.parts) > 1 and path.name not in ("", "..")
+    if not has_parent_and_name:
+        return _parse_path(text, folder)
+    parent = parsers.make_absolute(str(path.parent), folder)
+    return str(parent / path.name)
 
 
 def _parse_secret(text: str, _: Path) -> str:
+    """Parse the name of a variable that holds a secret. `NAME=VALUE` is refused."""
     if "=" in text:
         raise UsageError("invalid secret: others can read a command line", hint="export it, and give only its name")
-    return parsers.check_variable(text, "")[0]
+    parsers.check_variable(text, "")
+    return text
 
 
 def _parse_where(text: str, _: Path) -> str:
-    # Check the syntax only: resolving names needs an inventory.
+    """Parse a selection of nodes. Only the syntax is checked, because resolving names needs an inventory."""
     from ...inventory import select
 
     select(text)

@@ -20,7 +20,11 @@ _OPTIONS = {field.flag: field for field in FIELDS.values()} | {"-w": FIELDS["whe
 
 
 def parse_form(texts: Mapping[str, str], folder: Path, on_warning: Callable[[str], None]) -> list[Submission]:
-    """The keys are `command`, `options`, `file` and those of `FIELDS`. Empty texts are ignored. Blocks. Raises GridtuiError."""
+    """Build submissions from the text fields of a form. Blocks. Raises GridtuiError.
+
+    The keys of `texts` are `command`, `options` (as on the command line), `file` (a job file), and those of `FIELDS`.
+    Empty texts are ignored. Paths are relative to `folder`.
+    """
     given = {key: text for key, text in texts.items() if text.strip()}
     if "file" in given:
         return _read_file(given, folder, on_warning)
@@ -28,10 +32,7 @@ def parse_form(texts: Mapping[str, str], folder: Path, on_warning: Callable[[str
     values: dict[str, Any] = {}
     for key, text in given.items():
         try:
-            for field, word in _split_text(key, text):
-                if field.shape is FieldShape.ONE and field.value in values:
-                    raise UsageError(f"`{field.key}` is given twice")
-                store_value(values, field, word, folder)
+            _store_text(values, key, text, folder)
         except UsageError as error:
             raise UsageError(f"{key}: {error.message}", hint=error.hint) from None
     if not command:
@@ -48,7 +49,10 @@ def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mappi
     from .document import parse_yaml
 
     def encode(value: object) -> object:
-        return list(value) if isinstance(value, Iterable) and not isinstance(value, bytes) else str(value)
+        """Convert what JSON does not know, such as a set or a `Path`."""
+        if isinstance(value, Iterable) and not isinstance(value, bytes):
+            return list(value)
+        return str(value)
 
     fields = {"run": command, **defaults}
     fields |= {key.replace("_", "-"): value for key, value in keywords.items() if value is not None}
@@ -57,13 +61,23 @@ def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mappi
         fields["array"] = format_indices(list(indices))
     try:
         # JSON is valid YAML, so the job file parser provides validation and hints.
-        [submission] = parse_yaml(json.dumps(fields, default=encode, ensure_ascii=False), "options", Path.cwd())
+        text = json.dumps(fields, default=encode, ensure_ascii=False)
+        [submission] = parse_yaml(text, "options", Path.cwd())
     except SpecError as error:
         raise UsageError(error.message, hint=error.hint) from None
     return submission
 
 
+def _store_text(values: dict[str, Any], key: str, text: str, folder: Path) -> None:
+    """Parse the text of the form's field `key` into the values for `build_submission`. Raises UsageError."""
+    for field, word in _split_text(key, text):
+        if field.shape is FieldShape.ONE and field.value in values:
+            raise UsageError(f"`{field.key}` is given twice")
+        store_value(values, field, word, folder)
+
+
 def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
+    """Split the text of the form's field `key`, and yield each unparsed value with the job field that it sets."""
     if key != "options" and FIELDS[key].shape is FieldShape.ONE:
         yield FIELDS[key], text
         return
@@ -72,10 +86,14 @@ def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
     except ValueError as error:
         raise UsageError(str(error).lower()) from None
     for word in words:
-        yield _parse_option(word, words) if key == "options" else (FIELDS[key], word)
+        if key == "options":
+            yield _parse_option(word, words)
+        else:
+            yield FIELDS[key], word
 
 
 def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
+    """Return the field and the value of an option such as `--cpus=4`. Without `=`, take the value from `following`."""
     flag, equals, attached = word.partition("=")
     field = _OPTIONS.get(flag)
     if field is None:
@@ -104,12 +122,11 @@ def _read_file(given: Mapping[str, str], folder: Path, on_warning: Callable[[str
     if "where" not in given:
         return submissions
     where = FIELDS["where"].read(given["where"], folder)
-    return [
-        replace(
-            submission,
-            spec=replace(
-                submission.spec, where=f"({submission.spec.where}) & ({where})" if submission.spec.where else where
-            ),
-        )
-        for submission in submissions
-    ]
+    return [_restrict_nodes(submission, where) for submission in submissions]
+
+
+def _restrict_nodes(submission: Submission, where: str) -> Submission:
+    """Return a submission that runs only on those of its nodes that also match the selection `where`."""
+    spec = submission.spec
+    combined = f"({spec.where}) & ({where})" if spec.where else where
+    return replace(submission, spec=replace(spec, where=combined))

@@ -18,8 +18,15 @@ from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verificati
 from . import script
 
 _NAME = re.compile(r"[^\s/.~-][^/]{0,99}")
+"""Up to 100 characters without `/`. The first is no white space, `.`, `~` or `-`."""
 _LABEL = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]{0,62}", re.ASCII)
+"""The name of a label or licence, such as `team` or `example.org/stage`."""
 _ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
+"""The name of an engine option, such as `partition` or HTCondor's `+ProjectName`."""
+_GPU_FRACTION = re.compile(r"0?\.(0[1-9]|[1-9][0-9]?)[0-9]?")
+"""From 0.01 to 0.999, with up to three decimals. The leading zero is optional."""
+_GPU_ID = re.compile(r"(amd|[1-9]?[0-9]:)?[1-9]?[0-9]")
+"""Matches `0`, `amd0` and `1:3`."""
 _PLACEHOLDERS = ("id", "number", "index", "name")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 """NUL, or a byte that could not be decoded."""
@@ -29,10 +36,12 @@ MAX_SECONDS = 10 * 365 * 86400
 
 
 def parse_hours(text: str) -> Hours:
+    """Parse a daily period such as `22:00-06:00`."""
     return Hours(*amounts.parse_hours(text))
 
 
 def parse_cpus(text: str) -> float:
+    """Parse a positive number of CPUs with up to three decimals: `4` or `0.5`."""
     match = re.fullmatch(r"[0-9]{1,5}|[0-9]{0,5}\.[0-9]{1,3}", text.strip(), re.ASCII)
     if not match or not float(match[0]):
         raise UsageError(f"invalid number of CPUs {quote_input(text)}", hint="try `4`, or `0.5` for half of one")
@@ -40,9 +49,10 @@ def parse_cpus(text: str) -> float:
 
 
 def parse_gpus(text: str) -> float:
+    """Parse a whole number of GPUs, or a part of one: `2` or `0.25`."""
     if "." not in text:
         return parse_integer(text, 0, 1024)
-    if not re.fullmatch(r"0?\.(0[1-9]|[1-9][0-9]?)[0-9]?", text.strip()):
+    if not _GPU_FRACTION.fullmatch(text.strip()):
         raise UsageError(
             f"invalid number of GPUs {quote_input(text)}", hint="try `2`, or a part of one from `0.01` to `0.99`"
         )
@@ -50,8 +60,9 @@ def parse_gpus(text: str) -> float:
 
 
 def parse_gpu_ids(text: str) -> str:
+    """Check a list of GPUs such as `0, 2`, and return it without spaces and duplicates."""
     ids = [part.strip() for part in text.split(",")]
-    if not all(re.fullmatch(r"(amd|[1-9]?[0-9]:)?[1-9]?[0-9]", id) for id in ids):
+    if not all(_GPU_ID.fullmatch(id) for id in ids):
         raise UsageError(
             f"invalid GPU {quote_input(text)}", hint="use the column GPU of `gridtui gpus`: `0,2`, `amd0` or `1:3`"
         )
@@ -59,11 +70,12 @@ def parse_gpu_ids(text: str) -> str:
 
 
 def parse_verification(text: str) -> Verification:
-    """Parse `2` or `2/3`."""
+    """Parse `2` (two results must agree) or `2/3` (in at most three runs)."""
     match = re.fullmatch(r"([0-9]{1,3})(?:\s*/\s*([1-9][0-9]{0,2}))?", text.strip(), re.ASCII)
     if not match:
         raise UsageError(f"invalid verification {quote_input(text)}", hint="try `2` or `2/3`")
-    return Verification(int(match[1]), int(match[2] or 0))
+    quorum, runs = match.groups()
+    return Verification(int(quorum), int(runs or 0))
 
 
 def format_verification(rule: Verification) -> str:
@@ -79,6 +91,7 @@ def parse_percentage(text: str) -> float:
 
 
 def parse_load(text: str) -> float:
+    """Parse a load per core, such as `0.3`."""
     match = re.fullmatch(r"[0-9]{1,4}(?:\.[0-9]{1,3})?", text.strip(), re.ASCII)
     if not match:
         raise UsageError(f"invalid load {quote_input(text)}", hint="try `0.3`: the load per core")
@@ -103,8 +116,47 @@ def parse_name(text: str) -> str:
     return text
 
 
-_SHELL_PREFIX = re.compile(r"!|do|then|else|if|elif|while|until|time|exec|env|nice|nohup")
-_SHELL_SETUP = re.compile(r"[.:[]+|case|cd|conda|done|esac|export|fi|for|module|set|source|test|trap|true|ulimit|umask")
+_SHELL_PREFIXES = frozenset(
+    ("!", "do", "then", "else", "if", "elif", "while", "until", "time", "exec", "env", "nice", "nohup")
+)
+"""Words that stand before the program of a shell command."""
+_SETUP_COMMANDS = frozenset(
+    (
+        "case",
+        "cd",
+        "conda",
+        "done",
+        "esac",
+        "export",
+        "fi",
+        "for",
+        "module",
+        "set",
+        "source",
+        "test",
+        "trap",
+        "true",
+        "ulimit",
+        "umask",
+    )
+)
+"""First words of shell commands that only prepare the real work."""
+_SETUP_SYMBOLS = re.compile(r"[.:[]+")
+"""The same for the commands `.`, `:`, `[` and `[[`."""
+_ASSIGNMENT_OR_REDIRECTION = re.compile(
+    r"""
+      (?<![\w-]) \w+ =                 # NAME=, but not --option=
+      (?: "[^"]*" | '[^']*'            # its value has quoted text,
+        | \$\(+ [^)]* \)+              # substitutions such as $(date),
+        | [^\s;&|]                     # and plain characters
+      )*
+    | \d* [<>]+ &? \s* [^\s;&|]*       # > out.txt or 2>&1
+    """,
+    re.VERBOSE,
+)
+_COMMAND_SEPARATOR = re.compile(r"[;&|(){}`\n]")
+_INTERPRETER_AND_SCRIPT = re.compile(r"(\S*/)?(python[0-9.]*|bash|sh|Rscript|julia|node|perl) \S+\.\w+")
+"""Matches `python3 train.py` and `/bin/sh run.sh`."""
 
 
 def suggest_name(text: str) -> str:
@@ -116,20 +168,21 @@ def suggest_name(text: str) -> str:
 
 
 def suggest_command_name(command: str) -> str:
-    """Name shell text after its first real program: `train.py` for `cd src; N=4 python3 train.py`."""
-    text = re.sub(
-        r"""(?<![\w-])\w+=(?:"[^"]*"|'[^']*'|\$\(+[^)]*\)+|[^\s;&|])*|\d*[<>]+&?\s*[^\s;&|]*""", " ", command[:1000]
-    )
-    first = ""
-    for part in re.split(r"[;&|(){}`\n]", text):
-        words = [word.strip("\"'") for word in part.split() if not _SHELL_PREFIX.fullmatch(word)]
-        first = first or "".join(words[:1])
-        if words and not _SHELL_SETUP.fullmatch(words[0]):
-            is_script = re.fullmatch(
-                r"(\S*/)?(python[0-9.]*|bash|sh|Rscript|julia|node|perl) \S+\.\w+", " ".join(words[:2])
-            )
-            return suggest_name(words[1] if is_script else words[0])
-    return suggest_name(first)
+    """Derive a job name from the first real program in shell text: `train.py` for `cd src; N=4 python3 train.py`."""
+    text = _ASSIGNMENT_OR_REDIRECTION.sub(" ", command[:1000])
+    first_program = ""  # the fallback, if all commands are only preparations
+    for simple_command in _COMMAND_SEPARATOR.split(text):
+        words = [word.strip("\"'") for word in simple_command.split() if word not in _SHELL_PREFIXES]
+        if not words:
+            continue
+        program = words[0]
+        if program in _SETUP_COMMANDS or _SETUP_SYMBOLS.fullmatch(program):
+            first_program = first_program or program
+        elif _INTERPRETER_AND_SCRIPT.fullmatch(" ".join(words[:2])):
+            return suggest_name(words[1])
+        else:
+            return suggest_name(program)
+    return suggest_name(first_program)
 
 
 def parse_label(text: str) -> tuple[str, str]:
@@ -141,6 +194,7 @@ def parse_label(text: str) -> tuple[str, str]:
 
 
 def check_label(key: str, value: str) -> tuple[str, str]:
+    """Return the name and value of a label unchanged, or raise UsageError if one is invalid."""
     if not _LABEL.fullmatch(key):
         raise UsageError(
             f"invalid label name {quote_input(key)}",
@@ -163,6 +217,7 @@ def parse_variable(text: str, environ: Mapping[str, str]) -> tuple[str, str]:
 
 
 def check_variable(key: str, value: str) -> tuple[str, str]:
+    """Return the name and value of an environment variable unchanged, or raise UsageError if a job cannot get it."""
     if not VARIABLE_NAME.fullmatch(key):
         raise UsageError(f"invalid variable name {quote_input(key)}")
     if key.startswith("GRIDTUI_"):
@@ -181,7 +236,7 @@ def parse_licence(text: str) -> tuple[str, int]:
 
 
 def parse_engine(text: str, what: str = "engine") -> str:
-    """Check the syntax only: plug-ins add names."""
+    """Parse the name of an engine. Only the syntax is checked, because plug-ins add names."""
     if not re.fullmatch(r"\w[\w.-]{0,62}", text.strip(), re.ASCII):
         raise UsageError(f"invalid {what} {quote_input(text)}", hint="try ssh, slurm, htcondor or kubernetes")
     return text.strip()
@@ -194,6 +249,7 @@ def parse_engine_option(text: str) -> tuple[str, str]:
 
 
 def check_engine_option(key: str, value: str) -> tuple[str, str]:
+    """Return the name and value of an engine option unchanged, or raise UsageError if one is invalid."""
     if not _ENGINE_OPTION.fullmatch(key):
         raise UsageError(
             f"invalid engine option {quote_input(key)}", hint="write KEY=VALUE or KEY, without leading dashes"
@@ -204,13 +260,26 @@ def check_engine_option(key: str, value: str) -> tuple[str, str]:
 
 
 def quote_argument(text: str, parameters: Collection[str]) -> str:
-    """Quote a script argument for the node's shell, which expands only `$GRIDTUI_*` and grid parameters in it."""
-    known = "|".join(["GRIDTUI_[A-Z]+", *parameters])
-    parts = re.split(rf"\$(?:({known})\b|\{{({known})\}})", text)
-    quoted = [shlex.quote(parts[0])] if parts[0] or len(parts) == 1 else []
-    for plain, braced, rest in zip(parts[1::3], parts[2::3], parts[3::3], strict=True):
-        quoted += [f'"${{{plain or braced}}}"', *([shlex.quote(rest)] if rest else [])]
-    return "".join(quoted)
+    """Quote a script argument for the node's shell, which expands only `$GRIDTUI_*` and grid parameters in it.
+
+    For example, with the parameter `lr`, `rate $lr` becomes `'rate '"${lr}"`.
+    """
+    if not text:
+        return "''"
+    names = "|".join(["GRIDTUI_[A-Z]+", *parameters])
+    variable = re.compile(rf"\$(?:({names})\b|\{{({names})\}})")  # $NAME or ${NAME}
+
+    quoted = ""
+    position = 0
+    for match in variable.finditer(text):
+        if match.start() > position:
+            quoted += shlex.quote(text[position : match.start()])
+        name = match[1] or match[2]
+        quoted += '"${' + name + '}"'
+        position = match.end()
+    if position < len(text):
+        quoted += shlex.quote(text[position:])
+    return quoted
 
 
 def parse_input(text: str, folder: Path) -> Input:
@@ -226,6 +295,7 @@ def parse_input(text: str, folder: Path) -> Input:
 
 
 def read_requirements(text: str, folder: Path) -> str:
+    """Return the Python requirements in the file named `text`: a requirements.txt, uv.lock or pyproject.toml."""
     path = make_absolute(text, folder)
     if path.name in ("uv.lock", "pyproject.toml") and path.is_file():
         from ..workspaces.uv import export_requirements
@@ -248,7 +318,9 @@ def parse_pattern(text: str) -> str:
 def _parse_relative_path(text: str, what: str) -> str:
     """Parse a path inside the job directory."""
     parts = PurePosixPath(text).parts
-    if not parts or text.startswith(("/", "~")) or ".." in parts or clean(text, 1001) != text or len(text) > 1000:
+    is_inside = bool(parts) and not text.startswith(("/", "~")) and ".." not in parts
+    is_printable = clean(text, 1001) == text
+    if not is_inside or not is_printable or len(text) > 1000:
         raise UsageError(
             f"invalid {what} {quote_input(text)}",
             hint="use a printable path relative to the job directory, without `..`",
@@ -261,13 +333,22 @@ def parse_destination(text: str, folder: Path, what: str = "directory") -> str:
     if not text.strip() or clean(text, 4097) != text:
         raise UsageError(f"invalid output {what} {quote_input(text)}")
     path = make_absolute(text, folder)
-    existing = next((start for start in (path, *path.parents) if os.path.isdir(start)), Path(path.anchor))
-    for placeholder in re.findall(r"\{([^{}]*)\}", str(path.relative_to(existing))):
+    # Braces in the name of an existing directory are no placeholders.
+    new_part = path.relative_to(_find_existing_directory(path))
+    for placeholder in re.findall(r"\{([^{}]*)\}", str(new_part)):
         if placeholder not in _PLACEHOLDERS:
             near = difflib.get_close_matches(placeholder, _PLACEHOLDERS, 1)
             hint = f"did you mean {{{near[0]}}}?" if near else "choose from {id}, {number}, {index} and {name}"
             raise UsageError(f"unknown placeholder `{{{clean(placeholder, 40)}}}`", hint=hint)
     return str(path)
+
+
+def _find_existing_directory(path: Path) -> Path:
+    """Return the longest beginning of an absolute path that is a directory."""
+    for candidate in (path, *path.parents):
+        if os.path.isdir(candidate):
+            return candidate
+    return Path(path.anchor)
 
 
 def parse_mount(text: str) -> Mount:
@@ -277,21 +358,34 @@ def parse_mount(text: str) -> Mount:
     if rest and rest[-1] in ("rw", "ro"):
         writable = rest.pop() == "rw"
     inside = rest.pop() if rest else ""
-    for part in (path, inside or path):
-        if rest or not part.startswith("/") or ".." in PurePosixPath(part).parts or clean(part) != part:
-            raise UsageError(
-                f"invalid mount {quote_input(text)}",
-                hint="write PATH, PATH:INSIDE or PATH:INSIDE:rw with absolute paths",
-            )
+    if rest or not _is_mount_path(path) or not _is_mount_path(inside or path):
+        raise UsageError(
+            f"invalid mount {quote_input(text)}",
+            hint="write PATH, PATH:INSIDE or PATH:INSIDE:rw with absolute paths",
+        )
     return Mount(path, "" if inside == path else inside, writable)
 
 
+def _is_mount_path(path: str) -> bool:
+    """Whether a path is absolute, printable and without `..`."""
+    return path.startswith("/") and ".." not in PurePosixPath(path).parts and clean(path) == path
+
+
 def format_mount(mount: Mount) -> str:
-    return ":".join([mount.path, *([mount.inside] if mount.inside else []), *(["rw"] if mount.writable else [])])
+    """Format a mount as `PATH[:INSIDE][:rw]`."""
+    parts = [mount.path]
+    if mount.inside:
+        parts.append(mount.inside)
+    if mount.writable:
+        parts.append("rw")
+    return ":".join(parts)
 
 
 def parse_sandbox(text: str) -> tuple[SandboxLevel, SandboxLevel]:
-    """Parse `bwrap` (exactly), `bwrap+` (or stronger), `plain-bwrap` (a range) or `any` into the weakest and strongest level."""
+    """Parse a choice of sandboxes into the weakest and the strongest level that it allows.
+
+    The forms are `bwrap` (exactly that), `bwrap+` (that or stronger), `plain-bwrap` (a range) and `any`.
+    """
     word = text.strip().lower()
     if word == "any":
         return SandboxLevel.PLAIN, SandboxLevel.CONTAINER
@@ -304,21 +398,27 @@ def parse_sandbox(text: str) -> tuple[SandboxLevel, SandboxLevel]:
                 f"invalid sandbox range {quote_input(text)}", hint="write plain-bwrap: the weaker one first"
             )
         return least, most
-    return least, SandboxLevel.CONTAINER if word.endswith("+") else least
+    if word.endswith("+"):
+        return least, SandboxLevel.CONTAINER
+    return least, least
 
 
 def _parse_level(word: str, text: str) -> SandboxLevel:
+    """Return the sandbox level named `word`. `text` is the user's whole input, for the error message."""
     levels = {level.word: level for level in SandboxLevel}
     if word not in levels:
         near = difflib.get_close_matches(word, levels, 1)
-        hint = (
-            f"did you mean {near[0]}?" if near else f"choose from {', '.join(levels)}; `bwrap+` means bwrap or stronger"
-        )
+        if near:
+            hint = f"did you mean {near[0]}?"
+        else:
+            choices = ", ".join(levels)
+            hint = f"choose from {choices}; `bwrap+` means bwrap or stronger"
         raise UsageError(f"unknown sandbox level {quote_input(text)}", hint=hint)
     return levels[word]
 
 
 def format_sandbox(least: SandboxLevel, most: SandboxLevel) -> str:
+    """Format the weakest and the strongest level as `parse_sandbox` reads them."""
     if (least, most) == (SandboxLevel.PLAIN, SandboxLevel.CONTAINER):
         return "any"
     if most is SandboxLevel.CONTAINER:
@@ -342,4 +442,5 @@ def quote_input(text: str) -> str:
 
 
 def format_hours(value: Hours) -> str:
+    """Format a daily period as `22:00-06:00`. `value` has minutes since midnight."""
     return "-".join(f"{minute // 60:02}:{minute % 60:02}" for minute in (value.begin, value.end))

@@ -15,6 +15,7 @@ from ...model import clean
 
 _BOM = "\ufeff"
 _RETURNS = re.compile(r"\r+(?=\n|\Z)")
+"""Carriage returns at the end of a line."""
 
 MARK = "#GRIDTUI"
 MAX_COMMAND_BYTES = 1 << 20
@@ -25,10 +26,16 @@ def detect_wide_encoding(content: bytes) -> str:
     """Return "UTF-16" or "UTF-32" if the content has that encoding, otherwise an empty string."""
     if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
         return "UTF-32"
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "UTF-16"
+
+    # There is no byte order mark. In UTF-16, every second byte of Latin text is NUL.
     head = content[:40]
-    pairs = [head[0::2], head[1::2]]  # in UTF-16, every second byte of Latin text is NUL
-    without_mark = len(head) > 3 and any(not half.strip(b"\0") for half in pairs) and any(pairs[0] + pairs[1])
-    return "UTF-16" if without_mark or content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else ""
+    uses_even_bytes = any(head[0::2])
+    uses_odd_bytes = any(head[1::2])
+    if len(head) > 3 and uses_even_bytes != uses_odd_bytes:
+        return "UTF-16"
+    return ""
 
 
 def normalise_text(text: str) -> str:
@@ -37,15 +44,19 @@ def normalise_text(text: str) -> str:
     if "\r" not in text:
         return text
     text = _RETURNS.sub("", text)
-    return text.replace("\r", "\n") if "\n" not in text and text.startswith("#!") else text
+    ends_lines_with_cr = "\n" not in text and text.startswith("#!")
+    return text.replace("\r", "\n") if ends_lines_with_cr else text
 
 
 def decode_text(content: bytes) -> str:
-    """Decode a text file as any editor may have saved it, with `\\n` for each line end. Other bytes become surrogates."""
+    """Decode a text file as any editor may have saved it, with `\\n` for each line end.
+
+    Bytes that cannot be decoded become surrogates.
+    """
     encoding = detect_wide_encoding(content)
     has_mark = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
     if encoding and not has_mark:
-        encoding += "-LE" if content[0] else "-BE"
+        encoding += "-LE" if content[0] else "-BE"  # big-endian Latin text begins with NUL
     text = content.decode(encoding, "replace") if encoding else os.fsdecode(content)
     return text.removeprefix(_BOM).replace("\r\n", "\n").replace("\r", "\n")
 
@@ -56,7 +67,8 @@ def read_option_file(path: Path, limit: int, what: str) -> bytes:
         return inputs.read_file(path, limit)
     except OSError as error:
         reason = error.strerror or "unknown error"
-        raise UsageError(f"cannot read {what} {clean(str(path), 200)}: {reason[0].lower()}{reason[1:]}") from None
+        reason = reason[0].lower() + reason[1:]
+        raise UsageError(f"cannot read {what} {clean(str(path), 200)}: {reason}") from None
 
 
 def read_script(path: Path) -> str:
@@ -66,18 +78,21 @@ def read_script(path: Path) -> str:
         with path.open("rb") as stream:
             content = stream.read(MAX_COMMAND_BYTES + 1)
     except OSError as error:
-        raise UsageError(f"cannot read script {shown}: {(error.strerror or '').lower()}") from None
+        reason = (error.strerror or "").lower()
+        raise UsageError(f"cannot read script {shown}: {reason}") from None
     if len(content) > MAX_COMMAND_BYTES:
         raise UsageError(f"the script {shown} is over 1 MB", hint=_suggest_input(path))
-    name = detect_wide_encoding(content)
-    if name:
-        raise UsageError(f"the script {shown} is {name}, which shells cannot read", hint="save it as UTF-8")
+    encoding = detect_wide_encoding(content)
+    if encoding:
+        raise UsageError(f"the script {shown} is {encoding}, which shells cannot read", hint="save it as UTF-8")
+
+    # In a file that is clearly a script, comments and strings may use any encoding, so preserve the bytes.
+    on_invalid_bytes = "surrogateescape" if content.startswith(b"#!") else "strict"
     try:
-        # Comments and strings may use any encoding, so preserve the bytes.
-        text = content.decode("utf-8", "surrogateescape" if content.startswith(b"#!") else "strict")
+        text = content.decode("utf-8", on_invalid_bytes)
     except UnicodeDecodeError:
-        text = "\0"
-    if "\0" in text:
+        text = None
+    if text is None or "\0" in text:
         raise UsageError(f"{shown} is not a script", hint=_suggest_input(path))
     if not text.strip("\ufeff\r\n\t "):
         raise UsageError(f"the script {shown} is empty")
@@ -85,6 +100,7 @@ def read_script(path: Path) -> str:
 
 
 def _suggest_input(path: Path) -> str:
+    """Return the hint for a file that cannot be used as a script."""
     return clean(f"send a program as an input: --input {shlex.quote(str(path))} -- ./{shlex.quote(path.name)}", 300)
 
 
@@ -104,7 +120,8 @@ def iter_header_lines(text: str, mark: str) -> Iterator[tuple[int, str]]:
         stripped = line.strip()
         if stripped and not stripped.startswith("#"):
             break
-        if stripped.split(maxsplit=1)[:1] == [mark]:
+        words = stripped.split(maxsplit=1)
+        if words and words[0] == mark:
             yield number, stripped[len(mark) :]
 
 

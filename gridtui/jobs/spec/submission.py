@@ -1,4 +1,8 @@
-"""Build a `Submission` from parsed field values, and validate their combination."""
+"""Build a `Submission` from parsed field values, and validate their combination.
+
+A `Spec` describes one job. An array runs it many times: for each index of `array`, for each item (a line of text) of
+`each`, or for each combination of a `grid`. An engine is the way in which a job runs, such as `ssh` or `slurm`.
+"""
 
 from __future__ import annotations
 
@@ -82,138 +86,200 @@ class Submission:
 
 
 def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
-    """The command line overrides the job's engine options, which override `#SBATCH` lines."""
-    header = [option for option in options if option.line]
-    given = [option for option in options if not option.line]
-    combined = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
+    """Return the job with these options of sbatch as its engine options, for running it under Slurm.
+
+    Options of the command line override the job's own engine options, which override `#SBATCH` lines.
+    """
+    from_header = _combine_options([option for option in options if option.line], spec.needs)
+    from_command_line = _combine_options([option for option in options if not option.line], spec.needs)
+    combined = {**from_header, **spec.engine_options, **from_command_line}
     if combined.get("ntasks") == "1":
         del combined["ntasks"]
-    counted_by_slurm = {
-        re.split("[@:]", part)[0] for option in options if option.name == "licenses" for part in option.value.split(",")
-    }
+
+    counted_by_slurm = _list_slurm_licences(options)
     licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
-    return replace(spec, engine_options=combined, licences=licences, where=_leave_nodes_to_slurm(spec.where, combined))
+    where = _leave_nodes_to_slurm(spec.where, combined)
+    return replace(spec, engine_options=combined, licences=licences, where=where)
+
+
+def _list_slurm_licences(options: Sequence[SbatchOption]) -> set[str]:
+    """Return the names in options such as `--licenses=matlab@server:2,ansys`."""
+    names = set()
+    for option in options:
+        if option.name == "licenses":
+            for licence in option.value.split(","):
+                names.add(re.split("[@:]", licence)[0])
+    return names
 
 
 def _leave_nodes_to_slurm(where: str, options: dict[str, str]) -> str:
-    """Remove the translation of `--nodelist` and `--exclude`: the inventory may have only the login node."""
-    translated = build_selection(options.get("nodelist", ""), options.get("exclude", ""))
-    if options.keys().isdisjoint(("nodelist", "exclude")):
+    """Return the node selection `where` without the part that was translated from `--nodelist` and `--exclude`.
+
+    Slurm applies these options itself, and the inventory may have only the login node.
+    """
+    if "nodelist" not in options and "exclude" not in options:
         return where
-    return "" if where == translated else where.removeprefix(f"({translated}) & ")
+    translated = build_selection(options.get("nodelist", ""), options.get("exclude", ""))
+    if where == translated:
+        return ""
+    return where.removeprefix(f"({translated}) & ")
 
 
 def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str, str]:
-    """`needs` has the last word on memory and the number of GPUs."""
+    """Turn options of sbatch into engine options. Of a repeated option, the last value counts. Raises UsageError.
+
+    The job's `needs` decide the memory and the number of GPUs, so options that contradict them are dropped.
+    """
     combined = {option.name: option.value for option in options if option.name not in ("", "gres")}
     if needs.memory:
         combined.pop("mem", "")
-    if combined.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
-        combined.pop("mem-per-cpu", "")
-    if combined.get("mem-per-gpu") != f"{needs.memory / max(needs.gpus, 1) / 2**20:.10g}M":
-        combined.pop("mem-per-gpu", "")
-    resources = {option.value.partition(":")[0]: option.value for option in options if option.name == "gres"}
-    gpu = resources.pop("gpu", "")
-    if gpu and needs.gpus and not any(name.startswith("gpus") for name in combined):
-        resources["gpu"] = f"{gpu}:{needs.gpus}"
+    for name, count in (("mem-per-cpu", needs.cpus), ("mem-per-gpu", needs.gpus)):
+        megabytes_each = needs.memory / max(count, 1) / 2**20
+        if combined.get(name) != f"{megabytes_each:.10g}M":
+            combined.pop(name, "")
+
+    # Generic resources, such as `gpu:a100`, are joined into one option, with the last one of each kind.
+    resources = {}
+    for option in options:
+        if option.name == "gres":
+            kind = option.value.partition(":")[0]
+            resources[kind] = option.value
+    gpu_type = resources.pop("gpu", "")
+    has_gpus_option = any(name.startswith("gpus") for name in combined)
+    if gpu_type and needs.gpus and not has_gpus_option:
+        resources["gpu"] = f"{gpu_type}:{needs.gpus}"
     if resources:
         combined["gres"] = ",".join(resources.values())
-    return dict(parsers.check_engine_option(*pair) for pair in combined.items())
+
+    for name, value in combined.items():
+        parsers.check_engine_option(name, value)
+    return combined
 
 
 def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> Submission:
     """Build a submission from values keyed by `JobField.value`; missing ones get defaults. Raises UsageError.
 
-    Additional keys: `each` (items), `grid` (values by parameter), `arguments` (a list or shell text), `idle`, `follows`, `key`, `sbatch`.
+    `values` may have further keys: `each` (items), `grid` (values by parameter), `arguments` (a list or shell text),
+    `idle`, `follows`, `key` and `sbatch`. Paths are relative to `folder`.
     """
     if len(command.encode("utf-8", "surrogateescape")) > script.MAX_COMMAND_BYTES:
         raise UsageError("the command is larger than 1 MB", hint="send it as an input and run ./SCRIPT")
-    known = {key: value for key, value in values.items() if value is not None}
-    outputs = tuple(known.get("outputs", ()))
-    into = known.get("into", "")
-    project = known.get("project", "")
-    if project:
-        known.setdefault("output_limit", PROJECT_OUTPUT_LIMIT)
-    elif outputs and not into:
-        into = str(folder / "job-{number}" / "{index}")
-    array = known.get("array", ())
-    each = known.get("each")
-    grid = known.get("grid", {})
-    if bool(array) + (each is not None) + bool(grid) > 1:
-        raise UsageError("cannot combine `array`, `each` and `grid`", hint="use only one")
-    if grid:
-        each = arrays.expand_grid(grid)
-    if each is not None:
-        check_items(each)
-    inputs = _check_input_names(tuple(known.get("inputs", ())))
-    if not known.get("after") and not known.get("follows"):  # a dependency may create the inputs later
-        _check_inputs_exist(inputs)
-    if into and not outputs and not project:
-        raise UsageError("`into` needs `outputs`", hint="add a pattern such as `*.png`")
-    env = known.get("env", {})
-    duplicates = env.keys() & grid.keys()
+    given = {key: value for key, value in values.items() if value is not None}
+    items = _build_items(given)
+    _check_files(given)
+    duplicates = given.get("env", {}).keys() & given.get("grid", {}).keys()
     if duplicates:
         raise UsageError(f"the variable {min(duplicates)} is in `env` and in `grid`")
-    arguments = known.get("arguments", ())
-    if arguments:
-        if not script.normalise_text(command).startswith("#!"):
-            raise UsageError("arguments need a script that begins with `#!`")
-        if not isinstance(arguments, str):
-            arguments = " ".join(parsers.quote_argument(argument, grid) for argument in arguments)
-    spec = Spec(
+
+    return Submission(
+        spec=_build_spec(command, given, folder),
+        array=given.get("array", ()),
+        each=items,
+        after=tuple(given.get("after", ())),
+        held=given.get("hold", False),
+        key=given.get("key", ""),
+        follows=tuple(given.get("follows", ())),
+        requirements=_check_requirements(given),
+        sbatch=tuple(given.get("sbatch", ())),
+    )
+
+
+def _build_items(given: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the items of the array that `each` or `grid` describes, or none without them. Raises UsageError."""
+    items = given.get("each")
+    grid = given.get("grid")
+    array_kinds = [bool(given.get("array")), items is not None, bool(grid)]
+    if array_kinds.count(True) > 1:
+        raise UsageError("cannot combine `array`, `each` and `grid`", hint="use only one")
+    if grid:
+        items = arrays.expand_grid(grid)
+    if items is None:
+        return ()
+    check_items(items)
+    return tuple(items)
+
+
+def _check_files(given: Mapping[str, Any]) -> None:
+    """Raise UsageError if inputs overlap or are missing, or if `into` would get no files."""
+    inputs = tuple(given.get("inputs", ()))
+    _check_input_names(inputs)
+    if not given.get("after") and not given.get("follows"):  # a dependency may create the inputs later
+        _check_inputs_exist(inputs)
+    if given.get("into") and not given.get("outputs") and not given.get("project"):
+        raise UsageError("`into` needs `outputs`", hint="add a pattern such as `*.png`")
+
+
+def _build_arguments(command: str, given: Mapping[str, Any]) -> str:
+    """Return the script's arguments as shell text. Raises UsageError."""
+    arguments = given.get("arguments")
+    if not arguments:
+        return ""
+    if not script.normalise_text(command).startswith("#!"):
+        raise UsageError("arguments need a script that begins with `#!`")
+    if isinstance(arguments, str):
+        return arguments
+    return " ".join(parsers.quote_argument(argument, given.get("grid", {})) for argument in arguments)
+
+
+def _build_spec(command: str, given: Mapping[str, Any], folder: Path) -> Spec:
+    """Build the description of one job from the values of `build_submission`. Raises UsageError."""
+    arguments = _build_arguments(command, given)
+    project = given.get("project", "")
+    outputs = tuple(given.get("outputs", ()))
+    into = given.get("into", "")
+    if outputs and not into and not project:
+        into = str(folder / "job-{number}" / "{index}")
+    array_limit = getattr(given.get("array"), "at_once", 0)  # the 8 of `1-100%8`
+
+    optional: dict[str, Any] = {}  # for what is not in here, `Spec` has the default
+    if "output_limit" in given:
+        optional["output_limit"] = given["output_limit"]
+    elif project:
+        optional["output_limit"] = PROJECT_OUTPUT_LIMIT
+
+    return Spec(
         command,
-        name=known.get("name", ""),
-        labels=known.get("labels", {}),
-        where=known.get("where", ""),
-        needs=_build_needs(known),
-        sandbox=_build_sandbox(known),
-        env=env,
-        inputs=inputs,
+        name=given.get("name", ""),
+        labels=given.get("labels", {}),
+        where=given.get("where", ""),
+        needs=_build_needs(given),
+        sandbox=_build_sandbox(given),
+        env=given.get("env", {}),
+        inputs=tuple(given.get("inputs", ())),
         outputs=outputs,
         into=into,
-        retries=known.get("retries", 0),
-        priority=known.get("priority", 0),
-        idle=known.get("idle"),
-        pack=known.get("pack", False),
-        notify=known.get("notify", False),
-        late_inputs=known.get("late_inputs", False),
-        log=known.get("log", ""),
-        at_once=known.get("at_once") or getattr(array, "at_once", 0),
-        licences=known.get("licences", {}),
-        grid=tuple(grid),
-        arguments=arguments or "",
-        engine=known.get("engine") or read_default_engine(),
-        engine_options=known.get("engine_options", {}),
-        verify=_build_verification(known, folder),
+        retries=given.get("retries", 0),
+        priority=given.get("priority", 0),
+        idle=given.get("idle"),
+        pack=given.get("pack", False),
+        notify=given.get("notify", False),
+        late_inputs=given.get("late_inputs", False),
+        log=given.get("log", ""),
+        at_once=given.get("at_once") or array_limit,
+        licences=given.get("licences", {}),
+        grid=tuple(given.get("grid", ())),
+        arguments=arguments,
+        engine=given.get("engine") or read_default_engine(),
+        engine_options=given.get("engine_options", {}),
+        verify=_build_verification(given, folder),
         project=project,
-        checkpoints=tuple(known.get("checkpoints", ())),
-        nodes=known.get("nodes", 1),
-        mpi=known.get("mpi", False),
-        data=tuple(known.get("data", ())),
-        fresh=known.get("fresh", False),
-        delete=known.get("delete", False),
-        secrets=tuple(known.get("secrets", ())),
-        secret_files=tuple(known.get("secret_files", ())),
-        user=known.get("user", ""),
-        **({"output_limit": known["output_limit"]} if "output_limit" in known else {}),
-    )
-    return Submission(
-        spec,
-        array,
-        tuple(each or ()),
-        tuple(known.get("after", ())),
-        known.get("hold", False),
-        known.get("key", ""),
-        tuple(known.get("follows", ())),
-        _check_requirements(known),
-        tuple(known.get("sbatch", ())),
+        checkpoints=tuple(given.get("checkpoints", ())),
+        nodes=given.get("nodes", 1),
+        mpi=given.get("mpi", False),
+        data=tuple(given.get("data", ())),
+        fresh=given.get("fresh", False),
+        delete=given.get("delete", False),
+        secrets=tuple(given.get("secrets", ())),
+        secret_files=tuple(given.get("secret_files", ())),
+        user=given.get("user", ""),
+        **optional,
     )
 
 
 def read_default_engine() -> str:
     """Return `$GRIDTUI_ENGINE`; empty if it is unset. Raises UsageError."""
     name = os.environ.get("GRIDTUI_ENGINE", "")
-    return name and parsers.parse_engine(name, "$GRIDTUI_ENGINE")
+    return parsers.parse_engine(name, "$GRIDTUI_ENGINE") if name else ""
 
 
 def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, folder: Path) -> dict[str, Any]:
@@ -231,112 +297,120 @@ def store_value(values: dict[str, Any], field: JobField, text: str, folder: Path
     """Parse one occurrence of a field into the values for `build_submission`. Raises UsageError."""
     value: Any = True if field.shape is FieldShape.FLAG else field.read(text, folder)
     if field.shape is FieldShape.PAIRS:
-        values.setdefault(field.value, {}).update([value])
+        name, setting = value
+        values.setdefault(field.value, {})[name] = setting
     elif field.shape is FieldShape.MANY:
-        values[field.value] = (*values.get(field.value, ()), *(value if field.key == "after" else [value]))
+        added = value if field.key == "after" else [value]  # one `after` may name several jobs
+        values[field.value] = (*values.get(field.value, ()), *added)
     else:
         values[field.value] = value
 
 
 def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
     """Yield a warning if the command is a local file that is not sent, or if an output looks like a log file."""
-    word = spec.command.split(maxsplit=1)[0]
-    name = word.removeprefix("./")
-    sent = any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
-    if word.startswith("./") and os.path.isfile(folder / name) and not sent and not spec.project:
-        yield f"{word} is not sent to the node; add --input {name}"
+    program = spec.command.split(maxsplit=1)[0]
+    name = program.removeprefix("./")
+    is_sent = any(name == job_input.name or name.startswith(f"{job_input.name}/") for job_input in spec.inputs)
+    if program.startswith("./") and os.path.isfile(folder / name) and not is_sent and not spec.project:
+        yield f"{program} is not sent to the node; add --input {name}"
     for pattern in spec.outputs:
         if re.search(r"%[0-9]*[jAx]", pattern):  # placeholders of sbatch
             yield f"--output {pattern} fetches a file of that name; use --log FILE to save the job's log"
 
 
-def _build_needs(known: Mapping[str, Any]) -> Needs:
-    needs = Needs(
-        **{
-            name: known[name]
-            for name in ("cpus", "memory", "gpus", "gpu_id", "gpu_memory", "disk", "wall")
-            if name in known
-        }
-    )
+def _build_needs(given: Mapping[str, Any]) -> Needs:
+    """Build the resources that a job reserves. Raises UsageError if the values for GPUs contradict each other."""
+    names = ("cpus", "memory", "gpus", "gpu_id", "gpu_memory", "disk", "wall")
+    needs = Needs(**{name: given[name] for name in names if name in given})
     if needs.gpu_memory and not needs.gpus:
         raise UsageError("`gpu-memory` needs `gpus`", hint="set the number of GPUs")
-    if needs.gpu_id and needs.gpus > needs.gpu_id.count(",") + 1:
+    if needs.gpu_id and needs.gpus > len(needs.gpu_id.split(",")):
         raise UsageError(f"`gpu-id` names fewer than {needs.gpus} GPUs", hint="name more cards, or omit `gpus`")
     return needs
 
 
-def _build_verification(known: Mapping[str, Any], folder: Path) -> Verification | None:
-    rule: Verification | None = known.get("verify")
+def _build_verification(given: Mapping[str, Any], folder: Path) -> Verification | None:
+    """Build the rule by which several runs of a job must agree, or return None without `verify`. Raises UsageError."""
+    rule: Verification | None = given.get("verify")
     if rule is None:
-        if "verify_with" in known or "verify_sample" in known:
+        if "verify_with" in given or "verify_sample" in given:
             raise UsageError("`verify-with` and `verify-sample` need `verify`", hint="add `--verify 2`")
         return None
-    compare = known.get("verify_with", "").strip()
+    compare = given.get("verify_with", "").strip()
     if "\0" in compare:
         raise UsageError("invalid compare command: contains a NUL character")
     return replace(
         rule,
         compare=compare,
         directory=str(folder.absolute()) if compare else "",
-        sample=known.get("verify_sample", 1.0),
+        sample=given.get("verify_sample", 1.0),
     )
 
 
-def _build_sandbox(known: Mapping[str, Any]) -> Sandbox:
-    image = known.get("image", "")
-    if image and (not image.strip() or clean(image, 513) != image or image.startswith("-") or " " in image):
+def _build_sandbox(given: Mapping[str, Any]) -> Sandbox:
+    """Build a job's sandbox. An image and the level `container` need each other. Raises UsageError."""
+    image = given.get("image", "")
+    if image and not _is_image_name(image):
         raise UsageError(f"invalid image name `{clean(image, 60)}`")
-    least, most = known.get("sandbox") or (SandboxLevel.PLAIN, SandboxLevel.CONTAINER)
+    least, most = given.get("sandbox") or (SandboxLevel.PLAIN, SandboxLevel.CONTAINER)
     if image:
         if most < SandboxLevel.CONTAINER:
             raise UsageError("an image needs the container sandbox", hint="remove the image or the sandbox")
         least = SandboxLevel.CONTAINER
     elif least is SandboxLevel.CONTAINER:
         raise UsageError("a container needs an image", hint="name one with `image`: docker.io/library/debian:12")
-    return Sandbox(least, most, known.get("network", False), image, tuple(known.get("mounts", ())))
+    return Sandbox(least, most, given.get("network", False), image, tuple(given.get("mounts", ())))
 
 
-def _check_requirements(known: Mapping[str, Any]) -> str:
-    if "requirements" in known and known.get("image"):
+def _is_image_name(text: str) -> bool:
+    """Whether a text is one printable word that does not look like an option."""
+    is_one_word = bool(text.strip()) and " " not in text
+    return is_one_word and clean(text, 513) == text and not text.startswith("-")
+
+
+def _check_requirements(given: Mapping[str, Any]) -> str:
+    """Return the Python requirements, or "" if there are none. Raises UsageError if the job also has an image."""
+    if "requirements" in given and given.get("image"):
         raise UsageError("cannot install requirements in a container", hint="remove the image or the requirements")
-    return str(known.get("requirements", ""))
+    return str(given.get("requirements", ""))
 
 
-def _check_input_names(inputs: tuple[Input, ...]) -> tuple[Input, ...]:
-    """Return `inputs`. Raises UsageError if their names overlap."""
-    names: dict[PurePosixPath, Input] = {}
+def _check_input_names(inputs: tuple[Input, ...]) -> None:
+    """Raise UsageError if two inputs have the same name in the job's directory, or one is inside another."""
+    paths: list[PurePosixPath] = []
+    taken: set[PurePosixPath] = set()
     for job_input in inputs:
         path = PurePosixPath(job_input.name)
-        for other in (path, *path.parents):
-            if other in names:
-                raise UsageError(
-                    f"duplicate input name `{clean(str(path), 60)}`",
-                    hint=f"rename one: {clean(job_input.path, 60)}:NAME",
-                )
-        names[path] = job_input
-    for path in names:
-        if any(path in other.parents for other in names):
+        if path in taken or not taken.isdisjoint(path.parents):
+            raise UsageError(
+                f"duplicate input name `{clean(str(path), 60)}`",
+                hint=f"rename one: {clean(job_input.path, 60)}:NAME",
+            )
+        paths.append(path)
+        taken.add(path)
+
+    for path in paths:
+        if any(path in other.parents for other in paths):
             raise UsageError(f"the input `{clean(str(path), 60)}` would contain another input")
-    return inputs
 
 
 def _check_inputs_exist(inputs: tuple[Input, ...]) -> None:
     for job_input in inputs:
         if not os.path.exists(job_input.path):
-            whole = f"{job_input.path}:{job_input.name}"
+            whole = f"{job_input.path}:{job_input.name}"  # the user may have meant this as one path
             hint = f"for a `:` in the path itself write {clean(whole, 100)}:NAME" if os.path.lexists(whole) else ""
             raise UsageError(f"the input {clean(job_input.path, 200)} does not exist", hint=hint)
 
 
 def decode_items(content: bytes, source: str) -> tuple[str, ...]:
     """Decode and split the file of `--each`. Raises UsageError."""
-    name = script.detect_wide_encoding(content)
+    encoding = script.detect_wide_encoding(content)
     try:
-        text = "" if name else content.decode("utf-8-sig")
+        text = "" if encoding else content.decode("utf-8-sig")
     except UnicodeDecodeError:
-        name = "not UTF-8"
-    if name:
-        raise UsageError(f"the items in {source} are {name}", hint="save them as UTF-8")
+        encoding = "not UTF-8"
+    if encoding:
+        raise UsageError(f"the items in {source} are {encoding}", hint="save them as UTF-8")
     return _split_items(text)
 
 
@@ -350,9 +424,9 @@ def check_licences(requested: Iterable[str], known: Collection[str]) -> None:
     for name in requested:
         if name not in known:
             near = difflib.get_close_matches(name, known, 1)
-            hint = (
-                f"did you mean `{near[0]}`?" if near else "write `NAME = UNITS` under [jobs.licences] in the settings"
-            )
+            hint = "write `NAME = UNITS` under [jobs.licences] in the settings"
+            if near:
+                hint = f"did you mean `{near[0]}`?"
             raise UsageError(f"unknown licence `{clean(name, 60)}`", hint=hint)
 
 

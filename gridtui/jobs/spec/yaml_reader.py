@@ -1,6 +1,8 @@
 """Read YAML nodes and collect errors with their positions.
 
-The document is composed, not constructed, so scalars keep their literal text.
+The document is only composed into PyYAML's tree of nodes, and not converted to Python values, so scalars keep their
+literal text. A node's `id` is "scalar", "sequence" or "mapping". Its `value` is the text, the list of items, or the
+list of (key node, value node). Its `start_mark` has its line and column, counted from 0.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ import base64
 import difflib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from ...errors import SpecError, UsageError
 from ...model import amounts, clean
@@ -17,14 +19,22 @@ from ...model import amounts, clean
 _MAX_MERGE_DEPTH = 16
 """Maximum nesting of merge keys (`<<`)."""
 _CORE_TAG = "tag:yaml.org,2002:"
+_MAX_LISTED_CHOICES = 11
+
+
+class YamlEntry(NamedTuple):
+    """The two nodes of a `key: value` in a mapping."""
+
+    key_node: Any
+    value_node: Any
 
 
 class InvalidYamlNode(Exception):
-    """Abort reading the current node. The error is already recorded."""
+    """Raised to stop reading a node, after its error has been recorded."""
 
 
 def compose(text: str, source: str) -> Any:
-    """Return the root node, or None for an empty document. Raises SpecError."""
+    """Parse YAML text and return its root node, or None for an empty document. Raises SpecError."""
     import yaml
 
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -32,15 +42,17 @@ def compose(text: str, source: str) -> Any:
         return yaml.compose(text, Loader=loader)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        problem = clean(", ".join(part for part in (error.context, error.problem) if part), 200)
+        parts = [part for part in (error.context, error.problem) if part]
+        problem = clean(", ".join(parts), 200)
         lines = text.splitlines()
-        tab = mark is not None and mark.line < len(lines) and lines[mark.line].startswith((" \t", "\t"))
+        faulty_line = lines[mark.line] if mark and mark.line < len(lines) else ""
+        has_tab = faulty_line.startswith((" \t", "\t"))
         raise SpecError(
             f"invalid YAML: {problem}",
             file=source,
             line=mark.line + 1 if mark else None,
             column=mark.column + 1 if mark else None,
-            hint="indent with spaces, not tabs" if tab else "",
+            hint="indent with spaces, not tabs" if has_tab else "",
         ) from None
     except yaml.YAMLError as error:
         raise SpecError(f"invalid YAML: {clean(str(error), 200)}", file=source) from None
@@ -49,33 +61,39 @@ def compose(text: str, source: str) -> Any:
 
 
 class YamlNodeReader:
-    """Typed access to nodes. Errors accumulate in `problems`."""
+    """Reads nodes as mappings, lists, texts and flags, and collects the errors in `problems`.
+
+    If a node has the wrong type, a method records the error and raises InvalidYamlNode. `what` is the node's name in
+    such an error.
+    """
 
     def __init__(self, source: str, folder: Path) -> None:
         self.source = source
         self.folder = folder
         self.problems: list[SpecError] = []
 
-    def read_mapping(self, node: Any, what: str, depth: int = 0) -> dict[str, tuple[Any, Any]]:
-        """Return {key: (key node, value node)}. Explicit keys override those merged with `<<`."""
+    def read_mapping(self, node: Any, what: str, depth: int = 0) -> dict[str, YamlEntry]:
+        """Return the entries of a mapping by key. Explicit keys override those merged with `<<`."""
         if node.id != "mapping":
             self.fail(node, f"{what} must be a mapping, not {_describe_node(node)}", "write `key: value`")
         if depth > _MAX_MERGE_DEPTH:
             self.fail(node, "merge keys are nested too deeply", "")
-        merged: dict[str, tuple[Any, Any]] = {}
-        explicit: dict[str, tuple[Any, Any]] = {}
+        merged: dict[str, YamlEntry] = {}
+        explicit: dict[str, YamlEntry] = {}
         for key_node, value in node.value:
             if key_node.tag == f"{_CORE_TAG}merge":
                 for item in self.read_list(value):
-                    merged = {**self.read_mapping(item, "the value of `<<`", depth + 1), **merged}
+                    included = self.read_mapping(item, "the value of `<<`", depth + 1)
+                    merged = {**included, **merged}  # the first mapping wins
                 continue
             key = self.read_text(key_node, "a key")
             if key in explicit:
                 self.add_error(key_node, f"duplicate key `{clean(key, 60)}`", "")
-            explicit[key] = key_node, value
+            explicit[key] = YamlEntry(key_node, value)
         return {**merged, **explicit}
 
     def read_list(self, node: Any) -> Sequence[Any]:
+        """Return the items of a list. Any other node counts as a list of one item."""
         return list(node.value) if node.id == "sequence" else [node]
 
     def read_text(self, node: Any, what: str) -> str:
@@ -103,12 +121,16 @@ class YamlNodeReader:
         return bool(node.tag == f"{_CORE_TAG}null")
 
     def suggest(self, key: str, known: Sequence[str]) -> str:
+        """Return a hint for an unknown key: a similar one, or all `known` ones if they are few, or else ""."""
         matches = difflib.get_close_matches(key, known, 1)
         if matches:
             return f"did you mean `{matches[0]}`?"
-        return f"choose from {', '.join(known)}" if len(known) < 12 else ""
+        if len(known) > _MAX_LISTED_CHOICES:
+            return ""
+        return "choose from " + ", ".join(known)
 
     def add_error(self, node: Any, message: str, hint: str, offset: int = 0) -> None:
+        """Record an error, `offset` columns after the beginning of `node`. If `node` is None, it has no position."""
         mark = node.start_mark if node is not None else None
         self.problems.append(
             SpecError(
@@ -121,11 +143,13 @@ class YamlNodeReader:
         )
 
     def fail(self, node: Any, message: str, hint: str, offset: int = 0) -> NoReturn:
+        """Record an error, and stop reading the node."""
         self.add_error(node, message, hint, offset)
         raise InvalidYamlNode
 
 
 def _describe_node(node: Any) -> str:
+    """Say what a node is, for an error message."""
     if node.id == "scalar":
         return f"the value `{clean(node.value, 40)}`" if node.value else "nothing"
     return "a list" if node.id == "sequence" else "a mapping"

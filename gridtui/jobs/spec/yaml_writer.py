@@ -16,23 +16,19 @@ from ..model import (
     Sandbox,
     SandboxLevel,
     Spec,
+    Verification,
 )
 from . import arrays, parsers
 
 
 def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = (), after: Sequence[After] = ()) -> str:
+    """Return the text of a job file for a job, with its array indices or items, and its dependencies."""
     import yaml
 
     class Dumper(yaml.SafeDumper):
-        pass
+        """A subclass, so that the representer does not affect other users of PyYAML."""
 
-    def text(dumper: Any, value: str) -> Any:
-        content = value.encode("utf-8", "surrogateescape")
-        if content.decode("utf-8", "replace") != value:  # YAML strings cannot hold a script in another encoding
-            return dumper.represent_binary(content)
-        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style="|" if "\n" in value else None)
-
-    Dumper.add_representer(str, text)
+    Dumper.add_representer(str, _represent_text)
     description = dict(_format_fields(spec, array, each, after))
 
     def dump(*, unicode: bool) -> str:
@@ -42,13 +38,25 @@ def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = 
 
     readable = dump(unicode=True)
     # YAML treats bidirectional overrides and the like as printable. If there are any, escape all non-ASCII text.
-    harmless = all(clean(line, len(line)) == line for line in readable.replace("\t", "").split("\n"))
-    return readable if harmless else dump(unicode=False)
+    lines = readable.replace("\t", "").split("\n")
+    is_harmless = all(clean(line, len(line)) == line for line in lines)
+    return readable if is_harmless else dump(unicode=False)
+
+
+def _represent_text(dumper: Any, value: str) -> Any:
+    """Return the YAML node for a string. One with several lines becomes a block (`|`)."""
+    content = value.encode("utf-8", "surrogateescape")
+    if content.decode("utf-8", "replace") != value:  # YAML strings cannot hold a script in another encoding
+        return dumper.represent_binary(content)
+    style = "|" if "\n" in value else None
+    return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
 
 def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after: Sequence[After]) -> Mapping[str, Any]:
-    default = Spec("true")
-    needs = spec.needs
+    """Return the fields of the job file, in their order.
+
+    Here and in the functions below, a field with its default gets an empty value. Such fields are then left out.
+    """
     fields: dict[str, Any] = {
         "name": spec.name,
         "run": spec.command,
@@ -61,6 +69,30 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "where": spec.where,
         "engine": spec.engine,
         "engine-options": dict(spec.engine_options),
+        **_format_resources(spec),
+        "retries": spec.retries or "",
+        "priority": spec.priority or "",
+        "labels": dict(spec.labels),
+        "env": dict(spec.env),
+        "secrets": list(spec.secrets),
+        "secret-files": list(spec.secret_files),
+        "user": spec.user,
+        "licences": dict(spec.licences),
+        **_format_files(spec),
+        **_format_sandbox(spec.sandbox),
+        "idle": _format_idle(spec.idle) if spec.idle else "",
+        **_format_verification(spec.verify),
+        "pack": spec.pack or "",
+        "notify": spec.notify or "",
+        "output-limit": _format_output_limit(spec),
+    }
+    return {key: value for key, value in fields.items() if value not in ("", [], {})}
+
+
+def _format_resources(spec: Spec) -> Mapping[str, Any]:
+    """Return the fields for what a job reserves. Those with their default are empty."""
+    needs = spec.needs
+    return {
         "cpus": _format_number(needs.cpus) if needs.cpus != Needs().cpus else "",
         "nodes": spec.nodes if spec.nodes > 1 else "",
         "mpi": spec.mpi or "",
@@ -70,18 +102,16 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "gpu-memory": amounts.format_exact_size(needs.gpu_memory) if needs.gpu_memory else "",
         "disk": amounts.format_exact_size(needs.disk) if needs.disk else "",
         "wall": amounts.format_exact_duration(needs.wall) if needs.wall else "",
-        "retries": spec.retries or "",
-        "priority": spec.priority or "",
-        "labels": dict(spec.labels),
-        "env": dict(spec.env),
-        "secrets": list(spec.secrets),
-        "secret-files": list(spec.secret_files),
-        "user": spec.user,
-        "licences": dict(spec.licences),
-        "inputs": [
-            f"{job_input.path}:{job_input.name}" for job_input in spec.inputs if job_input.name != PROJECT_INPUT
-        ],
-        "outputs": [] if spec.project and spec.outputs == PROJECT_OUTPUTS else list(spec.outputs),
+    }
+
+
+def _format_files(spec: Spec) -> Mapping[str, Any]:
+    """Return the fields for a job's files, without the input and the outputs that a project implies."""
+    inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
+    has_implied_outputs = spec.project and spec.outputs == PROJECT_OUTPUTS
+    return {
+        "inputs": [f"{job_input.path}:{job_input.name}" for job_input in inputs],
+        "outputs": [] if has_implied_outputs else list(spec.outputs),
         "project": spec.project,
         "data": list(spec.data),
         "fresh": spec.fresh or "",
@@ -90,25 +120,31 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         "into": spec.into,
         "late-inputs": spec.late_inputs or "",
         "log": spec.log,
-        **_format_sandbox(spec.sandbox),
-        "idle": _format_idle(spec.idle) if spec.idle else "",
-        "verify": parsers.format_verification(spec.verify) if spec.verify else "",
-        "verify-with": spec.verify.compare if spec.verify else "",
-        "verify-sample": f"{spec.verify.sample * 100:g}%" if spec.verify and spec.verify.sample < 1 else "",
-        "pack": spec.pack or "",
-        "notify": spec.notify or "",
-        "output-limit": amounts.format_exact_size(spec.output_limit)
-        if spec.output_limit != (PROJECT_OUTPUT_LIMIT if spec.project else default.output_limit)
-        else "",
     }
-    return {key: value for key, value in fields.items() if value not in ("", [], {})}
+
+
+def _format_verification(rule: Verification | None) -> Mapping[str, Any]:
+    if not rule:
+        return {}
+    return {
+        "verify": parsers.format_verification(rule),
+        "verify-with": rule.compare,
+        "verify-sample": f"{rule.sample * 100:g}%" if rule.sample < 1 else "",
+    }
+
+
+def _format_output_limit(spec: Spec) -> str:
+    """Return the limit of the job's log, or "" if it is the default."""
+    default = PROJECT_OUTPUT_LIMIT if spec.project else Spec("true").output_limit
+    return "" if spec.output_limit == default else amounts.format_exact_size(spec.output_limit)
 
 
 def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
     level = parsers.format_sandbox(sandbox.least, sandbox.most)
-    implied = (sandbox.least, sandbox.most) == (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) or bool(sandbox.image)
+    allows_any_level = (sandbox.least, sandbox.most) == (SandboxLevel.PLAIN, SandboxLevel.CONTAINER)
+    is_implied = allows_any_level or bool(sandbox.image)
     return {
-        "sandbox": "" if implied else level,
+        "sandbox": "" if is_implied else level,
         "network": sandbox.network or "",
         "image": sandbox.image,
         "mounts": [parsers.format_mount(mount) for mount in sandbox.mounts],
@@ -116,6 +152,7 @@ def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
 
 
 def _format_idle(idle: Idle) -> Any:
+    """Return the fields of an idle policy that differ from the default, or True (`idle: true`) if none does."""
     default = Idle()
     fields: dict[str, Any] = {}
     for name in ("after", "freeze", "evict", "grace"):

@@ -173,34 +173,62 @@ def test_a_local_variable(monkeypatch: pytest.MonkeyPatch) -> None:
             "run: x\nmemory: 8Q\nwall: 1:30\n",
             [
                 "jobs.yaml:2:9: invalid size `8Q`; try `500M`, `8G`, `1.5T`",
-                "jobs.yaml:3:7: invalid duration `1:30`: hours and minutes or minutes and seconds? write `1h30m`, `1m30s` or `1:30:00`; try `90s`, `2h`, `1d`",
+                "jobs.yaml:3:7: invalid duration `1:30`: hours and minutes or minutes and seconds? write "
+                "`1h30m`, `1m30s` or `1:30:00`; try `90s`, `2h`, `1d`",
             ],
         ),
         ("run: x\nwhere: 'a & & b'\n", ["jobs.yaml:2:13: a node set or a condition is missing here"]),
         ("run: x\nnetwork: maybe\n", ["jobs.yaml:2:10: `network`: invalid truth value `maybe`; try `true`, `false`"]),
         ("run: x\nrun: y\n", ["jobs.yaml:2:1: duplicate key `run`"]),
         ("run: x\nidle: {ours: 9-17}\n", ["jobs.yaml:2:8: unknown `idle` field `ours`; did you mean `hours`?"]),
-        ("run: x\nenv: {GRIDTUI_X: 1}\n", ["jobs.yaml:2:7: cannot set GRIDTUI_X; names that start with GRIDTUI_ are reserved"]),
+        (
+            "run: x\nenv: {GRIDTUI_X: 1}\n",
+            ["jobs.yaml:2:7: cannot set GRIDTUI_X; names that start with GRIDTUI_ are reserved"],
+        ),
         ("run: x\nenv: [A=1]\n", ["jobs.yaml:2:6: `env` must be a mapping, not a list; write `key: value`"]),
         ("run: x\nname: [a]\n", ["jobs.yaml:2:7: `name` must be text, not a list"]),
         ("run: x\nname:\n", ["jobs.yaml:2:6: `name` has no value"]),
         ("run: !vault x\n", ["jobs.yaml:1:6: unsupported tag `!vault`"]),
         ("run: x\ninputs: [nothing.txt]\n", ["jobs.yaml:1:1: the input /nowhere/nothing.txt does not exist"]),
         ("run: x\ninto: out\n", ["jobs.yaml:1:1: `into` needs `outputs`; add a pattern such as `*.png`"]),
-        ("run: x\nimage: a\nsandbox: bwrap\n", ["jobs.yaml:1:1: an image needs the container sandbox; remove the image or the sandbox"]),
-        ("run: x\nsandbox: container\n", ["jobs.yaml:1:1: a container needs an image; name one with `image`: docker.io/library/debian:12"]),
+        (
+            "run: x\nimage: a\nsandbox: bwrap\n",
+            ["jobs.yaml:1:1: an image needs the container sandbox; remove the image or the sandbox"],
+        ),
+        (
+            "run: x\nsandbox: container\n",
+            ["jobs.yaml:1:1: a container needs an image; name one with `image`: docker.io/library/debian:12"],
+        ),
         ("run: x\ngpu-memory: 1G\n", ["jobs.yaml:1:1: `gpu-memory` needs `gpus`; set the number of GPUs"]),
         ("run: x\narray: 1-3\neach: [a]\n", ["jobs.yaml:1:1: cannot combine `array`, `each` and `grid`; use only one"]),
         ("run: x\neach: []\n", ["jobs.yaml:2:7: the array has no items; each non-empty line is an item"]),
-        ("run: x\noutputs: ['../*']\n", ["jobs.yaml:2:11: invalid output pattern `../*`; use a printable path relative to the job directory, without `..`"]),
+        (
+            "run: x\noutputs: ['../*']\n",
+            [
+                "jobs.yaml:2:11: invalid output pattern `../*`; use a printable path relative to the job "
+                "directory, without `..`"
+            ],
+        ),
         ("jobs:\n  a: {run: x, after: c}\n  abc: {run: x}\n", ["jobs.yaml:2:22: unknown job `c`; choose from a, abc"]),
         ("jobs:\n  a: {run: x, after: b}\n  b: {run: x, after: a}\n", ["jobs.yaml:2:6: circular dependency: `a`, `b`"]),
         ("jobs:\n  a: {run: x, after: a}\n", ["jobs.yaml:2:6: circular dependency: `a`"]),
-        ("jobs:\n  1x: {run: x}\n", ["jobs.yaml:2:3: invalid job name `1x`; use letters, digits, `_`, `.` and `-`, starting with a letter"]),
+        (
+            "jobs:\n  1x: {run: x}\n",
+            ["jobs.yaml:2:3: invalid job name `1x`; use letters, digits, `_`, `.` and `-`, starting with a letter"],
+        ),
         ("jobs: {a: {run: x}}\ndefault: {}\n", ["jobs.yaml:2:1: unknown key `default`; did you mean `defaults`?"]),
         ("jobs: {a: {run: x}}\ndefaults: {name: x}\n", ["jobs.yaml:2:12: `name` is not allowed in `defaults`"]),
-        ("run: x\n\tname: y\n", ["jobs.yaml:2:1: invalid YAML: while scanning a plain scalar, found a tab character that violates indentation; indent with spaces, not tabs"]),
-        ("run: x\n---\nrun: y\n", ["jobs.yaml:2:1: invalid YAML: expected a single document in the stream, but found another document"]),
+        (
+            "run: x\n\tname: y\n",
+            [
+                "jobs.yaml:2:1: invalid YAML: while scanning a plain scalar, found a tab character that "
+                "violates indentation; indent with spaces, not tabs"
+            ],
+        ),
+        (
+            "run: x\n---\nrun: y\n",
+            ["jobs.yaml:2:1: invalid YAML: expected a single document in the stream, but found another document"],
+        ),
         ("jobs:\n  a: &a\n    <<: *a\n", ["jobs.yaml:2:6: merge keys are nested too deeply"]),
     ],
 )  # fmt: skip

@@ -53,7 +53,10 @@ def test_slurm(line: str, fields: dict[str, str]) -> None:
     [
         ("-N sim -J 1-9:2", {"name": "sim", "array": "1-9:2"}),
         ("-t 0-299%5", {"array": "0-299%5"}),
-        ("-l select=1:ncpus=4:mem=8gb:ngpus=1,walltime=1:30:00", {"cpus": "4", "memory": str(8 << 30), "gpus": "1", "wall": "5400s"}),
+        (
+            "-l select=1:ncpus=4:mem=8gb:ngpus=1,walltime=1:30:00",
+            {"cpus": "4", "memory": str(8 << 30), "gpus": "1", "wall": "5400s"},
+        ),
         ("-l select=ncpus=4:mem=8gb", {"cpus": "4", "memory": str(8 << 30)}),
         ("-l select=host=n1:ncpus=2", {"where": "n1", "cpus": "2"}),
         ("-lnodes=1:ppn=4 -l pmem=1gb,walltime=90", {"cpus": "4", "memory": str(4 << 30), "wall": "90s"}),
@@ -62,7 +65,10 @@ def test_slurm(line: str, fields: dict[str, str]) -> None:
         ("-j eo -e both", {"log": "both"}),
         ("-o host:/data/$PBS_JOBID.log", {"log": "/data/{id}.log"}),
         ("-W depend=afterok:12[3].server", {"after": "12.3"}),
-        ("-W depend=afternotok:12.server -h -p -5 -v A=1", {"after": "12:failed", "hold": "", "priority": "-5", "env": "A=1"}),
+        (
+            "-W depend=afternotok:12.server -h -p -5 -v A=1",
+            {"after": "12:failed", "hold": "", "priority": "-5", "env": "A=1"},
+        ),
     ],
 )  # fmt: skip
 def test_pbs(line: str, fields: dict[str, str]) -> None:
@@ -97,7 +103,17 @@ def test_only_slurm_takes_several_nodes(line: str, value: str) -> None:
 
 
 def test_ignored_options_warn_with_their_line() -> None:
-    text = "#!/bin/sh\n#SBATCH --mail-type=END -p gpu\n##SBATCH -N 4\n# SBATCH -N 4\n#SBATCH --gres=gpu:a100:2\n#BSUB -n 4\n#BSUB -q x\nsrun work\n#SBATCH -N 3\n"
+    text = (
+        "#!/bin/sh\n"
+        "#SBATCH --mail-type=END -p gpu\n"
+        "##SBATCH -N 4\n"
+        "# SBATCH -N 4\n"
+        "#SBATCH --gres=gpu:a100:2\n"
+        "#BSUB -n 4\n"
+        "#BSUB -q x\n"
+        "srun work\n"
+        "#SBATCH -N 3\n"
+    )
     found = headers.parse_headers(text, "x")
     assert [*(one.otherwise for one in found.sbatch), *found.warnings] == [
         "x:2: --mail-type is ignored; --notify sends a notification when the job ends",

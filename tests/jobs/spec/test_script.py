@@ -11,7 +11,16 @@ from gridtui.jobs.spec import script
 
 
 def test_options_of_a_script() -> None:
-    text = "#!/bin/sh\n# what it does\n#GRIDTUI --cpus 4 --name 'a b'  # half of it\n\n#GRIDTUI\t--retries 2\n#GRIDTUIS x\necho\n#GRIDTUI --late\n"
+    text = (
+        "#!/bin/sh\n"
+        "# what it does\n"
+        "#GRIDTUI --cpus 4 --name 'a b'  # half of it\n"
+        "\n"
+        "#GRIDTUI\t--retries 2\n"
+        "#GRIDTUIS x\n"
+        "echo\n"
+        "#GRIDTUI --late\n"
+    )
     assert script.parse_options(text, "x.sh") == [(3, ["--cpus", "4", "--name", "a b"]), (5, ["--retries", "2"])]
 
 

@@ -1,7 +1,7 @@
 """Translate Slurm and PBS options, from `#SBATCH` and `#PBS` lines or the command line, into job fields.
 
-An option without an equivalent causes a warning, or an error if ignoring it would change the meaning of the job. For options of sbatch,
-`Submission.for_engine` decides that once the engine is known.
+An option without an equivalent causes a warning, or an error if ignoring it would change the meaning of the job. For
+options of sbatch, `Submission.for_engine` decides that once the engine is known.
 """
 
 from __future__ import annotations
@@ -23,28 +23,20 @@ _UNSUPPORTED_MARKS = ("#BSUB", "#$", "#COBALT", "#OAR", "#MSUB")
 
 def find_schedulers(text: str) -> frozenset[str]:
     """Return which of `#SBATCH` and `#PBS` a script uses."""
-    return frozenset(mark for mark in ("#SBATCH", "#PBS") if mark in text and any(script.iter_header_lines(text, mark)))
+    return frozenset(mark for mark in ("#SBATCH", "#PBS") if any(script.iter_header_lines(text, mark)))
 
 
 def parse_headers(text: str, file: str) -> TranslatedOptions:
-    """Translate the headers of a script. Raises SpecError."""
+    """Translate the headers of a script. `file` is its name in messages. Raises SpecError."""
     result = TranslatedOptions()
-    slurm = [
-        (line, script.split_header_line(rest, file, line)) for line, rest in script.iter_header_lines(text, "#SBATCH")
-    ]
-    if slurm:  # if a script has both kinds of header, they are equivalent
-        SlurmTranslator(file, result).read(slurm)
-        if result.tasks > 1 and (run := re.search(r"^[ \t]*srun\b", text, re.MULTILINE)):
-            line = text.count("\n", 0, run.start()) + 1
-            warning = f"{file}:{line}: without Slurm, srun can start only one task; write `srun -n 1`"
-            result.sbatch.append(SbatchOption("", "", line, warning))
+    slurm_lines = _split_headers(text, "#SBATCH", file)
+    if slurm_lines:  # if a script has both kinds of header, they are equivalent
+        SlurmTranslator(file, result).read(slurm_lines)
+        if result.tasks > 1:
+            _warn_of_srun(text, file, result)
     else:
-        PbsTranslator(file, result).read(
-            [
-                (line, script.split_header_line(rest, file, line))
-                for line, rest in script.iter_header_lines(text, "#PBS")
-            ]
-        )
+        PbsTranslator(file, result).read(_split_headers(text, "#PBS", file))
+
     if find_schedulers(text) and not script.normalise_text(text).startswith("#!"):
         result.warnings.append(
             f"{file}:1: the script runs with /bin/sh because its first line does not start with `#!`"
@@ -52,8 +44,21 @@ def parse_headers(text: str, file: str) -> TranslatedOptions:
     for mark in _UNSUPPORTED_MARKS:
         for line, _ in script.iter_header_lines(text, mark):
             result.warnings.append(f"{file}:{line}: `{mark}` lines are ignored; write `{script.MARK}` lines")
-            break
+            break  # one warning per kind of header
     return result
+
+
+def _split_headers(text: str, mark: str, file: str) -> list[tuple[int, list[str]]]:
+    """Return (line number, words) for each header line that starts with `mark`. Raises SpecError."""
+    return [(line, script.split_header_line(rest, file, line)) for line, rest in script.iter_header_lines(text, mark)]
+
+
+def _warn_of_srun(text: str, file: str, result: TranslatedOptions) -> None:
+    """If the script calls srun, add a warning that is shown unless the job runs under Slurm."""
+    if match := re.search(r"^[ \t]*srun\b", text, re.MULTILINE):
+        line = text.count("\n", 0, match.start()) + 1
+        warning = f"{file}:{line}: without Slurm, srun can start only one task; write `srun -n 1`"
+        result.sbatch.append(SbatchOption(name="", value="", line=line, otherwise=warning))
 
 
 def count_tasks(text: str) -> int:
@@ -75,10 +80,11 @@ def read_memory_per_cpu(text: str) -> int:
 def parse_arguments(args: Sequence[str]) -> TranslatedOptions:
     """Translate command-line options. Raises UsageError, also for an option that no engine honours."""
     result = TranslatedOptions()
+    lines = [(0, args)]  # the line number 0 stands for the command line
     if args[:1] == ["-l"]:
-        PbsTranslator("", result).read([(0, args)])
+        PbsTranslator("", result).read(lines)
     else:
-        SlurmTranslator("", result).read([(0, args)])
+        SlurmTranslator("", result).read(lines)
     return result
 
 

@@ -1,4 +1,7 @@
-"""Options of sbatch(1), Slurm 24.05."""
+"""Translate the options of sbatch(1), as in Slurm 24.05. `translator.py` has the shared methods.
+
+An option that no job field can express is "passed on": it takes effect only if the job runs under Slurm.
+"""
 
 from __future__ import annotations
 
@@ -8,32 +11,36 @@ from collections.abc import Iterator, Sequence
 
 from ....errors import SpecError
 from ....model import clean
-from .translator import OptionTranslator, SbatchOption
+from .translator import DEPENDENCY_SUFFIXES, OptionTranslator, SbatchOption
 
 
 def _parse_table(text: str) -> dict[str, str]:
     """Parse `key=value` words; the value is optional."""
-    return {key: value for key, _, value in (word.partition("=") for word in text.split())}
+    table = {}
+    for word in text.split():
+        key, _, value = word.partition("=")
+        table[key] = value
+    return table
 
 
-_LETTERS = _parse_table(
+_SHORT_WITH_VALUE = _parse_table(
     "a=array A=account b=begin c=cpus-per-task C=constraint d=dependency D=chdir e=error F=nodefile G=gpus i=input"
     " J=job-name L=licenses m=distribution M=clusters n=ntasks N=nodes o=output p=partition q=qos S=core-spec t=time"
     " w=nodelist x=exclude"
 )
-"""Short options that take a value."""
-_FLAGS = _parse_table("H=hold h=help I=immediate k=no-kill O=overcommit Q=quiet s=oversubscribe v=verbose W=wait")
-"""Short options without a value."""
+"""The short options that take a value, each with its long name."""
+_SHORT_FLAGS = _parse_table("H=hold h=help I=immediate k=no-kill O=overcommit Q=quiet s=oversubscribe v=verbose W=wait")
+"""The short options without a value, each with its long name."""
 _LONG_FLAGS = {
-    *_FLAGS.values(),
+    *_SHORT_FLAGS.values(),
     *_parse_table(
         "contiguous exclusive get-user-env ignore-pbs nice no-requeue parsable propagate reboot requeue spread-job"
     ),
     *_parse_table("test-only use-min-nodes"),
 }
 """Long options with an optional `=VALUE`."""
-_VALUES = {
-    *_LETTERS.values(),
+_LONG_WITH_VALUE = {
+    *_SHORT_WITH_VALUE.values(),
     *_parse_table(
         "export gpus-per-node gpus-per-task gres mail-type mail-user mem mem-per-cpu mem-per-gpu ntasks-per-node"
     ),
@@ -45,19 +52,44 @@ _VALUES = {
 _NOT_PASSED = _parse_table("help ignore-pbs input open-mode parsable quiet test-only verbose wait wrap")
 """Options about sbatch itself and the job's streams, which gridtui controls with every engine."""
 _ALIASES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
+_TIME = re.compile(r"(?:([0-9]{1,4})-)?([0-9]{1,7})(?::([0-9]{1,6}))?(?::([0-9]{1,6}))?", re.ASCII)
+"""Optional days with a dash, and then one to three numbers with colons: `2-12:30`."""
+_PLACEHOLDERS = {
+    "j": "{id}",
+    "J": "{id}",
+    "A": "{number}",
+    "a": "{index}",
+    "x": "{name}",
+    "%": "%",
+    "s": "batch",
+    "n": "0",
+    "t": "0",
+    "r": "0",
+}
+"""What replaces Slurm's `%j` and the like in a file name."""
 
 
 def takes_value(option: str) -> bool | None:
     """Return whether a Slurm option, or `-l` of PBS, takes a value; None for other options."""
-    if option in ("-l", *(f"-{letter}" for letter in _LETTERS)) or option[2:] in _VALUES:
+    letter = option[1:]
+    long_name = option[2:]
+    is_short_with_value = option.startswith("-") and letter in _SHORT_WITH_VALUE
+    if option == "-l" or is_short_with_value or long_name in _LONG_WITH_VALUE:
         return True
-    return False if option[2:] in _LONG_FLAGS or option[1:] in _FLAGS else None
+    if long_name in _LONG_FLAGS or letter in _SHORT_FLAGS:
+        return False
+    return None
 
 
 class SlurmTranslator(OptionTranslator):
+    """Translates `#SBATCH` lines, or the same options on the command line, into job fields."""
+
     def read(self, lines: Sequence[tuple[int, Sequence[str]]]) -> None:
+        """Translate all options, given as (line number, words). Raises SpecError."""
         self.given: dict[str, str] = {}
-        for self.line, args in lines:
+        """The last value of each option, by its long name."""
+        for line, args in lines:
+            self.line = line
             for option, name, value in self.iter_options(args):
                 self.given[name] = value
                 self.translate(option, name, value)
@@ -68,7 +100,10 @@ class SlurmTranslator(OptionTranslator):
         self.finish()
 
     def pass_on_resources(self) -> None:
-        """Give Slurm the options as they were written. On one node, a number of GPUs means the same in each spelling."""
+        """Pass on the options for tasks, nodes and GPUs as they were written, although they also became job fields.
+
+        On one node, all options for a number of GPUs mean the same, so there the job field is enough.
+        """
         names = ["ntasks", "ntasks-per-node", "nodelist", "exclude"]
         if self.given.get("nodes", "1") != "1":
             names += ["gpus", "gpus-per-node", "gpus-per-task"]
@@ -79,6 +114,7 @@ class SlurmTranslator(OptionTranslator):
             self.pass_on("mem-per-gpu", f"{self.memory_per_gpu >> 20}M")
 
     def pass_on(self, name: str, value: str, otherwise: str | SpecError = "") -> None:
+        """Keep an option for Slurm. `otherwise` is the warning or error if the job runs with another engine."""
         self.result.sbatch.append(SbatchOption(name, value, self.line, otherwise))
 
     def iter_options(self, args: Sequence[str]) -> Iterator[tuple[str, str, str]]:
@@ -86,106 +122,142 @@ class SlurmTranslator(OptionTranslator):
         rest = list(args)
         while rest:
             word = rest.pop(0)
-            option, equals, value = word.partition("=")
+            letters = word[1:] if word.startswith("-") else ""
             if word.startswith("--"):
-                name = _ALIASES.get(option[2:], option[2:])
-                # For an unknown option, guess from the next word whether it has a value.
-                if not equals and (name in _VALUES or (name not in _LONG_FLAGS and rest and rest[0][:1] != "-")):
-                    value = self.pop_value(rest, option)
-                yield option, name, value
-            elif word[1:2] in _LETTERS and word.startswith("-"):
-                yield word[:2], _LETTERS[word[1]], word[2:] or self.pop_value(rest, word)
-            elif word[1:] and word.startswith("-") and set(word[1:]) <= _FLAGS.keys():
-                yield from ((f"-{letter}", _FLAGS[letter], "") for letter in word[1:])
+                yield self.read_long_option(word, rest)
+            elif letters[:1] in _SHORT_WITH_VALUE:  # `-c4` or `-c 4`
+                letter = letters[0]
+                value = letters[1:] or self.pop_value(rest, word)
+                yield f"-{letter}", _SHORT_WITH_VALUE[letter], value
+            elif letters and all(letter in _SHORT_FLAGS for letter in letters):  # `-H` or `-HQ`
+                for letter in letters:
+                    yield f"-{letter}", _SHORT_FLAGS[letter], ""
             else:
                 self.fail(f"invalid Slurm option `{clean(word, 60)}`")
 
+    def read_long_option(self, word: str, rest: list[str]) -> tuple[str, str, str]:
+        """Return (option as written, long name, value). Without `=`, the value may be taken from the words `rest`."""
+        option, equals, value = word.partition("=")
+        name = _ALIASES.get(option[2:], option[2:])
+        if equals:
+            return option, name, value
+
+        # For an unknown option, guess from the next word whether it has a value.
+        seems_to_have_value = name not in _LONG_FLAGS and bool(rest) and not rest[0].startswith("-")
+        if name in _LONG_WITH_VALUE or seems_to_have_value:
+            value = self.pop_value(rest, option)
+        return option, name, value
+
     def pop_value(self, rest: list[str], option: str) -> str:
+        """Remove the next word from `rest`, and return it as the value of `option`."""
         if not rest:
             self.fail(f"{clean(option, 60)} needs a value")
         return rest.pop(0)
 
     def translate(self, option: str, name: str, value: str) -> None:
+        """Translate one option. `option` is how the user wrote it, and `name` is its long name."""
         match name:
-            case "array" | "job-name":
-                self.add_field({"array": "array", "job-name": "name"}[name], value)
+            case "job-name":
+                self.add_field("name", value)
+            case "array":
+                self.add_field("array", value)
+            case "hold":
+                self.add_field("hold")
+            case "time":
+                self.add_time(value)
+            case "tmp":
+                self.add_field("disk", str(self.parse_size(value, "M")))
             case "cpus-per-task":
                 self.cpus = self.parse_count(value, option)
                 self.mark_line("cpus")
             case "ntasks" | "ntasks-per-node":
                 self.tasks = max(self.tasks, self.parse_count(value, option))
                 self.mark_line("cpus")
-            case "nodes" if value.isdecimal() and not self.line:
-                self.add_field("nodes", value)
-            case "nodes":
-                try:
-                    self.require_one_node(value.partition("-")[0], option)
-                except SpecError as error:  # such a script runs once, and expects srun
-                    self.pass_on(name, value, error)
-            case "mem":
-                self.memory = self.parse_size(value, "M")
-                self.mark_line("memory")
-                if not self.memory:
-                    text = "--mem=0 is ignored: a job cannot reserve a whole node; --memory SIZE reserves memory"
-                    self.pass_on(name, "0", self.locate(text))
-            case "mem-per-cpu":
-                self.memory_per_cpu = self.parse_size(value, "M")
-                self.mark_line("memory")
-            case "mem-per-gpu":
-                self.memory_per_gpu = self.parse_size(value, "M")
-                self.mark_line("memory")
+            case "mem" | "mem-per-cpu" | "mem-per-gpu":
+                self.set_memory(name, value)
             case "gpus" | "gpus-per-node":
                 self.gpus = self.parse_gpus(value, option)
             case "gpus-per-task":
                 self.gpus_per_task = self.parse_gpus(value, option)
             case "gres":
                 self.add_gres(value, option)
-            case "time":
-                self.add_time(value)
+            case "licenses":
+                self.add_licences(value)
+            case "nodes":
+                self.add_node_count(value, option)
+            case "nodelist":
+                self.set_node(value, option)
+            case "exclude":
+                self.excluded = value
+                self.mark_line("where")
             case "output":
                 self.log = self.translate_path(value)
                 self.mark_line("log")
-            case "error" if option == "-e" and "=" in value and not self.line:
-                self.fail("unknown option -e", f"--env {clean(value, 60)} sets a variable")  # as in docker
             case "error":
-                self.error = self.translate_path(value)
-                self.mark_line("log")
-                self.mark_line("error")
-            case "dependency":
-                kinds = {"afterok": "", "afterany": ":any", "afternotok": ":failed"}
-                self.add_dependencies(value, kinds, lambda id: id.replace("_", "."))
+                self.set_error_file(value, option)
             case "chdir":
                 self.folder = value
                 self.warn(f"{option}: the job runs in its own directory; --input sends files there")
             case "export":
                 self.add_variables(value, option)
-            case "nodelist":
-                if re.search(r"[,\[]", value):
-                    self.fail(
-                        f"{option} asks for several nodes by name",
-                        f"--where '{clean(value, 60)}' chooses one of them",
-                    )
-                self.nodes = value
-                self.mark_line("where")
-            case "exclude":
-                self.excluded = value
-                self.mark_line("where")
-            case "licenses":
-                self.pass_on(name, value)
-                for part in value.split(","):
-                    licence, _, count = part.partition(":")
-                    self.add_field("licences", f"{licence.partition('@')[0]}={count or 1}")
-            case "tmp":
-                self.add_field("disk", str(self.parse_size(value, "M")))
-            case "hold":
-                self.add_field("hold")
+            case "dependency":
+                self.add_dependencies(value, DEPENDENCY_SUFFIXES, lambda id: id.replace("_", "."))
             case _ if name in _NOT_PASSED:
                 self.ignore(option, name)
             case _:
                 self.pass_on(name, value, self.describe_unsupported(option, name))
 
+    def set_memory(self, name: str, value: str) -> None:
+        """Translate `--mem`, `--mem-per-cpu` or `--mem-per-gpu`. A bare number means megabytes."""
+        size = self.parse_size(value, "M")
+        self.mark_line("memory")
+        if name == "mem-per-cpu":
+            self.memory_per_cpu = size
+        elif name == "mem-per-gpu":
+            self.memory_per_gpu = size
+        else:
+            self.memory = size
+            if size == 0:
+                text = "--mem=0 is ignored: a job cannot reserve a whole node; --memory SIZE reserves memory"
+                self.pass_on(name, "0", self.locate(text))
+
+    def add_licences(self, value: str) -> None:
+        """Translate a list of `NAME[@SERVER][:COUNT]`."""
+        self.pass_on("licenses", value)
+        for part in value.split(","):
+            licence, _, count = part.partition(":")
+            name = licence.partition("@")[0]
+            count = count or "1"
+            self.add_field("licences", f"{name}={count}")
+
+    def add_node_count(self, value: str, option: str) -> None:
+        """Translate `--nodes MIN[-MAX]`. A plain number on the command line is gridtui's own option `--nodes`."""
+        if value.isdecimal() and not self.line:
+            self.add_field("nodes", value)
+            return
+        minimum = value.partition("-")[0]
+        try:
+            self.require_one_node(minimum, option)
+        except SpecError as error:  # such a script runs once, and expects srun, so it works only under Slurm
+            self.pass_on("nodes", value, error)
+
+    def set_node(self, value: str, option: str) -> None:
+        """Translate `--nodelist`, which must name a single node."""
+        if "," in value or "[" in value:
+            self.fail(f"{option} asks for several nodes by name", f"--where '{clean(value, 60)}' chooses one of them")
+        self.nodes = value
+        self.mark_line("where")
+
+    def set_error_file(self, value: str, option: str) -> None:
+        """Translate `--error`. On the command line, `-e NAME=VALUE` is probably meant as in docker, and is refused."""
+        if option == "-e" and "=" in value and not self.line:
+            self.fail("unknown option -e", f"--env {clean(value, 60)} sets a variable")
+        self.error = self.translate_path(value)
+        self.mark_line("log")
+        self.mark_line("error")
+
     def parse_gpus(self, value: str, option: str) -> int:
-        """Parse `2`, `a100:2` or `a100` into a count."""
+        """Return the number of GPUs in `2`, `a100:2` or `a100`. A type such as `a100` is passed on."""
         self.mark_line("gpus")
         kind, _, count = value.rpartition(":")
         if not count.isdecimal():
@@ -197,8 +269,11 @@ class SlurmTranslator(OptionTranslator):
         return self.parse_count(count, option, 0)
 
     def add_gres(self, value: str, option: str) -> None:
+        """Translate a list of generic resources such as `gpu:a100:2`. Kinds other than `gpu` are passed on."""
         for part in value.split(","):
-            kind, _, rest = re.sub(r"\(.*", "", part).removeprefix("gres/").removeprefix("gres:").partition(":")
+            resource = re.sub(r"\(.*", "", part)  # drop a suffix such as `(S:0)`
+            resource = resource.removeprefix("gres/").removeprefix("gres:")
+            kind, _, rest = resource.partition(":")
             if kind == "gpu":
                 self.gpus = self.parse_gpus(rest or "1", option)
             elif part != "none":
@@ -208,26 +283,34 @@ class SlurmTranslator(OptionTranslator):
         """Translate minutes, M:S, H:M:S, D-H, D-H:M or D-H:M:S. 0 means unlimited."""
         if value.lower() in ("unlimited", "infinite"):
             return
-        match = re.fullmatch(r"(?:([0-9]{1,4})-)?([0-9]{1,7})(?::([0-9]{1,6}))?(?::([0-9]{1,6}))?", value, re.ASCII)
+        match = _TIME.fullmatch(value)
         if not match:
             self.add_wall_time(value, 60, "Slurm reads minutes, MM:SS, HH:MM:SS and D-HH:MM:SS")
             return
-        days, *parts = match.groups()
-        if days is None and parts[2] is None:
-            parts = ["0", *parts[:2]]  # minutes, or minutes and seconds
-        hours, minutes, seconds = (int(part or 0) for part in parts)
-        wall = ((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds
+
+        days, first, second, third = (int(group or 0) for group in match.groups())
+        starts_with_hours = "-" in value or value.count(":") == 2
+        if starts_with_hours:
+            hours_in_all = days * 24 + first
+            wall = hours_in_all * 3600 + second * 60 + third
+        else:
+            wall = first * 60 + second
         if wall:
             self.add_field("wall", f"{wall}s")
 
     def translate_path(self, value: str) -> str:
-        """Translate the placeholders in a file name."""
-        names = {"j": "{id}", "J": "{id}", "A": "{number}", "a": "{index}", "x": "{name}", "%": "%", "s": "batch"}
-        names |= dict.fromkeys("ntr", "0")
+        """Translate the placeholders in a file name: `%x-%j.out` becomes `{name}-{id}.out`."""
+        if "\\" in value:  # in sbatch, a backslash turns all placeholders off
+            return value.replace("\\", "")
+        return re.sub(r"%([0-9]*)([A-Za-z%])", self.translate_placeholder, value)
 
-        def placeholder(match: re.Match[str]) -> str:
-            if match[1] or match[2] not in {*names, "u"}:
-                self.warn(f"`{match[0]}` in the file name is replaced with {names.get(match[2], 'an empty string')}")
-            return getpass.getuser() if match[2] == "u" else names.get(match[2], "")
-
-        return value.replace("\\", "") if "\\" in value else re.sub(r"%([0-9]*)([A-Za-z%])", placeholder, value)
+    def translate_placeholder(self, match: re.Match[str]) -> str:
+        """Return the replacement for a placeholder such as `%4j`. Warn if it has a width, or an unknown letter."""
+        width, letter = match.groups()
+        is_known = letter in _PLACEHOLDERS or letter == "u"
+        if width or not is_known:
+            replacement = _PLACEHOLDERS.get(letter, "an empty string")
+            self.warn(f"`{match[0]}` in the file name is replaced with {replacement}")
+        if letter == "u":
+            return getpass.getuser()
+        return _PLACEHOLDERS.get(letter, "")
