@@ -1,5 +1,9 @@
 """Submit function calls as jobs, one per call or bundle, and resolve one future per call.
 
+A bundle is several calls that one job makes, one after the other. A submission is one job or an array of jobs, and has
+a number. The payload is the set of files that its jobs get (payload.py). The dispatcher is the loop that starts the
+queue's jobs and collects their results; only one process at a time runs it.
+
 Jobs continue if the caller dies. `find` recovers their results from the queue.
 """
 
@@ -14,7 +18,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -24,7 +28,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._base.fanout import Stop
 from ..._base.store import ensure_state_dir
 from ...errors import GridtuiError, LockedError, UsageError
-from ...model import clean
 from ..dispatch.routing import SCHEDULERS
 from ..files.logs import JobLogStore
 from ..jobs import get_system
@@ -49,14 +52,14 @@ from ..spec.parsers import suggest_name
 from ..staging.ignore import is_sent
 from ..staging.secret_files import SecretFiles, describe_withheld
 from ..summaries import describe_unconfirmed_cancel
-from ..workspaces.ignored import describe_ignored_now
 from . import environments, payload, results
+from .call_warnings import CallWarnings
 from .environments import Environment, RunOnNodes
-from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, SEPARATE, TIMED, VERSION
+from .on_node import PAYLOAD_DIR, SEPARATE, TIMED
 from .options import resolve_paths
 from .pickling import send_own_code, take_warnings
 from .results import CallFailure, JobError
-from .variables import find_embedded_secrets, select_own
+from .variables import find_embedded_secrets
 
 if TYPE_CHECKING:
     from ..jobs import Jobs
@@ -72,16 +75,18 @@ PRUNE_INTERVAL = 10.0
 """Minimum seconds between scans for old payloads; each separately submitted call has a directory."""
 QUIET_WAIT = 5.0
 """Seconds before the reason for waiting is logged. At first, the facts of the nodes may be unknown."""
-MAX_WARNINGS = 10
-"""Of a kind that each job may cause anew."""
-CLOCK_TOLERANCE = 1.0
-"""Seconds by which a file system's times may lag behind this machine's clock."""
 BATCH = 500
 """Submissions per query."""
-TIMED_CALLS, BUNDLE_SECONDS = 4, 2.0
-"""How many calls are measured, and how long a bundle should run. Starting a job takes about a tenth of that."""
-_ITEMS, _BUNDLE = "GRIDTUI_ITEMS", "GRIDTUI_BUNDLE"
-"""Job variables that store the total number of calls and the calls per job, for `find`."""
+TIMED_CALLS = 4
+"""How many calls are measured to choose the size of bundles."""
+BUNDLE_SECONDS = 2.0
+"""How long a bundle should run. Starting a job takes about a tenth of that."""
+_UNSUBMITTED_PAYLOAD_SECONDS = 30 * 86400
+"""How long a payload without submissions is kept. Another process may still be writing it."""
+_ITEMS = "GRIDTUI_ITEMS"
+"""The job variable that stores the total number of calls, for `find`."""
+_BUNDLE = "GRIDTUI_BUNDLE"
+"""The job variable that stores the number of calls per job, for `find`."""
 
 NUMBERS_FILE = "numbers"
 """The file in a payload directory that lists its submissions."""
@@ -100,31 +105,36 @@ class JobFuture(asyncio.Future[R]):
 
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the call. The job is cancelled once all its calls are."""
-        done = super().cancel(msg)
-        if done:
+        is_cancelled = super().cancel(msg)
+        if is_cancelled:
             self._on_cancel(self)
-        return done
+        return is_cancelled
 
 
 @dataclass(slots=True, eq=False)
 class _PendingCalls:
-    """Futures of one submission."""
+    """The calls of one submission whose results are still awaited."""
 
     number: int
     spec: Spec
     trust: bool
+    """Whether results may contain any class, and so could run code on this machine."""
     futures: dict[JobId, list[JobFuture[Any]]]
-    """Only for jobs that have not ended."""
+    """The futures of the calls of each job that has not ended."""
     ended: int = 0
     """Number of ended jobs at the last poll."""
     began: float = field(default_factory=time.monotonic)
 
     def list_futures(self) -> list[JobFuture[Any]]:
-        return [future for bundled in self.futures.values() for future in bundled]
+        """Return the futures of all jobs, in the order of the calls."""
+        futures: list[JobFuture[Any]] = []
+        for bundle in self.futures.values():
+            futures += bundle
+        return futures
 
 
 class FunctionCalls:
-    """The calls of one fleet."""
+    """Runs the function calls of one fleet as jobs, and resolves their futures in a background task."""
 
     def __init__(self, jobs: Jobs, run: RunOnNodes, probed: bool = True) -> None:
         """`probed` means that the fleet knows which nodes have Python."""
@@ -138,12 +148,12 @@ class FunctionCalls:
         """(time of the last check, environment) by requirements and selection."""
         self._pruned_at = -math.inf
         self._held = 0
+        """The number of open `holding` contexts."""
         self._why = ""
         """The last logged reason for waiting."""
-        self._warned: set[str] = set()
-        self._walked_projects: set[str] = set()
-        self._warning_counts: Counter[str] = Counter()
+        self._warnings = CallWarnings(jobs)
         self._wake = asyncio.Event()
+        """Ends the pause between two polls of the queue."""
         self._following: asyncio.Task[None] | None = None
 
     async def submit(
@@ -156,8 +166,8 @@ class FunctionCalls:
             return []
 
         def jobs() -> Iterable[payload.PackedCalls]:
-            for at in range(0, len(wanted), bundle):
-                yield payload.pack_calls(wanted[at : at + bundle], at + 1)
+            for start in range(0, len(wanted), bundle):
+                yield payload.pack_calls(wanted[start : start + bundle], first=start + 1)
 
         return await self.submit_calls(function, jobs, trust=trust, **options)
 
@@ -165,38 +175,52 @@ class FunctionCalls:
         self, function: Any, wanted: Sequence[payload.Call], **options: Any
     ) -> AsyncIterator[list[JobFuture[Any]]]:
         """Like `submit`, in bundles that suit the time that the first calls take. Yields the futures in order."""
-        function = await asyncio.to_thread(
-            payload.pack_function, function
-        )  # once, so that all calls see the same values
-        if len(wanted) <= 2 * TIMED_CALLS or not {"wall", "outputs", "log"}.isdisjoint(options):  # these mean one call
+        # Pickle the function only once, so that all calls see the same values.
+        function = await asyncio.to_thread(payload.pack_function, function)
+        has_option_per_call = any(name in options for name in ("wall", "outputs", "log"))
+        if len(wanted) <= 2 * TIMED_CALLS or has_option_per_call:
             yield await self.submit(function, wanted, bundle=1, **options)
             return
+
+        # Run the first calls alone, and measure them. Their time includes copying the arguments, as in a bundle.
         at_once = int(options.get("at_once") or 0)
-        options["env"] = {**(options.get("env") or {}), SEPARATE: "1"}  # the measured time includes the copies
-        timed: dict[str, Any] = options | {"env": {**options["env"], TIMED: "1"}}
-        first = await self.submit(function, wanted[: min(TIMED_CALLS, at_once or TIMED_CALLS)], bundle=1, **timed)
-        yield first
-        if at_once:  # it holds for each submission by itself
-            await asyncio.wait(first)
-        seconds = await self._measure(first)
-        rest = wanted[len(first) :]
-        bundle = int(BUNDLE_SECONDS / max(seconds, 1e-6))
+        env = options.get("env") or {}
+        options["env"] = {**env, SEPARATE: "1"}
+        timed_options: dict[str, Any] = {**options, "env": {**options["env"], TIMED: "1"}}
+        timed_count = min(TIMED_CALLS, at_once) if at_once else TIMED_CALLS
+        timed = await self.submit(function, wanted[:timed_count], bundle=1, **timed_options)
+        yield timed
+        if at_once:  # the limit applies to each submission by itself, so the two must not overlap
+            await asyncio.wait(timed)
+        seconds_per_call = await self._measure(timed)
+
+        rest = wanted[len(timed) :]
+        bundle = int(BUNDLE_SECONDS / max(seconds_per_call, 1e-6))
         if bundle > 1:
             slots = at_once or await self.count_slots(options)
-            bundle = min(bundle, math.ceil(len(rest) / slots / 2))
+            bundle = min(bundle, math.ceil(len(rest) / slots / 2))  # leave about two bundles for each slot
         yield await self.submit(function, rest, bundle=max(1, bundle), **options)
 
     async def _measure(self, futures: Sequence[JobFuture[Any]]) -> float:
-        """Return the seconds per call, as soon as one has ended or has run too long for bundles."""
+        """Wait until one of these timed calls has ended, and return the seconds that the slowest ended call took.
+
+        The result is infinite if a call runs too long for bundles, or if no log tells a time.
+        """
+        number = futures[0].id.number
         while not any(future.done() for future in futures):
-            running = self._jobs.list(numbers=[futures[0].id.number], states=[JobState.RUNNING])
-            if any(time.time() - (job.started or math.inf) > 2 * BUNDLE_SECONDS for job in running):
-                return math.inf
+            for job in self._jobs.list(numbers=[number], states=[JobState.RUNNING]):
+                if job.started and time.time() - job.started > 2 * BUNDLE_SECONDS:
+                    return math.inf
             await asyncio.wait(futures, timeout=POLL_INTERVAL, return_when=asyncio.FIRST_COMPLETED)
+
         logs = JobLogStore(self._jobs.queue_id)
-        ended = self._jobs.list(numbers=[futures[0].id.number], states=ENDED)
-        paths = [logs.log(AttemptKey(self._jobs.queue_id, job.id, job.attempt)) for job in ended]
-        return max((seconds for seconds in map(results.read_seconds, paths) if seconds is not None), default=math.inf)
+        durations = []
+        for job in self._jobs.list(numbers=[number], states=ENDED):
+            key = AttemptKey(self._jobs.queue_id, job.id, job.attempt)
+            seconds = results.read_seconds(logs.log(key))
+            if seconds is not None:
+                durations.append(seconds)
+        return max(durations, default=math.inf)
 
     async def count_slots(self, options: Mapping[str, Any]) -> int:
         """Return how many jobs with these options the nodes could run at once."""
@@ -204,10 +228,12 @@ class FunctionCalls:
         spec = _parse_options(options, "", self._jobs, self._probed).spec
         engine = self._jobs.engine_for(spec)
         if engine in SCHEDULERS:
-            cpus = [node.cpus or 0 for node in await self._jobs.engine_nodes(engine)]
+            node_cpus = [node.cpus or 0 for node in await self._jobs.engine_nodes(engine)]
         else:
-            cpus = [offer.cpus for offer in await self._jobs.offers(contact=False)]
-        return max(1, sum(int(count / max(spec.needs.cpus, 0.125)) for count in cpus))
+            node_cpus = [offer.cpus for offer in await self._jobs.offers(contact=False)]
+        cpus_per_job = max(spec.needs.cpus, 0.125)  # count at most eight jobs per CPU
+        slots = sum(int(cpus / cpus_per_job) for cpus in node_cpus)
+        return max(1, slots)
 
     async def submit_calls(
         self,
@@ -217,175 +243,72 @@ class FunctionCalls:
         trust: bool,
         **options: Any,
     ) -> list[JobFuture[Any]]:
-        """Like `submit`, for pickled calls. If `function` is None, each call includes its own."""
+        """Like `submit`, for pickled calls. If `function` is None, each call includes its own.
+
+        `jobs` is called in a thread, and returns the calls of each job.
+        """
         options = resolve_paths(options)  # before other tasks run
         requirements = options.pop("requirements", ())
         function = await asyncio.to_thread(payload.pack_function, function)
         submission = _parse_options(options, function.name, self._jobs, self._probed)
         if requirements:
             submission = await self._add_environment(submission, requirements)
-        warning = await asyncio.to_thread(describe_withheld, submission.spec)
-        if warning:
-            self._warn_once("secret files", warning)
-        await self._warn_of_ignored_files(submission.spec)
-        self._warn_of_subfolder(submission.spec)
+        await self._warn_of_project(submission.spec)
         self._prune_payloads()
+
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:
             parts, withheld = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
-            self._warn_of_secrets(await asyncio.to_thread(_find_sent_secrets, directory))
+            secrets = await asyncio.to_thread(_find_sent_secrets, directory)
+            self._warnings.warn_of_secrets(secrets)
             numbers = await self._jobs.submit_all([part for part, _ in parts])
         except BaseException:
             shutil.rmtree(directory)
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
-        self._warn_of_variables(withheld, submission.spec)
+
+        self._warnings.warn_of_variables(withheld, submission.spec)
         for warning in take_warnings():
-            self._warn_once(warning, warning)
+            self._warnings.warn_once(warning, warning)
+
         futures = []
-        for number, (part, counts) in zip(numbers, parts, strict=True):
+        for number, (part, call_counts) in zip(numbers, parts, strict=True):
             ids = [JobId(number, index) for index in part.array] or [JobId(number)]
-            futures += self._track(number, part.spec, trust, dict(zip(ids, counts, strict=True)), self._schedule_cancel)
+            calls_per_job = dict(zip(ids, call_counts, strict=True))
+            futures += self._track(number, part.spec, trust, calls_per_job, self._schedule_cancel)
         return futures
 
-    def _warn_once(self, topic: str, message: str) -> None:
-        if topic not in self._warned:
-            self._warned.add(topic)
-            _warn_of_results(message)
-
-    def _warn_sparingly(self, kind: str, message: str) -> None:
-        self._warning_counts[kind] += 1
-        if self._warning_counts[kind] <= MAX_WARNINGS:
-            _warn_of_results(message)
-        else:
-            self._warn_once(kind, f"further {kind} are not shown; see gridtui job show ID and gridtui job logs ID")
-
-    def _warn_of_secrets(self, names: set[str]) -> None:
-        for name in sorted(names):
-            self._warn_once(
-                f"secret {name}",
-                f"the value of {name} is in the data that the function takes along, and is stored on the nodes; "
-                f'fix: keep it out of global objects, read os.environ["{name}"] in the function, and pass secrets=["{name}"]',
-            )
-
-    async def _warn_of_ignored_files(self, spec: Spec) -> None:
-        """A function that lists a folder would otherwise silently miss them."""
-        if not spec.project or spec.project in self._walked_projects:
-            return
-        self._walked_projects.add(spec.project)
-        warning = await asyncio.to_thread(describe_ignored_now, spec)
+    async def _warn_of_project(self, spec: Spec) -> None:
+        """Warn of the local files that the jobs do not get, or find under other relative paths."""
+        warning = await asyncio.to_thread(describe_withheld, spec)
         if warning:
-            _warn_of_results(warning)
-
-    def _warn_of_subfolder(self, spec: Spec) -> None:
-        """Relative paths would mean other files than in a local pool."""
-        if not spec.project:
-            return
-        try:
-            folder = Path.cwd().relative_to(os.path.realpath(spec.project))
-        except (OSError, ValueError):  # the working directory is gone, or outside the project
-            return
-        if folder.parts:
-            self._warn_once(
-                f"folder {folder}",
-                f"the function runs at the top of the project, not in your working directory {folder}; "
-                "fix: use paths that are absolute, or relative to the project",
-            )
-
-    def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
-        for name in sorted(withheld - {*spec.env, *spec.secrets}):
-            self._warn_once(
-                f"variable {name}",
-                f"the function reads the variable {name}, which jobs do not get from this machine; "
-                f'fix: pass env={{"{name}": os.environ["{name}"]}}, or secrets=["{name}"] for a secret',
-            )
-
-    def _warn_of_differences(self, job: Job, spec: Spec, differences: results.Differences) -> None:
-        self._warn_of_variables(select_own(differences.unset_variables), spec)
-        for place in differences.lost_settings:
-            self._warn_once(
-                f"setting {place}",
-                f"{place} may change an installed package, but has not run on {job.node}; "
-                "fix: move it into the function, or into the Executor's initializer",
-            )
-        if "." in differences.missing_paths and not spec.project:
-            self._warn_once(
-                "listing",
-                f"the function has listed its working directory on {job.node}, which has none of your files; "
-                'fix: pass project="." to send your folder',
-            )
-        path = _find_unsent([path for path in differences.missing_paths if path != "."], job, spec)
-        if path and f"path {path}" not in self._warned:
-            self._warned.add(f"path {path}")
-            fix = 'pass project="." to send your folder'
-            if spec.project:
-                fix = "keep it in the project, and send it with data=[...] or inputs=[...] if it is ignored"
-            self._warn_sparingly(
-                "missing paths",
-                f"the function has looked for {path}, which exists here, but not for job {job.id} on {job.node}; fix: {fix}",
-            )
-        written = _find_unshared(differences.written_paths, job)
-        if written:
-            self._warn_once(
-                "written paths",
-                f"the function has written {written} on {job.node}, which does not come back; "
-                'fix: pass project=".", and write to a path within it',
-            )
-        for error in differences.copy_errors:
-            self._warn_once(
-                "shared arguments",
-                f"cannot copy the arguments for each call ({error}), so later calls may see what a call changes in them; "
-                "fix: pass chunksize=1",
-            )
-        for name in differences.imported_modules:
-            self._warn_once(
-                f"module {name}",
-                f"job {job.id} has imported the module {name} again, so it may lack this program's changes to it; "
-                f"fix: import it by a statement, open files and connections within the function, and give nodes Python {VERSION}",
-            )
-
-    def _warn_of_delivery(self, jobs: Sequence[Job], spec: Spec) -> None:
-        """Pass on the notes about files that were renamed, set aside or left on the node."""
-        if spec.outputs == FUNCTION_OUTPUTS or not jobs:
-            return
-        # The reason of a failed job begins with its exit status.
-        notes = {job.id: job.why.partition("; ")[2] for job in jobs if job.exit == EXIT_RAISED}
-        succeeded = [job.id for job in jobs if job.state is JobState.SUCCEEDED]
-        notes |= {attempt.key.id: attempt.why for attempt in self._jobs.leftovers(succeeded) if attempt.exit == 0}
-        for id, note in notes.items():
-            if note:
-                self._warn_sparingly("notes on files", f"job {id}: {clean(note, 1000)}")
-
-    def _warn_of_files(self, jobs: Sequence[Job], spec: Spec) -> None:
-        if spec.outputs != FUNCTION_OUTPUTS or not jobs or "files" in self._warned:
-            return
-        for attempt in self._jobs.leftovers([job.id for job in jobs]):
-            names = [name for name in attempt.kept.names if not name.startswith(RESULTS)] if attempt.kept else []
-            if names:
-                self._warn_once(
-                    "files",
-                    f"the function has written {clean(names[0], 200)}, which stays on {attempt.node}; "
-                    f'fix: pass project="." to get such files, or run gridtui job fetch {attempt.key.id.number}',
-                )
+            self._warnings.warn_once("secret files", warning)
+        await self._warnings.warn_of_ignored_files(spec)
+        self._warnings.warn_of_subfolder(spec)
 
     async def environment(self, requirements: str | Path | Sequence[str], where: str) -> Environment:
-        """See `Fleet.environment`."""
-        key = environments.read_requirements(requirements), where
+        """Create a Python environment on the nodes `where`, unless that was done recently. See `Fleet.environment`."""
+        text = environments.read_requirements(requirements)
+        key = (text, where)
         checked_at, cached = self._environments.get(key, (-math.inf, None))
         if cached is None or time.monotonic() - checked_at > ENVIRONMENT_TTL:
-            cached = await environments.create_environment(self._run, *key, self._jobs.queue_id)
+            cached = await environments.create_environment(self._run, text, where, self._jobs.queue_id)
             self._environments[key] = time.monotonic(), cached
         return cached
 
+    async def prepare(self, submission: Submission) -> Submission:
+        """Create the Python environment that an ordinary job requires, and return the job so that it uses that."""
+        environment = await self.environment(submission.requirements.splitlines(), submission.spec.where)
+        return replace(submission, spec=environment.equip(submission.spec), requirements="")
+
     async def _add_environment(self, submission: Submission, requirements: str | Path | Sequence[str]) -> Submission:
+        """Create a Python environment, and return the submission so changed that its calls run in it."""
         spec = submission.spec
         environment = await self.environment(requirements, spec.where)
         sandbox = replace(spec.sandbox, mounts=(*spec.sandbox.mounts, environment.mount))
         where = f"({spec.where}) & ({environment.where})" if spec.where else environment.where
-        return replace(
-            submission,
-            spec=replace(spec, command=payload.COMMAND.format(environment.python), where=where, sandbox=sandbox),
-        )
+        command = payload.COMMAND.format(environment.python)
+        return replace(submission, spec=replace(spec, command=command, where=where, sandbox=sandbox))
 
     def _prune_payloads(self) -> None:
         """Remove payloads whose jobs have all succeeded or were pruned. Other jobs can still be retried."""
@@ -394,29 +317,33 @@ class FunctionCalls:
         self._pruned_at = time.monotonic()
         for directory in _make_payload_root().iterdir():
             with contextlib.suppress(OSError):
-                if (directory / NUMBERS_FILE).exists():
-                    numbers = [int(number) for number in (directory / NUMBERS_FILE).read_text().split()]
-                    submissions = self._jobs.progress(numbers=numbers)
-                    needed = any(
-                        submission.counts.get(JobState.SUCCEEDED, 0) < submission.jobs for submission in submissions
-                    )
-                else:
-                    needed = time.time() - directory.stat().st_mtime < 30 * 86400  # another process may be writing it
-                if not needed:
+                if not self._is_payload_needed(directory):
                     shutil.rmtree(directory)
 
+    def _is_payload_needed(self, directory: Path) -> bool:
+        """Whether a job may still run with the payload in this directory. Raises OSError."""
+        numbers_file = directory / NUMBERS_FILE
+        if not numbers_file.exists():
+            return time.time() - directory.stat().st_mtime < _UNSUBMITTED_PAYLOAD_SECONDS
+        numbers = [int(number) for number in numbers_file.read_text().split()]
+        submissions = self._jobs.progress(numbers=numbers)
+        return any(submission.counts.get(JobState.SUCCEEDED, 0) < submission.jobs for submission in submissions)
+
     def find(self, number: int, *, trust: bool = False) -> list[JobFuture[Any]]:
-        """Return futures for an earlier submission by any process. Cancelling them does not cancel jobs. Raises UsageError."""
+        """Return futures for the calls of an earlier submission by any process. Raises UsageError.
+
+        Cancelling these futures does not cancel jobs.
+        """
         jobs = self._jobs.list(numbers=[number])
         spec = self._jobs.show(jobs[0].id if jobs else JobId(number)).spec
         if _ITEMS not in spec.env:
             raise UsageError(f"job {number} is not a function call")
-        left = int(spec.env[_ITEMS])
+        calls_left = int(spec.env[_ITEMS])
         bundle = int(spec.env[_BUNDLE])
         counts = {}
         for job in jobs:
-            counts[job.id] = min(bundle, left)
-            left -= bundle
+            counts[job.id] = min(bundle, calls_left)
+            calls_left -= bundle
         return self._track(number, spec, trust, counts, lambda future: None)
 
     def _track(
@@ -427,12 +354,19 @@ class FunctionCalls:
         counts: Mapping[JobId, int],
         on_cancel: Callable[[JobFuture[Any]], None],
     ) -> list[JobFuture[Any]]:
-        futures = {id: [JobFuture[Any](id, on_cancel) for _ in range(count)] for id, count in counts.items()}
-        self._pending.add(_PendingCalls(number, spec, trust, futures))
+        """Return a future for each call of a submission, and make sure that a task resolves them.
+
+        `counts` has the number of calls in each job. `on_cancel` is called with each future that is cancelled.
+        """
+        futures = {}
+        for id, count in counts.items():
+            futures[id] = [JobFuture[Any](id, on_cancel) for _ in range(count)]
+        pending = _PendingCalls(number, spec, trust, futures)
+        self._pending.add(pending)
         self._wake.set()
         if self._following is None or self._following.done():
             self._following = asyncio.create_task(self._follow(), name="follow calls")
-        return [future for bundled in futures.values() for future in bundled]
+        return pending.list_futures()
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:
@@ -452,23 +386,32 @@ class FunctionCalls:
             stop = Stop()
             dispatching = asyncio.create_task(self._dispatch(stop), name="dispatch calls")
             try:
-                while self._pending or self._held:
-                    self._wake.clear()
-                    began = time.monotonic()
-                    await self._poll()
-                    if dispatching.done():
-                        dispatching.result()  # raises
-                    with contextlib.suppress(TimeoutError):
-                        idle = self._held and not self._pending
-                        pause = None if idle else max(POLL_INTERVAL, 5 * (time.monotonic() - began))
-                        await asyncio.wait_for(self._wake.wait(), pause)
+                await self._poll_until_idle(dispatching)
             except Exception as error:  # usually a queue error; jobs on nodes continue
                 self._fail_pending(error)
             finally:
                 stop.ask()
                 await asyncio.gather(dispatching, return_exceptions=True)
 
+    async def _poll_until_idle(self, dispatching: asyncio.Task[None]) -> None:
+        """Poll the queue while calls are pending or `holding` is open. Raises the error of `dispatching`, if any."""
+        while self._pending or self._held:
+            self._wake.clear()
+            began = time.monotonic()
+            await self._poll()
+            if dispatching.done():
+                dispatching.result()  # raises
+
+            if self._held and not self._pending:
+                pause = None  # nothing can change until the next call
+            else:
+                poll_seconds = time.monotonic() - began
+                pause = max(POLL_INTERVAL, 5 * poll_seconds)  # so that polling takes only a part of the time
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._wake.wait(), pause)
+
     async def _dispatch(self, stop: Stop) -> None:
+        """Run the dispatcher until `stop` is requested. While another process runs it, keep trying to take over."""
         while not stop.count:
             try:
                 await self._jobs.dispatch(stop)
@@ -489,38 +432,47 @@ class FunctionCalls:
                     if ended != submission.ended:
                         submission.ended = ended
                         changed.append(submission)
-                is_new = progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended
-                waited = time.monotonic() - pending[progress.number][0].began
-                if (
-                    is_new
-                    and waited > QUIET_WAIT
-                    and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1)
-                ):
-                    self._why = progress.why
-                    _log.warning("job %s is waiting: %s", progress.number, progress.why)
+                if progress.group is SubmissionStage.WAITING and not ended:
+                    self._log_waiting(pending[progress.number][0], progress.why, numbers)
             if changed:
                 await self._collect_results(changed)
 
+    def _log_waiting(self, submission: _PendingCalls, reason: str, pending_numbers: Sequence[int]) -> None:
+        """Log why a submission has waited for long, unless that was just logged, or other pending calls have a node."""
+        if not reason or reason == self._why:
+            return
+        if time.monotonic() - submission.began <= QUIET_WAIT:
+            return
+        if self._jobs.list(numbers=pending_numbers[:BATCH], states=PLACED, limit=1):
+            return
+        self._why = reason
+        _log.warning("job %s is waiting: %s", submission.number, reason)
+
     async def _collect_results(self, changed: Sequence[_PendingCalls]) -> None:
+        """Read the results of the ended jobs of these submissions, log their warnings, and resolve their futures."""
         numbers = list({submission.number for submission in changed})
         jobs = {job.id: job for job in self._jobs.list(numbers=numbers, states=ENDED)}
         for submission in changed:
             ended = [jobs[id] for id in submission.futures if id in jobs]
             # Results can be large, so do not block the event loop.
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
-            self._warn_of_files(ended, submission.spec)
-            self._warn_of_delivery(ended, submission.spec)
+
+            self._warnings.warn_of_unfetched_files(ended, submission.spec)
+            self._warnings.warn_of_delivery(ended, submission.spec)
             repeats = get_system(self._jobs).waiter.describe_repeats(ended)
             if repeats:
-                self._warn_sparingly("repeated calls", repeats)
+                self._warnings.warn_sparingly("repeated calls", repeats)
+
             for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):
-                self._warn_of_differences(job, submission.spec, differences)
-                for future, outcome in zip(submission.futures.pop(job.id), job_outcomes, strict=True):
+                self._warnings.warn_of_differences(job, submission.spec, differences)
+                futures = submission.futures.pop(job.id)
+                for future, outcome in zip(futures, job_outcomes, strict=True):
                     _resolve(future, outcome)
             if not submission.futures:
                 self._pending.discard(submission)
 
     def _fail_pending(self, error: Exception) -> None:
+        """Make all unresolved futures raise this error, and stop following their jobs."""
         for submission in self._pending:
             for future in submission.list_futures():
                 if not future.done():
@@ -530,24 +482,18 @@ class FunctionCalls:
 
     async def close(self) -> None:
         """Stop waiting for results. Jobs continue unless they were cancelled."""
-        if self._following:
-            await self.cancelled()
-            numbers = ", ".join(map(str, sorted({submission.number for submission in self._pending})))
-            self._fail_pending(
-                JobError(
-                    "the fleet was closed before its jobs had ended", hint=f"get their results with results({numbers})"
-                )
-            )
-            self._wake.set()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._following
+        if not self._following:
+            return
+        await self.cancelled()
+        numbers = sorted({submission.number for submission in self._pending})
+        listed = ", ".join(map(str, numbers))
+        hint = f"get their results with results({listed})"
+        self._fail_pending(JobError("the fleet was closed before its jobs had ended", hint=hint))
+        self._wake.set()
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._following
 
     # ---- cancellation ----
-
-    async def prepare(self, submission: Submission) -> Submission:
-        """Create the environment that a submission requires, and make it use that."""
-        python = await self.environment(submission.requirements.splitlines(), submission.spec.where)
-        return replace(submission, spec=python.equip(submission.spec), requirements="")
 
     async def gather(self, futures: Sequence[JobFuture[Any]], return_exceptions: bool) -> list[Any]:
         """Return the results in order. An exception cancels the remaining calls."""
@@ -560,27 +506,33 @@ class FunctionCalls:
             raise
 
     async def cancelled(self) -> None:
-        """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes, and name those that have not."""
+        """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end, and warn of those that have not."""
         until = time.monotonic() + CANCEL_TIMEOUT
         while ids := self._list_cancelled():
             if time.monotonic() > until:
                 warning = describe_unconfirmed_cancel(format_ids(ids, 200))
-                self._warn_once(warning, warning)
+                self._warnings.warn_once(warning, warning)
                 return
             await asyncio.sleep(POLL_INTERVAL)
 
     def _list_cancelled(self) -> list[JobId]:
         """Return the jobs that have not ended, and that have a cancelled call."""
-        bundles = (bundle for submission in self._pending for bundle in submission.futures.items())
-        return sorted(id for id, futures in bundles if any(future.cancelled() for future in futures))
+        ids = []
+        for submission in self._pending:
+            for id, futures in submission.futures.items():
+                if any(future.cancelled() for future in futures):
+                    ids.append(id)
+        return sorted(ids)
 
     def _schedule_cancel(self, future: JobFuture[Any]) -> None:
+        """Note that a future was cancelled, and make sure that a task will cancel its job."""
         if self._cancelling is None or self._cancelling.done():
             # Use one transaction: abandoning a map cancels thousands of futures.
             self._cancelling = asyncio.create_task(self._cancel_when_unlocked())
         self._to_cancel.add(future.id)
 
     async def _cancel_when_unlocked(self) -> None:
+        """Cancel the noted jobs as soon as no other process has locked the queue. A failure is only logged."""
         try:
             await self._jobs.when_unlocked(self._cancel)
         except GridtuiError as error:
@@ -589,14 +541,12 @@ class FunctionCalls:
 
     def _cancel(self) -> None:
         """Cancel jobs whose futures are all cancelled."""
-        to_cancel = self._to_cancel
-        wanted = {
-            id
-            for submission in self._pending
-            for id in to_cancel & submission.futures.keys()
-            if not all(future.cancelled() for future in submission.futures[id])
-        }
-        self._jobs.cancel(list(to_cancel - wanted))
+        still_wanted = set()
+        for submission in self._pending:
+            for id in self._to_cancel & submission.futures.keys():
+                if not all(future.cancelled() for future in submission.futures[id]):
+                    still_wanted.add(id)
+        self._jobs.cancel(list(self._to_cancel - still_wanted))
 
 
 def _make_payload_root() -> Path:
@@ -607,31 +557,39 @@ def _make_payload_root() -> Path:
 
 
 def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bool) -> Submission:
-    """Parse job options, which are the fields of a job file. Raises UsageError."""
-    for word in ("run", "script", "jobs", "defaults", "array", "each"):
-        if word in options:
-            raise UsageError(f"unknown option {word}: each call is a job")
-    submission = parse_keywords(
-        payload.COMMAND.format(""), {"name": suggest_name(name.strip("<>")) or "function"}, options
-    )
-    where = submission.spec.where
+    """Build the submission for calls of the function `name`, still without its payload. Raises UsageError.
+
+    `options` are the fields of a job file. `probed` means that the fleet knows which nodes have Python.
+    """
+    for option in ("run", "script", "jobs", "defaults", "array", "each"):
+        if option in options:
+            raise UsageError(f"unknown option {option}: each call is a job")
+    default_name = suggest_name(name.strip("<>")) or "function"  # the brackets are those of `<lambda>`
+    submission = parse_keywords(payload.COMMAND.format(""), {"name": default_name}, options)
+    spec = submission.spec
+
+    where = spec.where
     # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
-    if probed and jobs.engine_for(submission.spec) not in SCHEDULERS:
+    if probed and jobs.engine_for(spec) not in SCHEDULERS:
         where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
+
     # The payload never changes, so it needs no snapshot.
-    late = submission.spec.late_inputs or not submission.spec.inputs
-    outputs = (*submission.spec.outputs, *FUNCTION_OUTPUTS)
+    late_inputs = spec.late_inputs or not spec.inputs
+    outputs = (*spec.outputs, *FUNCTION_OUTPUTS)
     # With ranks, the submission is refused, and its outputs show that it is a function.
-    if submission.spec.project and not submission.spec.outputs and not submission.spec.has_ranks:
+    if spec.project and not spec.outputs and not spec.has_ranks:
         outputs = PROJECT_OUTPUTS  # they include the results
-    return replace(submission, spec=replace(submission.spec, where=where, outputs=outputs, late_inputs=late))
+    return replace(submission, spec=replace(spec, where=where, outputs=outputs, late_inputs=late_inputs))
 
 
 def _find_sent_secrets(directory: Path) -> set[str]:
+    """Return the names of the secret variables whose values are in the payload in `directory`. Blocks."""
     paths = [directory / "function", *directory.glob("arguments-*")]
-    known = SecretFiles()
-    in_files = [pair for path in known for pair in read_quietly(path).items()]
-    return find_embedded_secrets(paths, known.list_variables(), in_files)
+    secret_files = SecretFiles()
+    in_files: list[tuple[str, str]] = []
+    for path in secret_files:
+        in_files += read_quietly(path).items()
+    return find_embedded_secrets(paths, secret_files.list_variables(), in_files)
 
 
 def _write_payload(
@@ -640,8 +598,13 @@ def _write_payload(
     jobs: Callable[[], Iterable[payload.PackedCalls]],
     submission: Submission,
 ) -> tuple[list[tuple[Submission, list[int]]], set[str]]:
-    """Write the payload files. Return submissions, each with the number of calls per job, and the withheld variables."""
-    limit = math.inf if submission.spec.at_once else payload.BLOCK  # `at_once` applies per submission, so do not split
+    """Write the payload files into `directory`. If the arguments are large, they are split over several submissions.
+
+    Returns these submissions, each with the number of calls in each of its jobs. Also returns the names of the
+    environment variables that the function reads, but that are not sent.
+    """
+    # `at_once` applies per submission, so such a one is never split.
+    limit = math.inf if submission.spec.at_once else payload.BLOCK
     (directory / "run").write_bytes(payload.build_program())
     sent = dict(function.variables.sent)
     withheld = set(function.variables.withheld)
@@ -654,19 +617,40 @@ def _write_payload(
 
     parts = []
     with send_own_code():  # once for all jobs
-        for at, (counts, data) in enumerate(payload.pack_arguments(map(note_variables, jobs()), limit)):
-            (directory / f"arguments-{at}").write_bytes(data)
-            files = {"run": "run", "function": "function", "arguments": f"arguments-{at}"}
-            inputs = tuple(Input(str(directory / path), f"{PAYLOAD_DIR}/{name}") for name, path in files.items())
-            env = {name: value for name, value in sent.items() if name not in submission.spec.secrets}
-            env |= {**submission.spec.env, _ITEMS: str(sum(counts)), _BUNDLE: str(counts[0])}
-            spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
-            array = range(1, len(counts) + 1) if len(counts) > 1 else ()
-            parts.append((replace(submission, spec=spec, array=array), counts))
-        (directory / "function").write_bytes(
-            payload.build_function_file(function, _list_project_paths(submission.spec))
-        )
+        blocks = payload.pack_arguments(map(note_variables, jobs()), limit)
+        for number, (call_counts, data) in enumerate(blocks):
+            arguments_file = directory / f"arguments-{number}"
+            arguments_file.write_bytes(data)
+            part = _attach_payload(submission, arguments_file, call_counts, sent)
+            parts.append((part, call_counts))
+        function_file = payload.build_function_file(function, _list_project_paths(submission.spec))
+        (directory / "function").write_bytes(function_file)
     return parts, withheld
+
+
+def _attach_payload(
+    submission: Submission, arguments_file: Path, call_counts: Sequence[int], variables: Mapping[str, str]
+) -> Submission:
+    """Return the submission whose jobs make the calls in one file of arguments.
+
+    `call_counts` has the number of calls in each job. `variables` are the caller's environment variables to send.
+    """
+    spec = submission.spec
+    directory = arguments_file.parent
+    inputs = (
+        *spec.inputs,
+        Input(str(directory / "run"), f"{PAYLOAD_DIR}/run"),
+        Input(str(directory / "function"), f"{PAYLOAD_DIR}/function"),
+        Input(str(arguments_file), f"{PAYLOAD_DIR}/arguments"),
+    )
+    env = {name: value for name, value in variables.items() if name not in spec.secrets}
+    env.update(spec.env)
+    env[_ITEMS] = str(sum(call_counts))
+    env[_BUNDLE] = str(call_counts[0])
+
+    job_count = len(call_counts)
+    array = range(1, job_count + 1) if job_count > 1 else ()
+    return replace(submission, spec=replace(spec, inputs=inputs, env=env), array=array)
 
 
 def _list_project_paths(spec: Spec) -> list[str]:
@@ -676,60 +660,51 @@ def _list_project_paths(spec: Spec) -> list[str]:
     return [os.path.realpath(spec.project), spec.project]
 
 
-def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | None:
-    """Return the first of the paths that a job has not found, although this machine has it."""
-    for path in missing_paths:
-        with contextlib.suppress(OSError, ValueError):
-            changed = os.stat(os.path.join(spec.project, path)).st_ctime
-            if not spec.project or changed < job.submitted:  # otherwise a job may have delivered it
-                return path
-    return None
-
-
-def _warn_of_results(message: str) -> None:
-    """Log that results may be wrong. Scripts raise the root logger's level against chatter, so only the level of ours hides this."""
-    if _log.level <= logging.WARNING:
-        _log.handle(_log.makeRecord(_log.name, logging.WARNING, __file__, 0, "%s", (message,), None))
-
-
-def _find_unshared(written_paths: Sequence[str], job: Job) -> str | None:
-    """Return the first of the files that a job has written, and that this machine does not see on a shared file system."""
-    for path in written_paths:
-        try:
-            is_shared = os.stat(path).st_ctime >= job.submitted - CLOCK_TOLERANCE
-        except (OSError, ValueError):
-            is_shared = False
-        if not is_shared:
-            return path
-    return None
-
-
 def _read_outcomes(
     queue: str, jobs: Sequence[Job], pending: _PendingCalls
 ) -> list[tuple[list[Any], results.Differences]]:
-    """For each of these ended jobs, read the outcome of each call, and how its surroundings differed."""
+    """For each of these ended jobs, read the outcome of each call, and how the node differed from this machine.
+
+    An outcome is the returned value, or a `CallFailure`.
+    """
     logs = JobLogStore(queue)
     outcomes_by_job = []
     for job in jobs:
         key = AttemptKey(queue, job.id, job.attempt)
-        count = len(pending.futures[job.id])
+        call_count = len(pending.futures[job.id])
         log = logs.log(key)
         try:
             outcomes = results.read(log, results.locate_file(logs, key, pending.spec), pending.trust)
         except (JobError, OSError) as error:
             outcomes = [CallFailure(error, all=True)]
-        for outcome in outcomes:
-            if isinstance(outcome, CallFailure) and (hint := _explain_absence(outcome.error, pending.spec)):
-                outcome.error.add_note(hint)
-        missing = CallFailure(_explain_missing_result(job, log))
-        if outcomes and isinstance(outcomes[-1], CallFailure) and outcomes[-1].all:
-            missing = outcomes[-1]
-        outcomes_by_job.append(([*outcomes, *[missing] * count][:count], results.read_differences(log)))
+
+        _add_hints(outcomes, pending.spec)
+        outcomes = _fill_missing_outcomes(outcomes, call_count, job, log)
+        outcomes_by_job.append((outcomes, results.read_differences(log)))
     return outcomes_by_job
 
 
+def _add_hints(outcomes: Sequence[Any], spec: Spec) -> None:
+    """Add a note with a fix to each exception that is about a missing module or file."""
+    for outcome in outcomes:
+        if isinstance(outcome, CallFailure):
+            hint = _explain_absence(outcome.error, spec)
+            if hint:
+                outcome.error.add_note(hint)
+
+
+def _fill_missing_outcomes(outcomes: list[Any], call_count: int, job: Job, log: Path) -> list[Any]:
+    """Return exactly `call_count` outcomes. The calls for which the job has left none get a failure."""
+    failure = CallFailure(_explain_missing_result(job, log))
+    last = outcomes[-1] if outcomes else None
+    if isinstance(last, CallFailure) and last.all:
+        failure = last
+    missing_count = max(0, call_count - len(outcomes))
+    return outcomes[:call_count] + [failure] * missing_count
+
+
 def _explain_absence(error: Exception, spec: Spec) -> str:
-    """Say how a node gets a module or file that only this machine has."""
+    """If an error is about a module or file that a node lacks, say how the node can get it. Otherwise return ""."""
     if isinstance(error, ModuleNotFoundError):
         for_own_module = "" if spec.project else ', or project="." for a module of your folder'
         return f"gridtui: the node lacks this module; fix: pass requirements=[...] for a package{for_own_module}"
@@ -748,12 +723,15 @@ def _explain_missing_result(job: Job, log: Path) -> JobError:
     """Explain why a job left no result."""
     where = f" on {job.node}" if job.node else ""
     last_line = results.read_last_line(log)
-    reason = "its process exited without a result" if job.state is JobState.SUCCEEDED else job.why
-    state = "ended" if job.state is JobState.SUCCEEDED else job.state
-    return JobError(": ".join(filter(None, (f"job {job.id} {state}{where}", reason, last_line))))
+    if job.state is JobState.SUCCEEDED:
+        parts = [f"job {job.id} ended{where}", "its process exited without a result", last_line]
+    else:
+        parts = [f"job {job.id} {job.state}{where}", job.why, last_line]
+    return JobError(": ".join(part for part in parts if part))
 
 
 def _resolve(future: JobFuture[Any], outcome: Any) -> None:
+    """Give a future the outcome of its call, unless it is already done or cancelled."""
     if future.done():
         return
     if isinstance(outcome, CallFailure):

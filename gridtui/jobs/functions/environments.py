@@ -1,7 +1,7 @@
 """Python environments on nodes, created once per node and list of requirements.
 
-The login user creates them before submission, because jobs have no network and can write only their own directory. Jobs mount them
-read-only.
+The login user creates them before submission, because jobs have no network and can write only their own directory. Jobs
+mount them read-only. `where` is always a selection of nodes, and `fold` turns a list of nodes into one.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from ..._base.scripts import read_stripped_script
 from ...errors import GridtuiError, UsageError
 from ...exec import ExecResult, Task
 from ...inventory import fold
@@ -24,12 +25,12 @@ from .on_node import VERSION
 
 INSTALL_TIMEOUT = 1800.0
 """Seconds."""
-_NEEDS_UV, _OTHER_OWNER = 69, 73
-"""Exit statuses of the script."""
-_STORE_UV = (
-    'd=/var/tmp/gridtui-python-uv-$(id -u); mkdir -m 700 "$d" 2>/dev/null; [ -O "$d" ] && [ ! -L "$d" ] && cd "$d" && '
-    'cat >"uv.$$" && [ "$(wc -c <"uv.$$")" -eq "$1" ] && chmod 700 "uv.$$" && mv "uv.$$" uv'
-)
+_NEEDS_UV = 69
+"""The exit status of environment.sh if the node's Python cannot create an environment, but the program uv could."""
+_OTHER_OWNER = 73
+"""The exit status of environment.sh if another user owns the environment's directory."""
+_CREATE_SCRIPT = Path(__file__).with_name("environment.sh")
+_STORE_UV_SCRIPT = Path(__file__).with_name("store_uv.sh")
 _log = logging.getLogger("gridtui")
 
 
@@ -53,10 +54,13 @@ class Environment:
     def equip(self, spec: Spec) -> Spec:
         """Return a job that runs only on these nodes, with the environment first in PATH."""
         text = script.normalise_text(spec.command)
-        first, _, rest = (text if text.startswith("#!") else f"#!/bin/sh\n{text}").partition("\n")
+        if not text.startswith("#!"):
+            text = f"#!/bin/sh\n{text}"
+        first_line, _, body = text.partition("\n")
+        interpreter = first_line.removeprefix("#!").strip()
         return replace(
             spec,
-            command=f"#!{self.mount.path}/run {first[2:].strip()}\n{rest}",
+            command=f"#!{self.mount.path}/run {interpreter}\n{body}",  # `run` sets PATH, and starts the interpreter
             where=f"({spec.where}) & ({self.where})" if spec.where else self.where,
             sandbox=replace(spec.sandbox, mounts=(*spec.sandbox.mounts, self.mount)),
         )
@@ -69,30 +73,45 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
     """
     # Include the queue id, so that different users get different directories.
     name = hashlib.sha256(f"{queue}\n{VERSION}\n{text}".encode()).hexdigest()[:24]
-    script = Path(__file__).with_name("environment.sh").read_text(encoding="utf-8")
     for suffix in ("", "-2", "-3", "-4"):  # jobs of a previous job login may still use its directory
         mount = Mount(f"/var/tmp/gridtui-python-{name}{suffix}")  # noqa: S108 # the script checks the owner
-        command = f"exec {portable(script, mount.path, f'python{VERSION}')}"
-        task = Task(command, stdin=text.encode(), timeout=INSTALL_TIMEOUT)
-        outcomes = dict(await run(task, where))
-        supplied = await _supply_uv(run, outcomes)
-        if supplied:
-            outcomes |= await run(task, fold(supplied))
+        outcomes = await _install(run, text, where, mount.path)
         if all(outcome.exit != _OTHER_OWNER for outcome in outcomes.values()):
             break
-    failures: dict[str, list[str]] = {}
-    for node, outcome in outcomes.items():
-        if not outcome.ok:
-            lines = outcome.stderr.strip().splitlines() or [b""]
-            lines += [line for line in lines if line.startswith(b"ERROR: ")]  # pip may print more after the error
-            failures.setdefault(outcome.error or clean(lines[-1], 300) or "installation failed", []).append(node)
-    messages = [f"{fold(nodes)}: {reason}" for reason, nodes in failures.items()]
+
+    messages = _describe_failures(outcomes)
     ready = [node for node, outcome in outcomes.items() if outcome.ok]
     if not ready:
-        raise UsageError(f"cannot create the Python environment: {'; '.join(messages[:3]) or 'no node is selected'}")
+        reason = "; ".join(messages[:3]) or "no node is selected"
+        raise UsageError(f"cannot create the Python environment: {reason}")
     for line in messages:
         _log.warning("skipping nodes without the Python environment: %s", line)
     return Environment(mount, fold(ready))
+
+
+async def _install(run: RunOnNodes, requirements: str, where: str, directory: str) -> dict[str, ExecResult]:
+    """Run environment.sh on the nodes, and return the result of each. Those that ask for uv get it, and try again."""
+    command = portable(read_stripped_script(_CREATE_SCRIPT), directory, f"python{VERSION}")
+    task = Task(f"exec {command}", stdin=requirements.encode(), timeout=INSTALL_TIMEOUT)
+    outcomes = dict(await run(task, where))
+    supplied = await _supply_uv(run, outcomes)
+    if supplied:
+        outcomes |= await run(task, fold(supplied))
+    return outcomes
+
+
+def _describe_failures(outcomes: Mapping[str, ExecResult]) -> list[str]:
+    """Return a line `NODES: REASON` for each reason why the installation has failed."""
+    nodes_by_reason: dict[str, list[str]] = {}
+    for node, outcome in outcomes.items():
+        if outcome.ok:
+            continue
+        lines = outcome.stderr.strip().splitlines() or [b""]
+        pip_errors = [line for line in lines if line.startswith(b"ERROR: ")]  # pip may print more after the error
+        last_error = pip_errors[-1] if pip_errors else lines[-1]
+        reason = outcome.error or clean(last_error, 300) or "installation failed"
+        nodes_by_reason.setdefault(reason, []).append(node)
+    return [f"{fold(nodes)}: {reason}" for reason, nodes in nodes_by_reason.items()]
 
 
 async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> list[str]:
@@ -100,19 +119,21 @@ async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> lis
     from ..workspaces import uv
 
     by_machine = dict[str, list[str]]()
-    supplied = list[str]()
     for node, outcome in outcomes.items():
         if outcome.exit == _NEEDS_UV:
-            by_machine.setdefault(clean(outcome.stdout.strip(), 30), []).append(node)
+            machine = clean(outcome.stdout.strip(), 30)  # the output of `uname -m`, such as x86_64
+            by_machine.setdefault(machine, []).append(node)
+
+    supplied = list[str]()
     for machine, nodes in by_machine.items():
         try:
             program = await asyncio.to_thread(uv.read_program, machine)
         except GridtuiError as error:
             _log.warning("%s", error)
             continue
-        stored = await run(
-            Task(f"exec {portable(_STORE_UV, str(len(program)))}", stdin=program, timeout=INSTALL_TIMEOUT), fold(nodes)
-        )
+        command = portable(read_stripped_script(_STORE_UV_SCRIPT), str(len(program)))
+        task = Task(f"exec {command}", stdin=program, timeout=INSTALL_TIMEOUT)
+        stored = await run(task, fold(nodes))
         supplied += (node for node, outcome in stored.items() if outcome.ok)
     return supplied
 

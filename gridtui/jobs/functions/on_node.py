@@ -1,7 +1,13 @@
 """Run function calls on a node. This file is sent there and needs only Python 3.8.
 
-It reads `.gridtui/function` and `.gridtui/arguments` (see `payload.py`) and writes one record per call: a length, then a pickle. Short
-results go on the last line of the log, which saves a file transfer.
+It reads `.gridtui/function` and `.gridtui/arguments` (see `payload.py`) and writes one record per call: a length, then
+a pickle. Short results go on the last line of the log, which saves a file transfer.
+
+The "caller" is the program that has submitted the calls. Its own modules are not imported here. Each is an empty
+`SentModule`, which the pickles fill. The "project" is the caller's folder, of which the job may have a copy. A "bundle"
+is several calls in one job. Lines of the log that begin with a "mark" report to the caller.
+
+Pickles refer to many functions here by name, and call them while they are loaded (`pickling.py`). Do not rename them.
 """
 
 import base64
@@ -33,26 +39,31 @@ from typing import Any, BinaryIO, Dict, List, NamedTuple, Tuple  # noqa: UP035 #
 PAYLOAD_DIR = ".gridtui"
 RESULTS = ".gridtui-results"
 MARK = b"gridtui-result:"
-SECONDS_MARK, TIMED = b"gridtui-seconds:", "_GRIDTUI_TIMED"
-"""With this variable, the log says how long the calls took. Results must not, because verification compares them."""
+"""In the log, this precedes a short result."""
+SECONDS_MARK = b"gridtui-seconds:"
+"""This precedes the time that the calls took. Results must not contain it, because verification compares them."""
+TIMED = "_GRIDTUI_TIMED"
+"""If this variable is set, the log says how long the calls took."""
 SEPARATE = "_GRIDTUI_SEPARATE"
-"""With this variable, calls share no objects. Those of a bundle that the user has asked for do, as in a process pool."""
+"""If this variable is set, calls share no objects. In a bundle that the user asked for, they do, as in a pool."""
 IMPORTED_MARK = b"gridtui-imported:"
-"""In the log, it precedes a module that may lack the caller's changes."""
+"""This precedes a module that may lack the caller's changes."""
 MISSING_MARK = b"gridtui-missing:"
-"""It precedes a path that the function has looked for in vain."""
+"""This precedes a path that the function has looked for in vain."""
 SETTING_MARK = b"gridtui-lost-setting:"
-"""It precedes the file and line of a `PackageSetting` that was not repeated."""
+"""This precedes the file and line of a `PackageSetting` that was not repeated."""
 WRITTEN_MARK = b"gridtui-written:"
-"""It precedes a file that the function has written outside the job's directory."""
+"""This precedes a file that the function has written outside the job's directory."""
 VARIABLE_MARK = b"gridtui-unset:"
-"""It precedes an environment variable that the function has looked for in vain."""
+"""This precedes an environment variable that the function has looked for in vain."""
 SHARED_MARK = b"gridtui-shared:"
-"""It precedes the reason why the calls of an automatic bundle could not get their own arguments."""
+"""This precedes the reason why the calls of an automatic bundle could not get their own arguments."""
+NUMBER_BYTES = 8
+"""The size of a length or offset in our files, which have the format `<Q`."""
 MAX_MARKS = 50
 MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
-"""Bytes. In base64 and with the marker, this fits in one atomic pipe write (4096)."""
+"""The largest result that goes into the log. In base64 and with its mark, it fits in one atomic pipe write (4096)."""
 EXIT_RAISED = 65
 """Exit status if a call raised an exception. The queue does not count it against the node."""
 
@@ -82,14 +93,14 @@ imported_again: List[str] = []  # noqa: UP006
 sentinels: Dict[int, object] = {}  # noqa: UP006
 initialised: List[bool] = []  # noqa: UP006
 subclasses: List[type] = []  # noqa: UP006
-"""Keeps them alive: a class refers to its subclasses only weakly."""
+"""Keeps the subclasses that were sent alive: a class refers to its subclasses only weakly."""
 missing_paths: List[str] = []  # noqa: UP006
 lost_settings: List[str] = []  # noqa: UP006
 unset_variables: List[str] = []  # noqa: UP006
 copy_errors: List[str] = []  # noqa: UP006
 written_paths: List[str] = []  # noqa: UP006
 LOOKUP_MODULES = frozenset(("collections", "configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
-"""They look for files or variables on behalf of their caller."""
+"""Standard modules that look for files or variables on behalf of the code that calls them."""
 UNWANTED_PATH = re.compile(r"^/(dev|proc|sys|run)/|^/tmp/(tmp|.*/)|/\.|/__pycache__/")
 """Devices, and the usual places of libraries' caches and temporary files."""
 
@@ -101,10 +112,11 @@ class PackageSetting(NamedTuple):
     """File and line."""
     package: str
     is_needed: bool
-    """If not, it matters only if loading the calls has imported the package."""
+    """If False, the setting matters only if loading the calls has imported the package."""
     is_optional: bool
+    """Whether it may be lost without a warning."""
     code: str = ""
-    """Empty if it cannot be repeated."""
+    """The statement with its imports. Empty if it cannot be repeated."""
     variables: bytes = b""
     """The pickled global variables of `code`."""
 
@@ -120,6 +132,7 @@ class ProjectPaths:
         self._translated: Dict[str, str] = {}  # noqa: UP006
 
     def to_node(self, path: str) -> str:
+        """Return the path in the job's copy for a path in the caller's project. Other paths stay as they are."""
         for original in self.originals:
             if path == original or path.startswith(original + "/"):
                 copied = self.copy + path[len(original) :]
@@ -130,11 +143,13 @@ class ProjectPaths:
         return path
 
     def to_caller(self, text: str) -> str:
+        """Replace each path of the job's copy in a text with the path in the caller's project."""
         if not self.originals or self.copy not in text:
             return text
         if text in self._translated:
             return self._translated[text]
-        return re.sub(re.escape(self.copy) + r"(?![\w-])", lambda _: self.originals[0], text)
+        whole_name = re.escape(self.copy) + r"(?![\w-])"  # not the beginning of a longer name
+        return re.sub(whole_name, lambda _: self.originals[0], text)
 
 
 project = ProjectPaths()
@@ -152,6 +167,7 @@ class WatchedLookup:
         self.__name__ = self.__qualname__ = name
 
     def __reduce__(self) -> str:
+        """Be pickled by name, like the original function."""
         return self.__name__
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
@@ -168,7 +184,7 @@ class WatchedLookup:
 
 
 def is_job_directory(path: Any = ".") -> bool:
-    """Whether it is the directory in which the job has started, and this has none of the caller's files."""
+    """Whether `path` is the directory in which a job without a project has started. It has no files of the caller."""
     if project.originals or not isinstance(path, (str, os.PathLike)):
         return False
     with contextlib.suppress(OSError):  # the working directory is gone
@@ -177,14 +193,21 @@ def is_job_directory(path: Any = ".") -> bool:
 
 
 def is_own_lookup(frame: Any) -> bool:
-    """Libraries try many paths, which need not be the same on all machines."""
-    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in LOOKUP_MODULES:
+    """Whether the caller's own code, and not a library, looks for a file or variable in this stack frame.
+
+    Libraries try many paths, which need not be the same on all machines.
+    """
+    while frame.f_back:
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package not in LOOKUP_MODULES:
+            break
         frame = frame.f_back
     name = frame.f_globals.get("__name__")
     return name == "__main__" or name in modules
 
 
 def note_missing(path: str) -> None:
+    """Note a path that was not found. One within or beside the job's directory becomes relative to that."""
     if path.startswith(os.path.dirname(project.copy) + "/"):
         path = os.path.relpath(path, project.copy)
     if len(missing_paths) < MAX_MARKS and path not in missing_paths:
@@ -192,7 +215,10 @@ def note_missing(path: str) -> None:
 
 
 class WatchedEnvironment(os._Environ):  # type: ignore[type-arg]
-    """Notes the variables that the caller's code does not find. Their names may be computed."""
+    """The class of `os.environ`, changed to note the variables that the caller's code does not find.
+
+    Their names may be computed, so the caller cannot know them in advance.
+    """
 
     def __getitem__(self, name: str) -> Any:
         try:
@@ -204,11 +230,13 @@ class WatchedEnvironment(os._Environ):  # type: ignore[type-arg]
 
 
 def watch_lookups() -> None:
+    """Replace the standard functions that look for files and variables with ones that note what is missing."""
     os.environ.__class__ = WatchedEnvironment
     lookups = [(os, "stat"), (os, "lstat"), (os, "listdir"), (os, "scandir"), (io, "open"), (builtins, "open")]
     for module, name in lookups:
         watched = WatchedLookup(module, name)
         setattr(module, name, watched)
+        # Code such as shutil asks these sets what a function can do.
         for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
             if watched.__wrapped__ in supported:
                 supported.add(watched)
@@ -219,7 +247,10 @@ def watch_lookups() -> None:
 
 
 def note_written(event: str, arguments: Any) -> None:
-    """An audit hook that notes the files which are written or moved to a place from which nobody will fetch them."""
+    """An audit hook that notes the files which are written or moved to a place from which nobody will fetch them.
+
+    The `arguments` of "open" are (path, mode, flags). Those of "os.rename" begin with (source, destination).
+    """
     if event == "open" and arguments[2] & (os.O_WRONLY | os.O_RDWR):
         path = arguments[0]
     elif event == "os.rename":
@@ -246,20 +277,25 @@ class SentModule(ModuleType):
 
 
 class SentModuleFinder:
-    """Imports the caller's own modules. See `importlib.abc.MetaPathFinder` and `Loader`."""
+    """Imports the caller's own modules. It is both an `importlib.abc.MetaPathFinder` and a `Loader`."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         if name not in modules:
             return None
-        if name not in loaded_names and PathFinder.find_spec(name, [os.getcwd()] if path is None else path):
-            return None  # the project's copy has the right `__file__`
-        return spec_from_loader(name, self, is_package=modules[name][1])  # type: ignore[arg-type]
+        if name not in loaded_names:
+            folders = [os.getcwd()] if path is None else path
+            if PathFinder.find_spec(name, folders):
+                return None  # prefer the project's copy, which has the right `__file__`
+        _, is_package = modules[name]
+        return spec_from_loader(name, self, is_package=is_package)  # type: ignore[arg-type]
 
     def create_module(self, spec: Any) -> ModuleType:
         return SentModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        module.__file__ = project.to_node(modules[module.__name__][0])
+        """Leave a module empty if the caller has loaded it, because the pickles fill it. Otherwise run its source."""
+        file, _ = modules[module.__name__]
+        module.__file__ = project.to_node(file)
         if module.__name__ in loaded_names:
             sent_modules[module.__name__] = module
         else:
@@ -267,7 +303,8 @@ class SentModuleFinder:
 
 
 def run_source(module: ModuleType) -> None:
-    file = modules[module.__name__][0]
+    """Run the source of one of the caller's modules in `module`."""
+    file, _ = modules[module.__name__]
     exec(compile(sources[file], file, "exec", dont_inherit=True), vars(module))  # noqa: S102
 
 
@@ -276,7 +313,10 @@ def get_module(name: str) -> ModuleType:
 
 
 def get_globals(module: str, identity: Any = ()) -> Dict[str, Any]:  # noqa: UP006
-    """`identity` has the script's `__file__` and `__package__`."""
+    """Return the global variables of one of the caller's modules.
+
+    The script's variables also get `identity`, which has its `__file__` and `__package__`.
+    """
     if module != "__main__":
         return vars(get_module(module))
     script_globals.update(identity)
@@ -288,7 +328,10 @@ def set_global(module: str, name: str, value: Any) -> None:
 
 
 def import_attribute(_assignments: Any, module_name: str, name: str) -> Any:
-    """Get an attribute by running its module's source. Those that were sent keep their values."""
+    """Get an attribute that was not sent by running its module's source. Those that were sent keep their values.
+
+    `_assignments` is unused. It only makes the pickle set the variables that the source needs before this call.
+    """
     module = get_module(module_name)
     if module_name not in imported_again:
         imported_again.append(module_name)
@@ -299,11 +342,11 @@ def import_attribute(_assignments: Any, module_name: str, name: str) -> Any:
 
 
 def ignore(*_arguments: Any) -> None:
-    """For parts of a pickle that matter only for the calls that loading them makes."""
+    """Do nothing. A pickle calls this with values that matter only for the effects of loading them."""
 
 
 def take_last(*values: Any) -> Any:
-    """For a value that needs other calls first."""
+    """Return the last argument. A pickle uses this to make other calls before it loads that value."""
     return values[-1]
 
 
@@ -316,18 +359,23 @@ def keep_subclasses(classes: Any) -> None:
 
 
 def repeat_setting(setting: PackageSetting) -> None:
+    """Run a statement that configures a package, if it matters here. If that fails, note the setting as lost."""
     if not setting.is_needed and setting.package not in sys.modules:
         return
     if setting.code:
         with contextlib.suppress(Exception):
-            exec(setting.code, PayloadUnpickler(io.BytesIO(setting.variables)).load())  # noqa: S102
+            variables = PayloadUnpickler(io.BytesIO(setting.variables)).load()
+            exec(setting.code, variables)  # noqa: S102
             return
     if not setting.is_optional:
         lost_settings.append(setting.place)
 
 
 def create_class(hooks: Any, create: Any, *arguments: Any) -> Any:
-    """Create a class without its (class, method name) `hooks`. They have run for the original, and their effects are sent."""
+    """Create a class with `create(*arguments)`, without running `hooks` such as `__init_subclass__`.
+
+    Each hook is a (class, method name). They have run for the original class, and their effects are sent.
+    """
     hidden = [(owner, name, vars(owner)[name]) for owner, name in hooks if name in vars(owner)]
     for owner, name, _ in hidden:
         delattr(owner, name)
@@ -339,24 +387,29 @@ def create_class(hooks: Any, create: Any, *arguments: Any) -> Any:
 
 
 def load_for_version(version: str, native: bytes, portable: bytes) -> Any:
-    """Load the pickle that suits this Python."""
-    return PayloadUnpickler(io.BytesIO(native if version == VERSION else portable)).load()
+    """Load the pickle `native` if this Python has the caller's `version`, and otherwise the pickle `portable`."""
+    data = native if version == VERSION else portable
+    return PayloadUnpickler(io.BytesIO(data)).load()
 
 
 def restore_cached(function: Any, parameters: Any) -> Any:
+    """Wrap a function in an empty `lru_cache` with the caller's parameters."""
     return lru_cache(**parameters)(function)
 
 
 def get_sentinel(address: int) -> object:
-    """Keep an `object()` the same in the function and in its arguments."""
+    """Return the one stand-in for the caller's `object()` at this address, for the function and its arguments alike."""
     return sentinels.setdefault(address, object())
 
 
 def create_lock(kind: str) -> Any:
+    """Create a new "Lock" or "RLock", since a lock cannot be pickled."""
     return getattr(threading, kind)()
 
 
 class PayloadUnpickler(pickle.Unpickler):
+    """Loads the caller's pickles. It translates the project's paths, and finds the functions of this file."""
+
     def persistent_load(self, path: bytes) -> str:
         return project.to_node(path.decode("utf-8", "surrogatepass"))
 
@@ -372,60 +425,94 @@ class PayloadUnpickler(pickle.Unpickler):
 
 
 def restore_code(version: str, data: bytes, file: str, name: str, line: int, known: bool) -> CodeType:
-    """Restore a code object. Bytecode from another Python version is unsafe to run, so recompile the source in that case."""
+    """Restore the code of the function `name` at `line` of `file`, from the bytecode `data` of the Python `version`.
+
+    Bytecode from another version is unsafe to run, so then the source is compiled again. `known` says that it was sent.
+    """
     if version == VERSION:
         return marshal.loads(data)  # type: ignore[no-any-return]  # noqa: S302
     file = project.to_caller(file)
-    types = find_code(sources[file], file, name, line) if known else []
-    if len(types) != 1:
+    candidates = find_code(sources[file], file, name, line) if known else []
+    if len(candidates) != 1:
         raise ValueError(f"no source of `{name}` in {file}")
-    return types[0]
+    return candidates[0]
 
 
 def find_code(source: str, file: str, name: str, line: int) -> List[CodeType]:  # noqa: UP006
-    """Return the functions with this name and first line."""
-    types = []
+    """Compile a source, and return the code of each function in it that has this name and first line."""
+    matches = []
     stack = [compile(source, file, "exec", dont_inherit=True)]
     while stack:
         code = stack.pop()
         if (code.co_name, code.co_firstlineno) == (name, line):
-            types.append(code)
+            matches.append(code)
         stack += [const for const in code.co_consts if isinstance(const, CodeType)]
-    return types
+    return matches
 
 
 class ResultPickler(pickle.Pickler):
-    """Pickle numeric arrays and instances of the caller's classes as data, so that the restricted unpickler accepts them."""
+    """Pickles numeric arrays and instances of the caller's classes as data, which the caller's unpickler accepts."""
 
     def reducer_override(self, value: Any) -> Any:
+        """Return how to pickle a value, like `__reduce__`, or NotImplemented for the usual way."""
         kind = type(value)
         if kind is PosixPath:
             return kind, (str(value),)  # in one piece, for `persistent_id`
         numpy = sys.modules.get("numpy")
         if numpy and (kind is numpy.ndarray or isinstance(value, numpy.generic)):
-            if value.dtype.names or value.dtype.hasobject:
-                return NotImplemented
-            data = numpy.ascontiguousarray(value).reshape(-1).view("u1")
-            return restore_array, (value.dtype.str, value.shape, kind is numpy.ndarray, pickle.PickleBuffer(data))
+            return reduce_array(value, numpy)
         if isinstance(value, type) or kind.__module__ == "builtins":
             return NotImplemented
         if kind.__module__ not in modules and is_importable(kind):
-            return NotImplemented
-        if isinstance(value, Enum):  # Python 3.11.2 would reduce it to a call of getattr, which the caller rejects
-            return restore_instance, (kind.__module__, kind.__qualname__, False, (value.value,))
-        factory, arguments, *rest = value.__reduce_ex__(4)
-        by_new = getattr(factory, "__name__", "") == "__newobj__"
-        if not by_new and factory is not kind:
-            return NotImplemented
-        if rest and isinstance(rest[0], tuple) and len(rest[0]) == 2 and not hasattr(kind, "__setstate__"):
-            # cloudpickle's copy of the class duplicates slots in `__dict__`, which the original may lack.
-            whole, slots = (state or {} for state in rest[0])
-            rest[0] = {name: whole[name] for name in whole if name not in slots} or None, slots
-        return (restore_instance, (kind.__module__, kind.__qualname__, by_new, arguments[by_new:]), *rest)
+            return NotImplemented  # the class of an installed package
+        return reduce_instance(value)
+
+
+def reduce_array(value: Any, numpy: Any) -> Any:
+    """Reduce a numpy array or scalar to a call of `restore_array`. Return NotImplemented for records and objects."""
+    if value.dtype.names or value.dtype.hasobject:
+        return NotImplemented
+    is_array = type(value) is numpy.ndarray
+    raw_bytes = numpy.ascontiguousarray(value).reshape(-1).view("u1")
+    return restore_array, (value.dtype.str, value.shape, is_array, pickle.PickleBuffer(raw_bytes))
+
+
+def reduce_instance(value: Any) -> Any:
+    """Reduce an instance of one of the caller's classes to a call of `restore_instance`.
+
+    Returns NotImplemented if the class wants to be restored by a function of its own.
+    """
+    kind = type(value)
+    if isinstance(value, Enum):  # Python 3.11.2 would reduce it to a call of getattr, which the caller rejects
+        return restore_instance, (kind.__module__, kind.__qualname__, False, (value.value,))
+
+    factory, arguments, *rest = value.__reduce_ex__(4)  # the rest begins with the state, if there is one
+    by_new = getattr(factory, "__name__", "") == "__newobj__"
+    if by_new:
+        arguments = arguments[1:]  # the first is the class
+    elif factory is not kind:
+        return NotImplemented
+
+    state = rest[0] if rest else None
+    has_slots = isinstance(state, tuple) and len(state) == 2 and not hasattr(kind, "__setstate__")
+    if has_slots:
+        rest[0] = separate_slots(state)
+    return (restore_instance, (kind.__module__, kind.__qualname__, by_new, arguments), *rest)
+
+
+def separate_slots(state: Any) -> Any:
+    """Return an instance's state, which is (`__dict__`, slots), without the slots in its first part.
+
+    cloudpickle's copy of a class duplicates the slots in `__dict__`, which the original class may lack.
+    """
+    attributes = state[0] or {}
+    slots = state[1] or {}
+    others = {name: attributes[name] for name in attributes if name not in slots}
+    return others or None, slots
 
 
 class ProjectResultPickler(ResultPickler):
-    """Also turns paths of the project's copy into those of the caller."""
+    """A `ResultPickler` that also turns paths in the job's copy of the project into those of the caller."""
 
     def persistent_id(self, value: Any) -> Any:
         if type(value) is str and project.copy in value:
@@ -447,31 +534,38 @@ def is_importable(kind: Any) -> bool:
 
 
 def reduce_sent(_: Any, value: Any) -> Any:
-    """Let `multiprocessing` pass the caller's functions and classes by name, although no module has them."""
-    if (
-        isinstance(value, (type, FunctionType))
-        and "<" not in value.__qualname__
-        and value.__module__ in ("__main__", *modules)
-        and not is_importable(value)
-    ):
-        return find_sent, (value.__module__, value.__qualname__, id(value))
-    return NotImplemented
+    """Let `multiprocessing` pass the caller's functions and classes by name, although no module has them.
+
+    This becomes the `reducer_override` of its pickler. NotImplemented leaves a value to the usual pickling.
+    """
+    if not isinstance(value, (type, FunctionType)):
+        return NotImplemented
+    if "<" in value.__qualname__:  # `<lambda>` or `<locals>`
+        return NotImplemented
+    is_from_caller = value.__module__ in ("__main__", *modules)
+    if not is_from_caller or is_importable(value):
+        return NotImplemented
+    return find_sent, (value.__module__, value.__qualname__, id(value))
 
 
 @lru_cache(maxsize=1000)
 def find_sent(module: str, name: str, address: int) -> Any:
-    """A copy would not see the globals that a pool's initialiser has set. After a fork, the address tells namesakes apart."""
+    """Find one of the caller's functions or classes among all objects of this `multiprocessing` worker.
+
+    A copy would not do, because it would not see the globals that a pool's initialiser has set. If several have the
+    name, prefer the one at `address` (a fork keeps addresses), and then one that was sent by value.
+    """
     values = (value for value in gc.get_objects() if issubclass(type(value), (type, FunctionType)))
     matches = [value for value in values if value.__qualname__ == name and value.__module__ == module]
     return max(matches, key=lambda value: (id(value) == address, not is_importable(value)))
 
 
 def restore_array(dtype: str, shape: Any, is_array: bool, data: Any) -> Any:
-    """Placeholder that pickles refer to by name; implemented in `results.py`."""
+    """Stands in a pickled result for a numpy array. The caller runs its own version, in `results.py`."""
 
 
 def restore_instance(module: str, name: str, by_new: bool, arguments: Any) -> Any:
-    """Placeholder, like `restore_array`."""
+    """Stands in a pickled result for an instance. The caller runs its own version, in `results.py`."""
 
 
 def call_all(calls: Any) -> List[Any]:  # noqa: UP006
@@ -480,7 +574,7 @@ def call_all(calls: Any) -> List[Any]:  # noqa: UP006
 
 
 def call_initialised(initialiser: Any, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
-    """Call `initialiser` before the first call of this process."""
+    """Call `function`. If it is the first call of this process, call `initialiser` before it."""
     if not initialised:
         initialiser()
         initialised.append(True)
@@ -491,11 +585,11 @@ def write_record(stream: BinaryIO, outcome: Any) -> None:
     """Append a whole record, or append nothing and raise."""
     begin = stream.tell()
     try:
-        stream.write(bytes(8))
+        stream.write(bytes(NUMBER_BYTES))  # room for the length
         dump_result(outcome, stream)
         end = stream.tell()
         stream.seek(begin)
-        stream.write(struct.pack("<Q", end - begin - 8))
+        stream.write(struct.pack("<Q", end - begin - NUMBER_BYTES))
         stream.seek(end)
     except BaseException:
         stream.seek(begin)
@@ -504,43 +598,62 @@ def write_record(stream: BinaryIO, outcome: Any) -> None:
 
 
 def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = False) -> None:
-    """Append an exception, both as text and as a nested pickle, because the caller may reject its class."""
+    """Print an exception, and append its record. `all_calls` means that no call of the job could start.
+
+    The record has the exception both as a nested pickle and as text, because the caller may reject its class.
+    """
     text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
     sys.stderr.write(text)
-    short = "".join(traceback.format_exception_only(type(error), error)).strip()
-    whole = io.BytesIO()
+    summary = "".join(traceback.format_exception_only(type(error), error)).strip()
+    pickled = io.BytesIO()
     try:
-        dump_result(error, whole)
+        dump_result(error, pickled)
     except Exception:
-        whole = io.BytesIO()
-    where = "job {GRIDTUI_JOB} on {GRIDTUI_NODE}:\n".format(**os.environ)
-    write_record(stream, ("all" if all_calls else "failed", whole.getvalue(), short[:5000], where + text[-50000:]))
+        pickled = io.BytesIO()
+
+    scope = "all" if all_calls else "failed"
+    heading = "job {GRIDTUI_JOB} on {GRIDTUI_NODE}:\n".format(**os.environ)
+    write_record(stream, (scope, pickled.getvalue(), summary[:5000], heading + text[-50000:]))
 
 
 def load_calls(directory: str) -> Any:
-    """Yield the caller's version of Python, then the function and this job's arguments."""
+    """Load the payload, and yield three values: the caller's version of Python, the function, and this job's calls.
+
+    The version comes first, so that it is known even if loading the rest fails.
+    """
     with open(f"{directory}/function", "rb") as file:
-        version, own, names, texts, settings, project.originals = PayloadUnpickler(file).load()
+        header = PayloadUnpickler(file).load()
+        version, caller_modules, caller_names, caller_sources, settings, project.originals = header
         yield version
         project.copy = os.path.dirname(os.path.abspath(directory))
-        modules.update(own)
-        loaded_names.update(names)
-        sources.update(texts)
-        sys.meta_path.insert(0, SentModuleFinder())
-        ForkingPickler.reducer_override = reduce_sent  # type: ignore[method-assign]
-        for name, text in sources.items():  # for tracebacks
-            linecache.cache[name] = len(text), None, text.splitlines(True), name
+        install_modules(caller_modules, caller_names, caller_sources)
         yield PayloadUnpickler(file).load()
+
     with open(f"{directory}/arguments", "rb") as file:
-        file.seek(8 * (int(os.environ.get("GRIDTUI_INDEX", "1")) - 1))
-        file.seek(*struct.unpack("<Q", file.read(8)))
+        # The file begins with the offset of each job's calls.
+        index = int(os.environ.get("GRIDTUI_INDEX", "1"))
+        file.seek(NUMBER_BYTES * (index - 1))
+        (offset,) = struct.unpack("<Q", file.read(NUMBER_BYTES))
+        file.seek(offset)
         # The arguments may bring copies of the function's global variables.
         with keep_globals():
             calls = PayloadUnpickler(file).load()
+
     with keep_globals():
         for fields in settings:
             repeat_setting(PackageSetting(*fields))
     yield calls
+
+
+def install_modules(caller_modules: Any, caller_names: Any, caller_sources: Any) -> None:
+    """Make the caller's modules importable. The arguments fill `modules`, `loaded_names` and `sources`."""
+    modules.update(caller_modules)
+    loaded_names.update(caller_names)
+    sources.update(caller_sources)
+    sys.meta_path.insert(0, SentModuleFinder())
+    ForkingPickler.reducer_override = reduce_sent  # type: ignore[method-assign]
+    for name, text in sources.items():  # for tracebacks
+        linecache.cache[name] = len(text), None, text.splitlines(True), name
 
 
 @contextlib.contextmanager
@@ -554,7 +667,10 @@ def keep_globals() -> Any:
 
 
 def copy_call(function: Any, call: Any) -> Any:
-    """Give a call objects of its own, as it would have without a bundle. It may change them."""
+    """Return copies of a function and its arguments, so that what the call changes does not reach the next call.
+
+    If they cannot be copied, note the reason and return the originals.
+    """
     uncopied = {id(sentinel): sentinel for sentinel in sentinels.values()}
     if isinstance(function, partial) and function.func is call_initialised:
         initialiser = function.args[0]  # it runs only once, and its arguments may be large
@@ -576,32 +692,41 @@ def run(stream: BinaryIO) -> int:
         function, calls = payload
     except Exception as error:
         if version != VERSION and not isinstance(error, ImportError):
-            sys.exit(
-                f"{os.environ['GRIDTUI_NODE']} has Python {VERSION}, and this function needs Python {version} ({error}); "
-                f"fix: install python{version} there, choose other nodes with `where`, or call from Python {VERSION}"
-            )
+            sys.exit(describe_wrong_version(version, error))
         write_failure(stream, error, all_calls=True)
         return 1
+
     is_timed = TIMED in os.environ
     needs_copies = SEPARATE in os.environ and (len(calls) > 1 or is_timed)  # copying counts towards the time
     watch_lookups()
     sys.addaudithook(note_written)
+
     status = 0
     began = time.monotonic()
     for call in calls:
         try:
             called, (arguments, keywords) = copy_call(function, call) if needs_copies else (function, call)
-            if called is None:
+            if called is None:  # each call has its own function, as its first argument
                 called, *arguments = arguments
             write_record(stream, ("result", called(*arguments, **keywords)))
         except BaseException as error:
             write_failure(stream, error)
             status = EXIT_RAISED
         stream.flush()  # preserve finished results if the job is killed
+
     if is_timed:
         sys.stdout.flush()
         os.write(1, b"\n%s%.6f\n" % (SECONDS_MARK, time.monotonic() - began))
     return status
+
+
+def describe_wrong_version(needed: str, error: Exception) -> str:
+    """Return the message for a function that cannot be loaded because the caller has another version of Python."""
+    node = os.environ["GRIDTUI_NODE"]
+    return (
+        f"{node} has Python {VERSION}, and this function needs Python {needed} ({error}); "
+        f"fix: install python{needed} there, choose other nodes with `where`, or call from Python {VERSION}"
+    )
 
 
 def list_remaining(paths: List[str]) -> List[str]:  # noqa: UP006
@@ -609,19 +734,8 @@ def list_remaining(paths: List[str]) -> List[str]:  # noqa: UP006
     return [path for path in paths if os.access(path, os.F_OK)]
 
 
-def main() -> int:
-    sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # the function may change directory
-    sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)
-    os.makedirs(RESULTS, exist_ok=True)  # a project may have it from an earlier call
-    path = os.path.abspath(f"{RESULTS}/{os.environ['GRIDTUI_JOB']}.{os.environ['GRIDTUI_ATTEMPT']}")
-    log = os.dup(1)  # the function may redirect its output
-    with open(path, "w+b") as stream:
-        status = run(stream)
-        size = stream.seek(0, os.SEEK_END)
-        stream.seek(0)
-        short = stream.read() if size <= MAX_INLINE_BYTES else b""
-    sys.stdout.flush()
-    sys.stderr.flush()
+def write_marks(log: int) -> None:
+    """Report what differed from the caller's machine, in marked lines on the file descriptor `log`."""
     marked = {
         IMPORTED_MARK: imported_again,
         MISSING_MARK: missing_paths,
@@ -633,9 +747,30 @@ def main() -> int:
     for mark, texts in marked.items():
         for text in texts[:MAX_MARKS]:
             os.write(log, b"\n" + mark + os.fsencode(text)[:MAX_MARKED_BYTES] + b"\n")
-    if short:
-        os.write(log, b"\n" + MARK + base64.b64encode(short) + b"\n")
-        os.unlink(path)  # the directory is a required output
+
+
+def main() -> int:
+    """Run the calls, leave their results in a file or in the log, and return the job's exit status."""
+    sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # absolute, because the function may change directory
+    sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)  # `multiprocessing` runs this in new processes
+    os.makedirs(RESULTS, exist_ok=True)  # a project may have it from an earlier call
+    job = os.environ["GRIDTUI_JOB"]
+    attempt = os.environ["GRIDTUI_ATTEMPT"]
+    path = os.path.abspath(f"{RESULTS}/{job}.{attempt}")
+    log = os.dup(1)  # the function may redirect its output
+
+    with open(path, "w+b") as stream:
+        status = run(stream)
+        size = stream.seek(0, os.SEEK_END)
+        stream.seek(0)
+        short_result = stream.read() if size <= MAX_INLINE_BYTES else b""
+
+    sys.stdout.flush()
+    sys.stderr.flush()
+    write_marks(log)
+    if short_result:
+        os.write(log, b"\n" + MARK + base64.b64encode(short_result) + b"\n")
+        os.unlink(path)  # the directory stays, because it is a required output
     return status
 
 

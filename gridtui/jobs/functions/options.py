@@ -20,7 +20,8 @@ def resolve_paths(options: Mapping[str, Any]) -> dict[str, Any]:
         resolved["into"] = "job-{number}/{index}"  # the default is relative too
     for key, value in resolved.items():
         option = key.replace("-", "_")
-        if option in _MANY_PATHS and isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping):
+        is_collection = isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
+        if option in _MANY_PATHS and is_collection:
             resolved[key] = [_resolve_path(option, item) for item in value]
         elif option in _ONE_PATH or option in _MANY_PATHS:
             resolved[key] = _resolve_path(option, value)
@@ -28,6 +29,7 @@ def resolve_paths(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _resolve_path(option: str, value: Any) -> Any:
+    """Return one value of an option as an absolute path. Anything but a relative path is returned unchanged."""
     if not isinstance(value, str | os.PathLike):
         return value  # lines of requirements, or a mistake that the parser of options reports
     text = os.fspath(value)

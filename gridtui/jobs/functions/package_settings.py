@@ -1,7 +1,8 @@
 """Find the statements with which the caller's modules configure installed packages, such as `numpy.random.seed(0)`.
 
-Nodes do not run the top level of these modules, and have their own packages. So they repeat such a statement, or the user is told.
-Those of the script are never repeated: it may not have reached them yet, and its seed would give every job the same numbers.
+Nodes do not run the top level of these modules, and have their own packages. So they repeat such a statement, or the
+user is told. The statements of the script (`__main__`) are never repeated: it may not have reached them yet, and its
+seed would give every job the same numbers.
 """
 
 from __future__ import annotations
@@ -29,13 +30,17 @@ _RETURNING_SETTER = re.compile(r"set_.*|seterr|seed|manual_seed|field_size_limit
 _IGNORED = frozenset(("atexit", "decimal", "dotenv", "gridtui", "multiprocessing", "os", "random", "signal"))
 """The state of these packages is sent in another way, or does not reach the workers of a process pool either."""
 _ONLY_FOR_MESSAGES = frozenset(("logging", "warnings"))
-"""Their settings change no result, so it needs no warning if one is lost. The exception is the filter "error"."""
+"""Packages whose settings change no result, except for the filter "error". Losing such a setting needs no warning."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
 class _Import(NamedTuple):
+    """The import that binds one name."""
+
     package: str
+    """The top-level package."""
     code: str
+    """A statement that imports only this name."""
 
 
 class _Effect(NamedTuple):
@@ -44,11 +49,16 @@ class _Effect(NamedTuple):
     line: int
     package: str
     repeatable: ast.stmt | None
+    """The statement, if a node can repeat it."""
     is_optional: bool
+    """Whether it may be lost without a warning."""
 
 
 def list_package_settings() -> list[tuple[Any, ...]]:
-    """Return the fields of each `PackageSetting`, in the order of the imports. Needs `send_own_code`."""
+    """Return the settings of all the caller's modules, in the order of their imports. Needs `send_own_code`.
+
+    Each is a plain tuple with the fields of a `PackageSetting`.
+    """
     own_modules, sources, imported_by_functions = describe_program()
     own_packages = {name.partition(".")[0] for name in own_modules}
     called = _list_called(sources.get("__main__", ""))
@@ -76,14 +86,18 @@ def list_package_settings() -> list[tuple[Any, ...]]:
 def _add_code(
     setting: PackageSetting, statement: ast.stmt, module: ModuleType, installed: Mapping[str, _Import]
 ) -> PackageSetting:
-    """Add the statement, with the imports and variables that it uses. Raises UsageError."""
+    """Return the setting with the code of `statement`, and the imports and variables that this uses.
+
+    `installed` has the module's imports of installed packages, by the names that they bind. Raises UsageError.
+    """
     names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
     attributes = {node.attr for node in ast.walk(statement) if isinstance(node, ast.Attribute)}
     variables = {}
     for name in sorted((names & vars(module).keys()) - installed.keys()):
         value = vars(module)[name]
         if isinstance(value, ModuleType):  # `config.SEED` does not need all of `config`
-            value = SimpleNamespace(**{key: item for key, item in vars(value).items() if key in attributes})
+            used = {key: item for key, item in vars(value).items() if key in attributes}
+            value = SimpleNamespace(**used)
         variables[name] = value
     lines = [installed[name].code for name in sorted(names & installed.keys())]
     lines.append(ast.unparse(statement))
@@ -97,7 +111,7 @@ def _list_called(script: str) -> frozenset[str]:
     names = set()
     for statement in _walk_statements(tree, _list_functions(tree), is_script=True):
         match statement:
-            case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name))):
+            case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name))):  # `name()` or `module.name()`
                 names.add(name)
     return frozenset(names)
 
@@ -114,29 +128,39 @@ def _analyse(source: str, is_script: bool, called: frozenset[str]) -> tuple[dict
 
     def find_effects(parent: ast.AST, is_run_by_script: bool) -> Iterator[_Effect]:
         for statement in _walk_statements(parent, functions, is_run_by_script):
-            for target, is_setter in _list_targets(statement):
-                imported = imports.get(_find_root(target))
-                if imported is None or imported.package in _IGNORED:
-                    continue
-                if not is_setter and (is_run_by_script or imported.package in sys.stdlib_module_names):
-                    continue  # it acts on files and the like
-                if imported.package == "sys" and not isinstance(statement, ast.Expr):
-                    continue  # its streams and paths belong to this machine
-                # Within a condition or function, we know neither whether it ran, nor with which values.
-                is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
-                is_repeatable = is_setter and is_unconditional and not is_run_by_script
-                is_optional = imported.package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
-                repeatable = statement if is_repeatable else None
-                yield _Effect(statement.lineno, imported.package, repeatable, is_optional)
+            yield from _list_effects(statement, tree, imports, is_run_by_script)
 
     effects = list(find_effects(tree, is_script))
-    for name in sorted(called):
-        if not is_script and name in functions:
-            effects += find_effects(functions.pop(name), is_run_by_script=True)
+    if not is_script:
+        for name in sorted(called):
+            if name in functions:
+                effects += find_effects(functions.pop(name), is_run_by_script=True)
     return imports, effects
 
 
+def _list_effects(
+    statement: ast.stmt, tree: ast.Module, imports: Mapping[str, _Import], is_run_by_script: bool
+) -> Iterator[_Effect]:
+    """Yield the changes that one statement of the module `tree` may make to the packages that it `imports`."""
+    for target, is_setter in _list_targets(statement):
+        imported = imports.get(_find_root(target))
+        if imported is None or imported.package in _IGNORED:
+            continue
+        package = imported.package
+        if not is_setter and (is_run_by_script or package in sys.stdlib_module_names):
+            continue  # it acts on files and the like
+        if package == "sys" and not isinstance(statement, ast.Expr):
+            continue  # its streams and paths belong to this machine
+
+        # Within a condition or function, we know neither whether it ran, nor with which values.
+        is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
+        is_repeatable = is_setter and is_unconditional and not is_run_by_script
+        is_optional = package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
+        yield _Effect(statement.lineno, package, statement if is_repeatable else None, is_optional)
+
+
 def _parse(source: str) -> ast.Module:
+    """Parse Python source. Invalid source gives an empty module."""
     try:
         return ast.parse(source)
     except (SyntaxError, ValueError):  # the file was edited after its import
@@ -144,10 +168,12 @@ def _parse(source: str) -> ast.Module:
 
 
 def _list_functions(tree: ast.Module) -> dict[str, ast.FunctionDef]:
+    """Return the top-level functions of a module by name."""
     return {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
 
 
 def _list_imports(tree: ast.Module) -> Iterator[tuple[str, _Import]]:
+    """Yield each name that an absolute import binds anywhere in a module, with that import."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -160,10 +186,14 @@ def _list_imports(tree: ast.Module) -> Iterator[tuple[str, _Import]]:
 
 
 def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef], is_script: bool) -> Iterator[ast.stmt]:
-    """Yield the statements that an import or the script may run. It takes the functions that these call out of `functions`."""
+    """Yield the statements below `parent` that may run when a module is imported, or when the script runs.
+
+    This includes the bodies of the top-level `functions` that these statements call. Each is removed from `functions`,
+    so that it is visited only once.
+    """
     for node in ast.iter_child_nodes(parent):
         if not is_script and isinstance(node, ast.If) and "__name__" in ast.unparse(node.test):
-            continue
+            continue  # `if __name__ == "__main__"` is false in an imported module
         if isinstance(node, ast.stmt):
             yield node
         match node:
@@ -174,23 +204,31 @@ def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef], is_
 
 
 def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:
-    """Return what a statement calls or changes for the sake of its effect, and whether this is known to be a setting."""
+    """Return the expressions that a statement calls or changes for the sake of its effect.
+
+    Each comes with whether this is known to be a setting, as opposed to any other call.
+    """
     match statement:
+        # numpy.random.seed(0)
         case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as function)):
             return [(function, bool(_SETTER.fullmatch(name)))]
+        # previous = numpy.seterr(all="raise")
         case ast.Assign([ast.Name()], ast.Call(ast.Attribute(ast.Name() | ast.Attribute(), name) as function)):
             return [(function, True)] if _RETURNING_SETTER.fullmatch(name) else []
+        # pandas.options.mode.copy_on_write = True
         case ast.Assign(targets):
             return [(target, True) for target in targets if not isinstance(target, ast.Name)]
+        # package.paths += ["data"]
         case ast.AugAssign(ast.Attribute() | ast.Subscript() as target):
             return [(target, True)]
+        # @package.register
         case ast.FunctionDef(decorator_list=decorators) | ast.ClassDef(decorator_list=decorators):
             return [(decorator, True) for decorator in decorators if "register" in ast.unparse(decorator)]
     return []
 
 
 def _find_root(expression: ast.expr) -> str:
-    """Return `a` for `a.b().c[0]`."""
+    """Return the name with which an expression begins: `a` for `a.b().c[0]`. Return "" if there is none."""
     match expression:
         case ast.Name(name):
             return name

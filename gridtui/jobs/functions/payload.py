@@ -13,7 +13,6 @@ import struct
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from itertools import accumulate
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -25,11 +24,22 @@ from .pickling import describe_modules, pickle_value, send_own_code
 from .variables import Variables
 
 COMMAND = (
-    f'for python in {{}} python{VERSION} python3; do command -v "$python" >/dev/null && exec "$python" {PAYLOAD_DIR}/run; done\n'
-    'echo "$GRIDTUI_NODE has no Python; fix: install python3 there, or choose other nodes with \\`where\\`" >&2\nexit 127'
+    f"for python in {{}} python{VERSION} python3; do "
+    f'command -v "$python" >/dev/null && exec "$python" {PAYLOAD_DIR}/run; '
+    "done\n"
+    'echo "$GRIDTUI_NODE has no Python; fix: install python3 there, or choose other nodes with \\`where\\`" >&2\n'
+    "exit 127"
 )
-"""The placeholder is for the interpreter of an environment, if any."""
+"""The command of a function's job, as the queue stores it and `job show` prints it.
+
+It starts the payload with the first Python that the node has. The placeholder is for the interpreter of an environment,
+if any.
+"""
 WHERE = "has=python3"
+"""The selection of the nodes that can run functions."""
+_OFFSET_BYTES = 8
+_ZIP_TIME = (1980, 1, 1, 0, 0, 0)
+"""A fixed time for the members of the zip file, so that it is the same each time."""
 BLOCK = 4 << 20
 """Maximum bytes of an arguments file that jobs share. Each job gets a copy of the whole file."""
 
@@ -56,35 +66,43 @@ class PackedFunction(NamedTuple):
 def pack_calls(bundle: Sequence[Call], first: int = 1) -> PackedCalls:
     """Pickle calls, numbered from `first` in error messages. Raises UsageError."""
     last = first + len(bundle) - 1
+    what = f"item {first}" if last == first else f"items {first} to {last}"
     with send_own_code():
-        pickled = pickle_value(bundle, f"item {first}" if last == first else f"items {first} to {last}")
+        pickled = pickle_value(bundle, what)
     return PackedCalls(len(bundle), pickled.data, pickled.variables)
 
 
 def pack_function(function: Any) -> PackedFunction:
-    """Pickle a function, or None if each call has its own. Raises UsageError."""
+    """Pickle a function, unless it is already pickled. Pass None if each call has its own. Raises UsageError."""
     if isinstance(function, PackedFunction):
         return function
     if function is None:
         return PackedFunction("function", pickle.dumps(None), Variables())
     name = getattr(function, "__name__", "function")
     with send_own_code():
-        pickled = pickle_value(function, f"the function {getattr(function, '__name__', function)}")
+        shown = getattr(function, "__name__", function)
+        pickled = pickle_value(function, f"the function {shown}")
     return PackedFunction(name, pickled.data, pickled.variables)
 
 
 def build_function_file(function: PackedFunction, project_paths: Sequence[str] = ()) -> bytes:
-    """Build the file `function`: the Python version, modules, sources, settings and names of the project, then the function.
+    """Build the content of the file `function`, which is two pickles: a header, and then the function.
 
-    Call it after `pack_calls`, which collects sources.
+    The header has the Python version, the caller's modules with their sources and package settings, and the paths of
+    the project. Call this after `pack_calls`, which collects sources.
     """
     with send_own_code():
         settings = list_package_settings()  # first, because it adds sources
-        return pickle.dumps((VERSION, *describe_modules(), settings, list(project_paths)), 5) + function.data
+        modules, loaded_names, sources = describe_modules()
+        header = (VERSION, modules, loaded_names, sources, settings, list(project_paths))
+        return pickle.dumps(header, protocol=5) + function.data
 
 
 def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[list[int], bytes]]:
-    """Yield (calls per job, content) for each `arguments` file. A file exceeds the limit only if it serves a single job."""
+    """Group the jobs' calls into `arguments` files, and yield (number of calls in each job, content) for each file.
+
+    A file has more than `limit` bytes of calls only if it serves a single job.
+    """
     block: list[PackedCalls] = []
     size = 0
     for job in jobs:
@@ -99,29 +117,39 @@ def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[
 
 
 def _join_block(block: list[PackedCalls]) -> tuple[list[int], bytes]:
-    """Build a table of offsets, followed by the data."""
-    offsets = list(accumulate((len(job.data) for job in block[:-1]), initial=8 * len(block)))
-    data = b"".join((struct.pack(f"<{len(offsets)}Q", *offsets), *(job.data for job in block)))
-    return [job.call_count for job in block], data
+    """Return the number of calls in each job, and their `arguments` file.
+
+    That file begins with a table of the offset of each job's pickle. The pickles follow.
+    """
+    offsets = []
+    offset = _OFFSET_BYTES * len(block)
+    for job in block:
+        offsets.append(offset)
+        offset += len(job.data)
+    table = struct.pack(f"<{len(offsets)}Q", *offsets)
+    pickles = [job.data for job in block]
+    return [job.call_count for job in block], b"".join([table, *pickles])
 
 
 @cache
 def build_program() -> bytes:
-    """Build the file `run`, an executable zip.
+    """Build the content of the file `run`: a zip file that Python can execute, with `on_node.py` and cloudpickle.
 
-    It includes bytecode, which other Python versions ignore, because compiling cloudpickle takes as long as starting Python.
+    It includes bytecode, which other Python versions ignore, because compiling cloudpickle takes as long as starting
+    Python.
     """
     package = Path(cloudpickle.__path__[0])
     sources = {"__main__": Path(__file__).with_name("on_node.py")}
     sources |= {f"cloudpickle/{path.stem}": path for path in sorted(package.glob("*.py"))}
-    content = io.BytesIO()
     sources[WORKER_MODULE] = sources["__main__"]
+
+    content = io.BytesIO()
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, path in sources.items():
             source = path.read_bytes()
             code = marshal.dumps(compile(source, f"{name}.py", "exec", dont_inherit=True))
             # flags=1: unchecked hash-based pyc (PEP 552)
             compiled = importlib.util.MAGIC_NUMBER + struct.pack("<I8x", 1) + code
-            for suffix, data in (("py", source), ("pyc", compiled)):
-                archive.writestr(zipfile.ZipInfo(f"{name}.{suffix}", (1980, 1, 1, 0, 0, 0)), data)
+            archive.writestr(zipfile.ZipInfo(f"{name}.py", _ZIP_TIME), source)
+            archive.writestr(zipfile.ZipInfo(f"{name}.pyc", _ZIP_TIME), compiled)
     return content.getvalue()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
@@ -10,11 +11,12 @@ from types import CodeType
 
 _ATTRIBUTE_ACCESS = ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR", "IMPORT_FROM")
 _KEEPS_ORDER = ("enumerate", "iter", "list", "tuple", "zip")
+"""Built-in functions that take the items of their argument in order."""
 
 
 @dataclass(slots=True)
 class References:
-    """What some code mentions. It may use less than that."""
+    """The names and strings that some code mentions. It may use less than that when it runs."""
 
     names: set[str] = field(default_factory=set)
     """Global variables and attributes."""
@@ -39,7 +41,10 @@ class References:
 
 @lru_cache(maxsize=4096)
 def find_references(code: CodeType) -> References:
-    """Return the references of this code, and of the functions and classes that it defines. Do not change the result."""
+    """Return the references of this code, and of the functions and classes that it defines.
+
+    The result is cached, so do not change it.
+    """
     references = References(names=set(code.co_names))
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -52,17 +57,23 @@ def find_references(code: CodeType) -> References:
         references.values.update(_list_used_values(instruction, following))
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             references.globals.add(instruction.argval)
-            if following.opname == "GET_ITER":
+            if following.opname == "GET_ITER":  # as in `for item in NAME`
                 references.iterated.add(instruction.argval)
-            elif instruction.argval in _KEEPS_ORDER and following.opname == instruction.opname:
+            elif instruction.argval in _KEEPS_ORDER and following.opname == instruction.opname:  # as in `list(NAME)`
                 references.iterated.add(following.argval)
         elif instruction.opname == "IMPORT_NAME":
+            # The two instructions before it load the number of leading dots, and the names after `import`.
             level = instructions[position - 2].argval
             members = instructions[position - 1].argval or ()
-            module = "." * level + instruction.argval
-            prefix = f"{module}." if instruction.argval else module
-            references.imports.update((module, *(prefix + member for member in members)))
+            references.imports.update(_list_imported_names(instruction.argval, level, members))
     return references
+
+
+def _list_imported_names(name: str, level: int, members: Sequence[str]) -> list[str]:
+    """Return the possible modules of an import: `..a` and `..a.b` for `from ..a import b`, whose `level` is 2."""
+    module = "." * level + name
+    prefix = f"{module}." if name else module
+    return [module, *(prefix + member for member in members)]
 
 
 def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) -> list[str]:
@@ -75,8 +86,9 @@ def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) 
     arguments = instruction.argval if isinstance(instruction.argval, tuple) else (instruction.argval,)
     names = [name for name in arguments if isinstance(name, str)]
     if following.opname in _ATTRIBUTE_ACCESS:
-        return names[:-1]
+        return names[:-1]  # the last one only leads to the attribute
     if is_import and names:
+        # After `import a as b`, the uses of the module cannot be followed by its name. So it counts as used by itself.
         keeps_its_name = following.argval == names[0].partition(".")[0]
         return [] if keeps_its_name else [names[0].rpartition(".")[2]]
     return names

@@ -1,7 +1,10 @@
 """Unpickle results without letting a node run code on the controller.
 
-A pickle can call anything that the unpickler resolves. Unless the caller trusts the nodes, this one resolves only plain standard types,
-numeric arrays, exceptions and classes from the caller's own modules.
+A pickle can call anything that the unpickler resolves. Unless the caller trusts the nodes, this one resolves only plain
+standard types, numeric arrays, exceptions and classes from the caller's own modules.
+
+`on_node.py` writes one record per call: a length, then a pickle. Short results are "inline", on a line of the job's
+log. Longer ones are in a file. Lines of the log that begin with a mark, such as `MISSING_MARK`, carry further reports.
 """
 
 from __future__ import annotations
@@ -46,12 +49,19 @@ _TAIL_BYTES = 64 << 10
 """Bytes at the end of the log to search for a result. Background processes may write after it."""
 
 _SAFE_TYPES = {
-    "builtins": "Ellipsis NotImplemented bool bytearray bytes complex dict float frozenset int list object range set slice str tuple",
+    "builtins": (
+        "Ellipsis NotImplemented bool bytearray bytes complex dict float frozenset int list object range set slice str"
+        " tuple"
+    ),
     "collections": "OrderedDict defaultdict deque",
     "datetime": "date datetime time timedelta timezone",
     "decimal": "Decimal",
 }
 """Types implemented in C, whose attributes a pickle cannot modify."""
+_PLAIN_DTYPE = re.compile(r"[<>|=][biufcSUmM][0-9]{0,9}(\[[0-9]{0,9}[A-Za-z]{1,2}\])?")
+"""numpy's types for numbers, strings and times, such as `<f8` or `<M8[ns]`. None of them holds objects."""
+_LENGTH_BYTES = 8
+"""The size of the length that begins each record."""
 
 
 class JobError(EngineError):
@@ -63,25 +73,29 @@ class RemoteTraceback(Exception):
 
 
 def _restore_array(dtype: str, shape: tuple[int, ...], is_array: bool, data: bytearray) -> Any:
+    """Rebuild a numpy array from its bytes, or a numpy scalar if `is_array` is False. Raises JobError."""
     try:
         import numpy
     except ImportError:
         raise JobError("the result needs numpy, which is not installed", hint="pip install numpy") from None
-    if not re.fullmatch(r"[<>|=][biufcSUmM][0-9]{0,9}(\[[0-9]{0,9}[A-Za-z]{1,2}\])?", dtype):
+    if not _PLAIN_DTYPE.fullmatch(dtype):
         raise JobError("the result is damaged: an array of an unknown type")
     array = numpy.ndarray(shape, numpy.dtype(dtype), data)
     return array if is_array else array[()]
 
 
 def _restore_instance(module: str, name: str, by_new: bool, arguments: tuple[Any, ...]) -> Any:
+    """Create an instance of one of the caller's own classes. Raises JobError for any other class.
+
+    With `by_new`, only `__new__` is called. The pickle then sets the attributes.
+    """
     owner = sys.modules.get(module)
     kind: Any = owner if owner and is_own(owner) else None
     for part in name.split("."):
         kind = getattr(kind, part, None)
     if not isinstance(kind, type) or kind.__module__ != module:
-        raise JobError(
-            f"the result contains the class {clean(f'{module}.{name}', 200)}, which this program does not define"
-        )
+        shown = clean(f"{module}.{name}", 200)
+        raise JobError(f"the result contains the class {shown}, which this program does not define")
     return kind.__new__(kind, *arguments) if by_new else kind(*arguments)
 
 
@@ -97,6 +111,8 @@ _CONSTRUCTORS = {
 
 
 class _RestrictedUnpickler(pickle.Unpickler):
+    """An unpickler that resolves only harmless classes, unless `trust` is set. It raises JobError for others."""
+
     def __init__(self, file: BinaryIO, trust: bool) -> None:
         super().__init__(file)
         self._trust = trust
@@ -106,6 +122,7 @@ class _RestrictedUnpickler(pickle.Unpickler):
         return str(text, "utf-8", "surrogatepass")
 
     def find_class(self, module: str, name: str) -> Any:
+        """Return the class or function that a pickle names, or a safe replacement. Raises JobError if it is refused."""
         if (module, name) in _CONSTRUCTORS:
             return _CONSTRUCTORS[module, name]
         if self._trust:
@@ -116,9 +133,12 @@ class _RestrictedUnpickler(pickle.Unpickler):
             builtin = getattr(builtins, name, None)
             if isinstance(builtin, type) and issubclass(builtin, BaseException):
                 return builtin
+
+        shown = clean(f"{module}.{name}", 200)
         raise JobError(
-            f"the result contains {clean(f'{module}.{name}', 200)}, which could run code on this machine",
-            hint="return plain data or, if you trust the nodes, call with trust=True; Fleet.results(NUMBER, trust=True) reads this one",
+            f"the result contains {shown}, which could run code on this machine",
+            hint="return plain data or, if you trust the nodes, call with trust=True; "
+            "Fleet.results(NUMBER, trust=True) reads this one",
         )
 
 
@@ -139,10 +159,10 @@ def read(log: Path, file: Path, trust: bool) -> list[Any]:
     with stream:
         size = stream.seek(0, os.SEEK_END)
         offset = 0
-        while offset + 8 < size:
+        while offset + _LENGTH_BYTES < size:
             stream.seek(offset)
-            (length,) = struct.unpack("<Q", stream.read(8))
-            offset += 8 + length
+            (length,) = struct.unpack("<Q", stream.read(_LENGTH_BYTES))
+            offset += _LENGTH_BYTES + length
             if not length or offset > size:
                 break  # the job was terminated while writing this record
             outcomes.append(_read_outcome(stream, trust))
@@ -150,21 +170,26 @@ def read(log: Path, file: Path, trust: bool) -> list[Any]:
 
 
 def _read_tail(log: Path, size: int) -> bytes:
+    """Return the last `size` bytes of a log, or b"" if there is no log."""
     try:
         with log.open("rb") as output:
-            output.seek(max(0, output.seek(0, os.SEEK_END) - size))
+            end = output.seek(0, os.SEEK_END)
+            output.seek(max(0, end - size))
             return output.read()
     except FileNotFoundError:
         return b""
 
 
 def read_last_line(log: Path) -> str:
-    """Return the last line of a log, sanitised."""
-    return clean(next((line for line in reversed(_read_tail(log, 4096).splitlines()) if line.strip()), b""), 500)
+    """Return the last line of a log that is not blank, sanitised, or "" if there is none."""
+    for line in reversed(_read_tail(log, 4096).splitlines()):
+        if line.strip():
+            return clean(line, 500)
+    return ""
 
 
 def read_seconds(log: Path) -> float | None:
-    """Return how long the calls of a timed job took."""
+    """Return how long the calls of a timed job took, or None if its log does not say."""
     matches = re.findall(rb"\n%s([0-9]{1,9}\.[0-9]{6})\n" % SECONDS_MARK, _read_tail(log, _TAIL_BYTES))
     return float(matches[-1]) if matches else None
 
@@ -175,16 +200,19 @@ class Differences(NamedTuple):
     imported_modules: list[str]
     """The caller's modules whose source it had to run again."""
     missing_paths: list[str]
+    """The paths that the function has looked for in vain."""
     lost_settings: list[str]
-    """The file and line of each."""
+    """The file and line of each statement that configures a package here, but has not run on the node."""
     written_paths: list[str]
-    """Files outside the job's directory."""
+    """The files that the function has written outside the job's directory."""
     unset_variables: list[str]
+    """The environment variables that the function has looked for in vain."""
     copy_errors: list[str]
     """Why the calls of a bundle share their arguments."""
 
 
 def read_differences(log: Path) -> Differences:
+    """Read the marked lines at the end of a job's log."""
     tail = _read_tail(log, _TAIL_BYTES)
 
     def read_marked(mark: bytes) -> list[str]:
@@ -207,18 +235,26 @@ def result_file(key: AttemptKey) -> str:
 
 
 def locate_file(logs: JobLogStore, key: AttemptKey, spec: Spec) -> Path:
-    """Return the path of a long result. That of a project is stored beside the log, unless an earlier release has fetched it."""
+    """Return the local path of a long result.
+
+    Usually it is among the job's outputs. That of a job with a project is stored beside the log instead, unless an
+    earlier release has fetched it.
+    """
     stored = logs.log(key).with_suffix("") / result_file(key)
     return stored if stored.exists() else logs.outputs(key, spec) / result_file(key)
 
 
 def read_inline(log: Path) -> bytes | None:
-    """Return the short result in a log, in base64. It takes precedence over the file."""
-    _, mark, line = _read_tail(log, _TAIL_BYTES).rpartition(b"\n" + MARK)
-    return line.partition(b"\n")[0][: 2 * MAX_INLINE_BYTES] if mark else None
+    """Return the short result in a log, in base64, or None if it has none. It takes precedence over the file."""
+    _, mark, after_mark = _read_tail(log, _TAIL_BYTES).rpartition(b"\n" + MARK)
+    if not mark:
+        return None
+    line = after_mark.partition(b"\n")[0]
+    return line[: 2 * MAX_INLINE_BYTES]
 
 
 def _open_records(log: Path, file: Path) -> BinaryIO | None:
+    """Open a job's records, in its log or else in `file`. Return None if it has left none. Raises JobError."""
     try:
         inline = read_inline(log)
         if inline is not None:
@@ -236,18 +272,21 @@ def _open_records(log: Path, file: Path) -> BinaryIO | None:
 
 
 def _read_outcome(stream: BinaryIO, trust: bool) -> Any:
+    """Read the pickle of one record, and return the call's value or a `CallFailure`."""
     try:
         match _load(stream, trust):
             case str("result"), value:
                 return value
-            case str(word), bytes(value), str(short), str(text):
-                error = _load_exception(value, trust) or JobError(clean(short, 500))
+            case str(scope), bytes(pickled_error), str(summary), str(traceback):
+                error = _load_exception(pickled_error, trust) or JobError(clean(summary, 500))
             case _:
                 raise JobError("the result is damaged")
-    except JobError as unread:
-        return CallFailure(unread)
-    error.__cause__ = RemoteTraceback("\n" + "\n".join(clean(line) for line in text.splitlines()))
-    return CallFailure(error, word == "all")
+    except JobError as unreadable:
+        return CallFailure(unreadable)
+
+    lines = [clean(line) for line in traceback.splitlines()]
+    error.__cause__ = RemoteTraceback("\n" + "\n".join(lines))
+    return CallFailure(error, all=scope == "all")
 
 
 def _load_exception(data: bytes, trust: bool) -> Exception | None:
@@ -256,13 +295,17 @@ def _load_exception(data: bytes, trust: bool) -> Exception | None:
         error = _load(io.BytesIO(data), trust)
     except JobError:
         return None
-    return error if isinstance(error, Exception) and not isinstance(error, StopIteration) else None
+    if not isinstance(error, Exception) or isinstance(error, StopIteration):
+        return None
+    return error
 
 
 def _load(stream: BinaryIO, trust: bool) -> Any:
+    """Unpickle one value with the restricted unpickler. Every failure becomes a JobError."""
     try:
         return _RestrictedUnpickler(stream, trust).load()
     except JobError:
         raise
     except Exception as error:  # a hostile pickle may raise anything
-        raise JobError(f"cannot read the result: {clean(f'{type(error).__name__}: {error}', 300)}") from None
+        reason = clean(f"{type(error).__name__}: {error}", 300)
+        raise JobError(f"cannot read the result: {reason}") from None

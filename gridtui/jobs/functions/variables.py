@@ -1,6 +1,7 @@
 """Decide which environment variables of the caller its function gets.
 
-A job has the environment of its node. It also gets what the calling program has set itself, unless that looks like a secret.
+A job has the environment of its node. It also gets what the calling program has set itself, unless that looks like a
+secret.
 """
 
 from __future__ import annotations
@@ -20,21 +21,25 @@ _OF_THE_NODE = re.compile(
     r"_|HOME|USER|LOGNAME|SHELL|HOSTNAME|PWD|TMPDIR|TERM|LANG|VIRTUAL_ENV|PATH|PYTHON(PATH|HOME)"
     r"|(GRIDTUI|XDG|LD|LC|SSH|SLURM|PBS)_.*|.*_VISIBLE_DEVICES"
 )
-"""The caller's values would be wrong there."""
+"""The variables that describe a machine or a login. The caller's values would be wrong on a node."""
 _MIN_SECRET_LENGTH = 8
-"""A shorter value, such as `true`, also occurs by chance."""
+"""Shorter values are not searched for in pickles, because one such as `true` also occurs by chance."""
 
 
 class Variables(NamedTuple):
     """The environment variables that matter to a function."""
 
     sent: tuple[tuple[str, str], ...] = ()
+    """The names and values that its jobs get."""
     withheld: frozenset[str] = frozenset()
-    """The function reads them, but they are secrets, or come from the caller's shell and may describe this machine."""
+    """Those that it reads but does not get: secrets, and those from the shell, which may describe this machine."""
 
 
 def choose_variables(references: References, sources: Collection[str]) -> Variables:
-    """`references` are those of the function, and `sources` are the texts of the calling program."""
+    """Decide which of this process's environment variables a function gets, and which it will miss.
+
+    `references` has what the function's code mentions, and `sources` has the source code of the calling program.
+    """
     inherited = _read_inherited()
     reads_variables = not references.names.isdisjoint(("environ", "getenv"))
     sent = []
@@ -60,9 +65,11 @@ def select_own(names: Iterable[str]) -> set[str]:
 def find_embedded_secrets(
     paths: Iterable[Path], secret_names: Collection[str], in_files: Iterable[tuple[str, str]] = ()
 ) -> set[str]:
-    """Return the secrets whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks.
+    """Return the names of the secrets whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks.
 
-    `in_files` has the names and values in files of secrets, which a program may have read by itself.
+    The candidates are the environment variables, and the (name, value) pairs `in_files`. These come from files of
+    secrets, which a program may have read by itself. A candidate is a secret if it is in `secret_names`, or looks like
+    one.
     """
     secrets = []
     for name, value in (*os.environ.items(), *in_files):
@@ -71,7 +78,9 @@ def find_embedded_secrets(
         if name in secret_names or _looks_secret(name, value):
             secrets.append((name, os.fsencode(value)))
     embedded: set[str] = set()
-    for path in paths if secrets else ():
+    if not secrets:
+        return embedded
+    for path in paths:
         content = path.read_bytes()
         embedded.update(name for name, value in secrets if value in content)
     return embedded
@@ -88,9 +97,11 @@ def _read_inherited() -> dict[str, str] | None:
 
 
 def _is_mentioned(name: str, texts: Iterable[str]) -> bool:
+    """Whether a name occurs as a whole word in one of the texts."""
     return any(name in text and re.search(rf"\b{name}\b", text) for text in texts)
 
 
 def _looks_secret(name: str, value: str) -> bool:
+    """Whether a variable is named like a key, or the audit log would mask it."""
     assignment = f"{name}={value}"
     return name.upper().endswith("_KEY") or mask_secrets(assignment) != assignment
