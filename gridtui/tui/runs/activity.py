@@ -1,7 +1,10 @@
-"""Activity entries: their model, formatting and storage.
+"""The entries of the activity log: their model, formatting and storage.
 
-Changes that the audit log lacks, such as a mute or a drain, are stored in `deeds.json` in the state directory, which all dashboards share.
-The storage functions block and belong in a thread. Damaged entries are skipped.
+An entry describes one thing that was done to nodes, such as a command, a push or a job. A "role" is the name of a style
+in the theme, such as "critical".
+
+Changes that the audit log lacks, such as a mute or a drain, are stored in `deeds.json` in the state directory, which
+all dashboards share. The storage functions block and belong in a thread. Damaged entries are skipped.
 """
 
 from __future__ import annotations
@@ -46,19 +49,32 @@ OK_STATUSES = frozenset(
     | {"confirmed", "unchanged", "opened"}
 )
 """Statuses that need no retry."""
+_FAILURE_STYLE = ("✖", "critical")
+"""For a status that `STATUS_STYLES` lacks."""
+
 _TIME_WIDTH = 9
+_AGE_WIDTH = 5
 _KIND_WIDTH = 9
 _COUNT_WIDTH = 10
 _DURATION_WIDTH = 7
+_MIN_WIDTH_FOR_TIME = 90
+"""A narrower list shows the age of an entry instead of its time."""
+_MIN_WIDTH_FOR_COUNT = 60
+"""A narrower list omits the columns for the nodes and the duration."""
+
 MAX_STORED = 200
 MAX_FILE_BYTES = 1 << 20
 """With pushes to thousands of nodes, this limit is reached before `MAX_STORED`."""
 MAX_TEXT_LENGTH = 500
+_MAX_STATUS_LENGTH = 40
+_MAX_NAME_LENGTH = 255
 LOCK_TIMEOUT = 2.0
 """Seconds to wait while another dashboard writes."""
 
 
 class ActivityKind(StrEnum):
+    """The kinds of entries. Each kind has a tab on the activity screen."""
+
     EXEC = "exec"
     PUSH = "push"
     PLAYBOOK = "playbook"
@@ -104,7 +120,11 @@ class Activity:
     @property
     def ok(self) -> bool:
         """Whether no failure is known."""
-        return not any(STATUS_STYLES.get(status, ("", ""))[1] == "critical" for status, _ in self.status_counts)
+        for status, _count in self.status_counts:
+            _glyph, role = STATUS_STYLES.get(status, ("", ""))
+            if role == "critical":
+                return False
+        return True
 
 
 TABS = ("all", "running", *map(str, ActivityKind))
@@ -112,14 +132,20 @@ TABS = ("all", "running", *map(str, ActivityKind))
 
 def select_entries(entries: Iterable[Activity], tab: str) -> list[Activity]:
     """The entries of a tab: running, waiting, then ended ones, each newest first."""
-    shown = [entry for entry in entries if tab == "all" or (entry.running if tab == "running" else entry.kind == tab)]
+    if tab == "all":
+        shown = list(entries)
+    elif tab == "running":
+        shown = [entry for entry in entries if entry.running]
+    else:
+        shown = [entry for entry in entries if entry.kind == tab]
     return sorted(shown, key=lambda entry: (not entry.running, not entry.waiting, -entry.started))
 
 
 def count_statuses(statuses: Iterable[str]) -> tuple[tuple[str, int], ...]:
-    """Each status with its count, failures first."""
+    """Each status with its count: failures first, and then the most frequent first."""
     counts = Counter(statuses)
-    return tuple(sorted(counts.items(), key=lambda pair: (pair[0] in OK_STATUSES, -pair[1], pair[0])))
+    ordered = sorted(counts, key=lambda status: (status in OK_STATUSES, -counts[status], status))
+    return tuple((status, counts[status]) for status in ordered)
 
 
 # ---- list ----
@@ -127,42 +153,60 @@ def count_statuses(statuses: Iterable[str]) -> tuple[tuple[str, int], ...]:
 
 def format_titles(width: int) -> StyledText:
     """The titles of the columns that fit."""
-    started, what, ended = _layout(width)
-    content = "  " + text.fit("TIME" if started == _TIME_WIDTH else "AGE", started) + " "
-    content += text.fit("KIND", _KIND_WIDTH) + text.fit("WHAT", what) + " "
-    if width >= 60:
-        content += text.fit("ON", _COUNT_WIDTH) + text.fit("TOOK", _DURATION_WIDTH, True) + "  "
-    return ((content + text.fit("RESULT", ended), "header"),)
+    time_width, description_width, result_width = _column_widths(width)
+    time_title = "TIME" if time_width == _TIME_WIDTH else "AGE"
+
+    content = "  " + text.fit(time_title, time_width) + " "
+    content += text.fit("KIND", _KIND_WIDTH) + text.fit("WHAT", description_width) + " "
+    if width >= _MIN_WIDTH_FOR_COUNT:
+        content += text.fit("ON", _COUNT_WIDTH) + text.fit("TOOK", _DURATION_WIDTH, right=True) + "  "
+    content += text.fit("RESULT", result_width)
+    return ((content, "header"),)
 
 
-def _layout(width: int) -> tuple[int, int, int]:
+def _column_widths(width: int) -> tuple[int, int, int]:
     """The widths of the time, description and result columns."""
-    started = _TIME_WIDTH if width >= 90 else 5
-    space = width - 2 - started - 1 - _KIND_WIDTH - 1 - (_COUNT_WIDTH + _DURATION_WIDTH + 2 if width >= 60 else 0)
-    what = max(4, min(64, space // 2))
-    return started, what, max(0, space - what)
+    time_width = _TIME_WIDTH if width >= _MIN_WIDTH_FOR_TIME else _AGE_WIDTH
+    glyph_width = 2
+    gaps = 2  # one after the time, and one after the description
+    space = width - glyph_width - time_width - _KIND_WIDTH - gaps
+    if width >= _MIN_WIDTH_FOR_COUNT:
+        space -= _COUNT_WIDTH + _DURATION_WIDTH + 2
+
+    description_width = max(4, min(64, space // 2))
+    result_width = max(0, space - description_width)
+    return time_width, description_width, result_width
 
 
 def format_entry(entry: Activity, now: float, width: int) -> StyledText:
-    started, what, space = _layout(width)
+    """An entry's row in the list."""
+    time_width, description_width, result_width = _column_widths(width)
     glyph, role = entry_glyph(entry)
     parts: list[Span] = [
         (f"{glyph} ", role),
-        (text.fit(_format_start(entry, now, started), started) + " ", "dim"),
+        (text.fit(_format_start(entry, now, time_width), time_width) + " ", "dim"),
         (text.fit(entry.kind, _KIND_WIDTH), "accent" if entry.running else "text"),
-        (text.fit(text.plain(entry.description), what) + " ", "strong"),
+        (text.fit(text.plain(entry.description), description_width) + " ", "strong"),
     ]
-    if width >= 60:
+    if width >= _MIN_WIDTH_FOR_COUNT:
         parts.append((text.fit(_format_targets(entry), _COUNT_WIDTH), "text"))
-        parts.append((text.fit(_format_duration(entry, now), _DURATION_WIDTH, True) + "  ", "dim"))
-    result = _format_result(entry)
-    for at, (content, part) in enumerate(result, 1):
-        if text.width(content) >= space:
-            parts.append((text.fit(content + "…" if at < len(result) else content.rstrip(), space), part))
-            break
-        parts.append((content, part))
-        space -= text.width(content)
+        parts.append((text.fit(_format_duration(entry, now), _DURATION_WIDTH, right=True) + "  ", "dim"))
+    parts += _truncate_spans(_format_result(entry), result_width)
     return tuple(parts)
+
+
+def _truncate_spans(spans: Sequence[Span], space: int) -> list[Span]:
+    """Cut spans off after `space` cells. An ellipsis shows that something is missing."""
+    kept: list[Span] = []
+    for number, (content, role) in enumerate(spans, 1):
+        if text.width(content) >= space:
+            more_follow = number < len(spans)
+            content = content + "…" if more_follow else content.rstrip()
+            kept.append((text.fit(content, space), role))
+            break
+        kept.append((content, role))
+        space -= text.width(content)
+    return kept
 
 
 def entry_cells(entry: Activity) -> list[tuple[str, str]]:
@@ -184,24 +228,34 @@ def entry_glyph(entry: Activity) -> Span:
         return playbook_text.WAITING, "dim"
     for status, _ in entry.status_counts:
         if status not in OK_STATUSES:
-            return STATUS_STYLES.get(status, ("✖", "critical"))
-    return STATUS_STYLES.get(entry.status_counts[0][0], ("●", "ok")) if entry.status_counts else ("·", "dim")
+            return STATUS_STYLES.get(status, _FAILURE_STYLE)
+    if not entry.status_counts:
+        return "·", "dim"
+    first_status, _ = entry.status_counts[0]
+    return STATUS_STYLES.get(first_status, ("●", "ok"))
 
 
 def _format_start(entry: Activity, now: float, width: int) -> str:
+    """When an entry started: the time if it was today, otherwise the date. A narrow column shows the age."""
     if width < _TIME_WIDTH:
-        return text.age(max(0.0, now - entry.started)).split()[0]
+        age = text.age(max(0.0, now - entry.started))
+        return age.split()[0]  # only the largest unit
     start = time.localtime(entry.started)
-    return time.strftime("%H:%M:%S" if time.localtime(now)[:3] == start[:3] else "%b %d", start)
+    today = time.localtime(now)
+    is_today = (start.tm_year, start.tm_yday) == (today.tm_year, today.tm_yday)
+    return time.strftime("%H:%M:%S" if is_today else "%b %d", start)
 
 
 def _format_targets(entry: Activity) -> str:
+    """The name of the only node, or a count such as `12 nodes` or `3 jobs`."""
     if len(entry.names) == 1:
         return text.plain(entry.names[0])
     if not entry.count:
         return ""
     noun = "job" if entry.kind is ActivityKind.JOB else "node"
-    return f"{entry.count:,} {noun}{'' if entry.count == 1 else 's'}"
+    if entry.count != 1:
+        noun += "s"
+    return f"{entry.count:,} {noun}"
 
 
 def _format_duration(entry: Activity, now: float) -> str:
@@ -212,14 +266,17 @@ def _format_duration(entry: Activity, now: float) -> str:
 
 
 def format_counts(entry: Activity) -> list[Span]:
+    """One span per status, such as `✖ 2 failed`. An entry for a single node or job has no numbers."""
     parts: list[Span] = []
     for status, count in entry.status_counts:
-        glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
-        parts.append((f"{glyph} {f'{count:,} ' if entry.count > 1 else ''}{status}  ", role))
+        glyph, role = STATUS_STYLES.get(status, _FAILURE_STYLE)
+        label = f"{count:,} {status}" if entry.count > 1 else status
+        parts.append((f"{glyph} {label}  ", role))
     return parts
 
 
 def _format_result(entry: Activity) -> list[Span]:
+    """The result column: a progress bar while the entry runs, the counts, and the note."""
     parts: list[Span] = []
     if entry.running and entry.percent:
         filled, rest = text.bar(entry.percent, 8)
@@ -236,26 +293,51 @@ def _format_result(entry: Activity) -> list[Span]:
 def format_details(
     entry: Activity, fold: Callable[[Iterable[str]], str], groups: Mapping[str, Sequence[str]], width: int
 ) -> list[StyledText]:
-    """The description, time, user and results of an entry. `groups` maps each status to its nodes."""
-    lines: list[StyledText] = [((line, "strong"),) for line in text.wrap(text.plain(entry.description), width)[:4]]
-    stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))
-    when = f"{entry.kind}, {'since' if entry.running or entry.waiting else 'at'} {stamp}{f', by {text.plain(entry.user)}' if entry.user else ''}"
-    lines.append(((text.fit(when, min(width, text.width(when))), "dim"),))
+    """The lines with the description, time, user and results of an entry.
+
+    `groups` maps each status to its nodes. `fold` turns names into a node set, such as `web[01-03]`.
+    """
+    description = text.wrap(text.plain(entry.description), width)
+    lines: list[StyledText] = [((line, "strong"),) for line in description[:4]]
+
+    origin = _describe_origin(entry)
+    lines.append(((text.fit(origin, min(width, text.width(origin))), "dim"),))
+
     if not groups and entry.status_counts:
         lines.append(tuple(format_counts(entry)))
     if entry.note:
-        lines += [((line, "dim" if entry.ok else "warning"),) for line in text.wrap(text.plain(entry.note), width)]
-    statuses = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
-    for status in statuses:
-        glyph, role = STATUS_STYLES.get(status, ("✖", "critical"))
-        head = f"{glyph} {len(groups[status])} {status} "
-        space = max(8, width - text.width(head))
-        first, *rest = text.wrap(text.plain(fold(groups[status])), space) or [""]
-        lines.append(((head, role), (first, "accent")))
-        lines += [((" " * text.width(head), "text"), (line, "accent")) for line in rest[:3]]
+        note_role = "dim" if entry.ok else "warning"
+        lines += [((line, note_role),) for line in text.wrap(text.plain(entry.note), width)]
+
+    failures_first = sorted(groups, key=lambda status: (status in OK_STATUSES, -len(groups[status])))
+    for status in failures_first:
+        names = groups[status]
+        lines += _format_status_group(status, len(names), fold(names), width)
     if not groups and entry.names:
-        content = text.fit(text.plain(fold(entry.names)), width - 3)
-        lines.append((("on ", "dim"), (content, "accent")))
+        node_set = text.fit(text.plain(fold(entry.names)), width - len("on "))
+        lines.append((("on ", "dim"), (node_set, "accent")))
+    return lines
+
+
+def _describe_origin(entry: Activity) -> str:
+    """For example `exec, at 2026-11-22 14:30:05, by ada`."""
+    stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.started))
+    preposition = "since" if entry.running or entry.waiting else "at"
+    origin = f"{entry.kind}, {preposition} {stamp}"
+    if entry.user:
+        origin += f", by {text.plain(entry.user)}"
+    return origin
+
+
+def _format_status_group(status: str, count: int, node_set: str, width: int) -> list[StyledText]:
+    """For example `✖ 2 failed web[01-02]`. A long node set continues on up to three more lines."""
+    glyph, role = STATUS_STYLES.get(status, _FAILURE_STYLE)
+    head = f"{glyph} {count} {status} "
+    indent = text.width(head)
+    first, *rest = text.wrap(text.plain(node_set), max(8, width - indent)) or [""]
+
+    lines: list[StyledText] = [((head, role), (first, "accent"))]
+    lines += [((" " * indent, "text"), (line, "accent")) for line in rest[:3]]
     return lines
 
 
@@ -265,7 +347,7 @@ STORED_KINDS = frozenset({ActivityKind.PUSH, ActivityKind.SHELL, ActivityKind.CH
 
 
 def storage_path() -> Path:
-    """Raises StateError."""
+    """The file of stored entries. Creates the state directory, or raises StateError."""
     return files.ensure_state_dir() / "deeds.json"
 
 
@@ -284,7 +366,10 @@ def load_entries() -> list[Activity]:
         return []
     document = files.read_json(path)
     stored = document.get("deeds") if isinstance(document, dict) else None
-    return [entry for item in stored if (entry := _from_json(item)) is not None] if isinstance(stored, list) else []
+    if not isinstance(stored, list):
+        return []
+    entries = [_from_json(item) for item in stored]
+    return [entry for entry in entries if entry is not None]
 
 
 def store_entries(entries: Sequence[Activity]) -> None:
@@ -298,19 +383,23 @@ def store_entries(entries: Sequence[Activity]) -> None:
         except StateError:
             pass  # a damaged file must not block new entries
         known = {entry_key(entry): entry for entry in (*before, *entries)}
-        files.write(storage_path(), _document(sorted(known.values(), key=lambda entry: entry.started)))
+        oldest_first = sorted(known.values(), key=lambda entry: entry.started)
+        files.write(storage_path(), _format_file(oldest_first))
 
 
-def _document(entries: Iterable[Activity]) -> str:
-    items = list[str]()
+def _format_file(entries: Sequence[Activity]) -> str:
+    """The JSON text with the newest entries that fit the limits. `entries` are sorted oldest first."""
+    newest_first = list[str]()
     space = MAX_FILE_BYTES
-    for entry in reversed(list(entries)[-MAX_STORED:]):
+    for entry in reversed(entries[-MAX_STORED:]):
         item = json.dumps(_to_json(entry), ensure_ascii=False, separators=(",", ":"))
         space -= len(item.encode())
         if space < 0:
             break
-        items.append(item)
-    return f'{{"schema":1,"deeds":[{",".join(reversed(items))}]}}\n'
+        newest_first.append(item)
+
+    items = ",".join(reversed(newest_first))
+    return '{"schema":1,"deeds":[' + items + "]}\n"
 
 
 def _to_json(entry: Activity) -> dict[str, Any]:
@@ -327,23 +416,35 @@ def _to_json(entry: Activity) -> dict[str, Any]:
 
 
 def _from_json(item: Any) -> Activity | None:
+    """Convert an item of the file to an entry. Return None if the item is damaged."""
     try:
         kind = ActivityKind(item["kind"])
         started = float(item["began"])
-        seconds = item["seconds"]
-        names = _names(item["names"])
-        seconds = None if seconds is None else float(seconds)
-        ended = tuple((clean(str(status), 40), int(count)) for status, count in item["ended"])
-        what = clean(str(item["what"]), MAX_TEXT_LENGTH)
+        seconds = None if item["seconds"] is None else float(item["seconds"])
+        names = _clean_names(item["names"])
+        status_counts = tuple((clean(str(status), _MAX_STATUS_LENGTH), int(count)) for status, count in item["ended"])
+        description = clean(str(item["what"]), MAX_TEXT_LENGTH)
         note = clean(str(item["note"]), MAX_TEXT_LENGTH)
-        failed = _names(item["failed"])
+        failed = _clean_names(item["failed"])
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
     if kind not in STORED_KINDS or not math.isfinite(started) or not math.isfinite(seconds or 0.0):
         return None
-    entry = Activity("", kind, what, started, names, len(names), seconds, status_counts=ended, failed=failed, note=note)
+
+    entry = Activity(
+        id="",  # set below, because it is made from the other fields
+        kind=kind,
+        description=description,
+        started=started,
+        names=names,
+        count=len(names),
+        seconds=seconds,
+        status_counts=status_counts,
+        failed=failed,
+        note=note,
+    )
     return replace(entry, id=("stored", *entry_key(entry)), user="another dashboard")
 
 
-def _names(items: Any) -> tuple[str, ...]:
-    return tuple(clean(str(name), 255) for name in items)
+def _clean_names(items: Any) -> tuple[str, ...]:
+    return tuple(clean(str(name), _MAX_NAME_LENGTH) for name in items)

@@ -1,7 +1,8 @@
-"""Collect the entries of the activity screen.
+"""Collect the entries of the activity screen from several sources.
 
-The audit logs list the changes on nodes. This dashboard's own entries, the joblog and stored playbook runs take the place of the records
-for which they have more detail. The job queue and the activity file add what changes no node.
+The audit logs list all changes on nodes, as records. Three sources have more detail, and replace the records that they
+cover: the operations of this dashboard (its commands, pushes and playbook runs), the joblog (the stored results of
+`exec`), and the stored playbook runs. The job queue and the activity file add what changes no node.
 """
 
 from __future__ import annotations
@@ -13,7 +14,6 @@ import os
 import time
 from collections import Counter
 from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -56,7 +56,7 @@ POLL_BACKOFF = 20
 
 
 class ActivityLog:
-    """One per dashboard."""
+    """Records what this dashboard does, and merges it with the other sources. Each dashboard has one."""
 
     def __init__(self, feed: StatusFeed, shells: Shells, storage: DashboardStorage) -> None:
         self._feed = feed
@@ -64,8 +64,8 @@ class ActivityLog:
         self._storage = storage
         self._operations: list[Operation] = []
         self._changes: list[Activity] = []
-        self._logged: Sequence[joblog.LoggedRun] = ()
-        self._jobs: Sequence[SubmissionProgress] = ()
+        self._logged_runs: Sequence[joblog.LoggedRun] = ()
+        self._submissions: Sequence[SubmissionProgress] = ()
         self._logged_entries: Sequence[tuple[Path, Activity]] = ()
         """The entries from the joblog and from stored playbook runs, with their paths."""
         self._stored_entries: Sequence[Activity] = ()
@@ -73,8 +73,8 @@ class ActivityLog:
         self._audited: Sequence[Activity] = ()
         self._unsaved: list[Activity] = []
         self._save_task: asyncio.Task[None] | None = None
-        self._state: tuple[object, ...] = ()
-        self._next = 0.0
+        self._files_version: tuple[object, ...] = ()
+        self._next_poll = 0.0
         self._reading = False
         self.error = ""
         """The error of the last poll."""
@@ -86,19 +86,24 @@ class ActivityLog:
         if operation in self._operations:
             self._operations.remove(operation)
         self._operations.append(operation)
-        running = [operation for operation in self._operations[:-MAX_ENTRIES] if operation.running]
-        self._operations = [*running, *self._operations[-MAX_ENTRIES:]]
+
+        # Beyond the limit, only operations that still run are kept.
+        older = self._operations[:-MAX_ENTRIES]
+        newest = self._operations[-MAX_ENTRIES:]
+        self._operations = [old for old in older if old.running] + newest
         self._trim_output()
 
     def _trim_output(self) -> None:
         """Discard the output of the oldest commands to bound memory use."""
         space = MAX_OUTPUT_BYTES
         for operation in reversed(self._operations):
-            if isinstance(operation, ExecOperation) and not operation.running and not operation.output_missing:
-                space -= operation.results.size
-                if space < 0 and operation is not self._operations[-1]:
-                    operation.results.discard_output()
-                    operation.output_missing = True
+            if not isinstance(operation, ExecOperation) or operation.running or operation.output_missing:
+                continue
+            space -= operation.results.size
+            is_newest = operation is self._operations[-1]
+            if space < 0 and not is_newest:
+                operation.results.discard_output()
+                operation.output_missing = True
 
     def record_change(
         self,
@@ -119,22 +124,29 @@ class ActivityLog:
             failed = names if error else ()
             note = error
             status = "refused" if error else "done"
-            counts = count_statuses([status] * max(1, len(names)))
+            counts = count_statuses([status] * max(1, len(names)))  # a change without nodes counts once
         else:
             names = tuple(dict.fromkeys((*names, *error)))
             failed = tuple(error)
-            note = "; ".join(list(dict.fromkeys(error.values()))[:3])
+            distinct_reasons = list(dict.fromkeys(error.values()))
+            note = "; ".join(distinct_reasons[:3])
             counts = count_statuses("failed" if name in error else "done" for name in names)
-        entry = Activity(object(), kind, description, self._feed.now(), names, len(names))
-        self._changes.append(replace(entry, status_counts=counts, failed=failed, note=note))
+
+        now = self._feed.now()
+        entry = Activity(
+            object(), kind, description, now, names, len(names), status_counts=counts, failed=failed, note=note
+        )
+        self._changes.append(entry)
         del self._changes[:-MAX_ENTRIES]
+
         if not audited:
-            self._unsaved.append(self._changes[-1])
-        if self._unsaved and (self._save_task is None or self._save_task.done()):
+            self._unsaved.append(entry)
+        is_saving = self._save_task is not None and not self._save_task.done()
+        if self._unsaved and not is_saving:
             self._save_task = asyncio.create_task(self._save())
 
     async def close(self) -> None:
-        """Finish writing."""
+        """Wait until the recorded changes are stored."""
         if self._save_task is not None:
             await self._save_task
 
@@ -151,7 +163,7 @@ class ActivityLog:
 
     async def poll(self) -> bool:
         """Read the other sources if a poll is due, and return whether they changed. Files are read in a thread."""
-        if self._reading or time.monotonic() < self._next:
+        if self._reading or time.monotonic() < self._next_poll:
             return False
         self._reading = True
         self.error = ""
@@ -164,31 +176,35 @@ class ActivityLog:
         finally:
             self._reading = False
             now = time.monotonic()
-            self._next = now + max(POLL_INTERVAL, POLL_BACKOFF * (now - started))
+            self._next_poll = now + max(POLL_INTERVAL, POLL_BACKOFF * (now - started))
         return changed
 
     async def _read(self) -> bool:
+        """Read the job queue, and the files if they have changed. Return whether anything is new."""
         queue = self._feed.source.jobs
-        jobs = [row for group in SubmissionStage for row in queue.progress(group=group, limit=MAX_SUBMISSIONS)]
-        state = await asyncio.to_thread(self._file_state)
-        changed = jobs != self._jobs or state != self._state
-        self._jobs = jobs
-        if state != self._state:
-            self._state = state  # set first, so that a damaged file is reported once
-            self._logged, self._logged_entries, self._stored_entries = await asyncio.to_thread(self._read_files)
+        submissions: list[SubmissionProgress] = []
+        for stage in SubmissionStage:
+            submissions += queue.progress(group=stage, limit=MAX_SUBMISSIONS)
+        files_version = await asyncio.to_thread(self._read_files_version)
+
+        submissions_changed = submissions != self._submissions
+        files_changed = files_version != self._files_version
+        self._submissions = submissions
+        if files_changed:
+            self._files_version = files_version  # set first, so that a damaged file is reported once
+            self._logged_runs, self._logged_entries, self._stored_entries = await asyncio.to_thread(self._read_files)
             self._audited = await asyncio.to_thread(_read_audit_entries, self._feed.source.audit.written)
-        return changed
+        return submissions_changed or files_changed
 
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
-        logged = joblog.read_all()
-        runs = self._feed.source.queries.playbook_runs()
-        old = [
-            *((logged_run.path, _log_entry(logged_run)) for logged_run in logged),
-            *((run.folder, stored_run_entry(run)) for run in runs),
-        ]
-        return logged, old, activity.load_entries()
+        """Return the new values of `_logged_runs`, `_logged_entries` and `_stored_entries`. Blocks."""
+        logged_runs = joblog.read_all()
+        playbook_runs = self._feed.source.queries.playbook_runs()
+        logged_entries = [(run.path, _log_entry(run)) for run in logged_runs]
+        logged_entries += [(run.folder, stored_run_entry(run)) for run in playbook_runs]
+        return logged_runs, logged_entries, activity.load_entries()
 
-    def _file_state(self) -> tuple[object, ...]:
+    def _read_files_version(self) -> tuple[object, ...]:
         """A value that changes whenever there is something new to read."""
         state: list[object] = []
         for folder in (joblog.log_directory(), joblog.log_directory().parent / "playbooks"):
@@ -198,6 +214,7 @@ class ActivityLog:
             except OSError:
                 continue
             state.append(tuple(names))
+            # A playbook run writes this file when it ends.
             state += [(folder / name / "outcomes.json").exists() for name in names if (folder / name).is_dir()]
         with contextlib.suppress(FileNotFoundError):
             state.append(activity.storage_path().stat().st_mtime_ns)
@@ -209,44 +226,52 @@ class ActivityLog:
 
     def entries(self) -> list[Activity]:
         """All entries, unordered."""
-        entries = self._own_entries()
-        own = {operation.log for operation in self._operations if isinstance(operation, ExecOperation)}
-        own |= {operation.folder for operation in self._operations if isinstance(operation, PlaybookOperation)}
-        known = set(map(activity.entry_key, entries))
-        details = [
-            entry for place, entry in self._logged_entries if place not in own and not self._is_running_here(entry)
+        own = self._own_entries()
+        logged = self._logged_elsewhere()
+        audited = _without_details(self._audited, logged)
+        stored = self._stored_only(own)
+        submissions = [_submission_entry(submission) for submission in self._submissions]
+        return own + logged + audited + stored + submissions
+
+    def _logged_elsewhere(self) -> list[Activity]:
+        """The entries from the joblog and from stored playbook runs, without those of this dashboard's operations."""
+        own_paths = {operation.log for operation in self._operations if isinstance(operation, ExecOperation)}
+        own_paths |= {operation.folder for operation in self._operations if isinstance(operation, PlaybookOperation)}
+        return [
+            entry for path, entry in self._logged_entries if path not in own_paths and not self._is_running_here(entry)
         ]
-        entries += details + _without_details(self._audited, details)
-        # Earlier releases also stored their pushes and shells.
-        since = min((entry.started for entry in self._audited if not entry.note), default=math.inf)
-        entries += [
-            entry
-            for entry in self._stored_entries
-            if activity.entry_key(entry) not in known
-            and (
-                entry.kind not in (ActivityKind.PUSH, ActivityKind.SHELL)
-                or entry.started + (entry.seconds or 0) < since
-            )
-        ]
-        return entries + [_submission_entry(submission) for submission in self._jobs]
+
+    def _stored_only(self, own: Iterable[Activity]) -> list[Activity]:
+        """The entries of the activity file that are neither among `own` nor in the audit log."""
+        own_keys = {activity.entry_key(entry) for entry in own}
+        audit_start = min((entry.started for entry in self._audited if _is_by_this_user(entry)), default=math.inf)
+
+        entries = []
+        for entry in self._stored_entries:
+            # Earlier releases also stored their pushes and shells. The audit log has those since `audit_start`.
+            ended = entry.started + (entry.seconds or 0)
+            is_audited = entry.kind in (ActivityKind.PUSH, ActivityKind.SHELL) and ended >= audit_start
+            if not is_audited and activity.entry_key(entry) not in own_keys:
+                entries.append(entry)
+        return entries
 
     def _own_entries(self) -> list[Activity]:
+        """The entries of this dashboard's operations, shells and changes."""
         entries = [operation.to_activity() for operation in self._operations]
         entries += map(_shell_entry, self._shells.opened[-MAX_ENTRIES:])
         return entries + self._changes
 
     def _is_running_here(self, entry: Activity) -> bool:
         """Whether a stored run is the one in progress here, whose directory is unknown until it ends."""
-        return (
-            entry.kind is ActivityKind.PLAYBOOK
-            and not entry.status_counts
-            and any(
-                isinstance(live, PlaybookOperation) and live.running and set(entry.names) == set(live.names)
-                for live in self._operations
-            )
+        if entry.kind is not ActivityKind.PLAYBOOK or entry.status_counts:
+            return False
+        return any(
+            isinstance(operation, PlaybookOperation) and operation.running and set(entry.names) == set(operation.names)
+            for operation in self._operations
         )
 
     def nodes_by_status(self, entry: Activity) -> Mapping[str, Sequence[str]]:
+        """Map each status of an entry to its nodes. Empty if no status is known per node."""
         source = entry.source
         statuses: Mapping[str, str] = {}
         if isinstance(source, Operation):
@@ -257,7 +282,7 @@ class ActivityLog:
             return source.results
         elif entry.kind is ActivityKind.PLAYBOOK:
             statuses = _stored_statuses(cast("StoredRun", source))
-        elif dict(entry.status_counts).keys() == {"done", "failed"}:
+        elif dict(entry.status_counts).keys() == {"done", "failed"}:  # a change that failed on some of its nodes
             statuses = dict.fromkeys(entry.names, "done") | dict.fromkeys(entry.failed, "failed")
         nodes: dict[str, list[str]] = {}
         for name, status in statuses.items():
@@ -268,31 +293,34 @@ class ActivityLog:
 
     def commands(self) -> list[str]:
         """Earlier commands without duplicates, most recently used last."""
-        commands = [run.command for run in self._logged]
+        commands = [run.command for run in self._logged_runs]
         commands += [
             operation.task.command
             for operation in self._operations
             if isinstance(operation, ExecOperation) and not isinstance(operation.task, CustomTask)
         ]
-        return list(dict.fromkeys(reversed(commands)))[::-1]
+        newest_first = dict.fromkeys(reversed(commands))
+        return list(reversed(newest_first))
 
     def find_operation(self, run: StoredRun) -> PlaybookOperation | None:
         """The operation that produced a stored run, if this dashboard started it."""
-        return next(
-            (live for live in self._operations if isinstance(live, PlaybookOperation) and live.folder == run.folder),
-            None,
-        )
+        for operation in self._operations:
+            if isinstance(operation, PlaybookOperation) and operation.folder == run.folder:
+                return operation
+        return None
 
     async def load_operation(self, run: StoredRun) -> PlaybookOperation:
         """Rebuild an operation from a stored run. Raises StateError."""
         from ...playbooks import artefacts
 
-        now = [run.time]
-        run_state = PlaybookRunState(run.nodes, lambda: now[0], run.check)
-        async for when, event in artefacts.read_events(run):
-            now[0] = when
+        # Replay the events, with a clock that shows the time of the current event.
+        now = run.time
+        run_state = PlaybookRunState(run.nodes, lambda: now, run.check)
+        async for event_time, event in artefacts.read_events(run):
+            now = event_time
             run_state.on_progress(event)
         run_state.finish(PlaybookResult(run.run, run.folder, artefacts.read_outcomes(run)))
+
         plan = PlaybookPlan(tuple(Playbook(name, Path(name)) for name in run.playbooks), check=run.check)
         operation = PlaybookOperation(
             plan, run_state, run_state.names, run.time, stored=True, guarded=bool(run.changes)
@@ -307,86 +335,121 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
     operation = ExecOperation(task, [outcome.node for outcome in logged.outcomes], logged.time)
     for outcome in logged.outcomes:
         operation.results.add(outcome)
-    operation.duration = _longest(logged)
+    operation.duration = _longest_duration(logged)
     operation.output_missing = True
     operation.log = logged.path
     return operation
 
 
 def _read_audit_entries(written: Container[int]) -> list[Activity]:
-    """Omits this user's jobs, which the queue lists, and the entries that this dashboard has `written`."""
-    own = audit_log.own_path().stem
-    records = [
-        record
-        for record in audit_log.read_records(AUDIT_BYTES)
-        if record.results and not (record.log == own and (record.kind == "job" or record.number in written))
-    ]
-    return [
-        Activity(
-            ("audit", record.log, record.start or record.number),
-            *_describe_record(record, is_own=record.log == own),
-            record.time,
-            tuple(record.nodes),
-            len(record.nodes),
-            record.seconds,
-            status_counts=count_statuses(status for status, names in record.results.items() for _ in names),
-            failed=tuple(record.failed),
-            user=record.user,
-            note="" if record.log == own else f"by {record.user}",
-            source=record,
-        )
-        for record in records[-MAX_ENTRIES:]
-    ]
+    """Read the newest entries of all users' audit logs.
+
+    Omits this user's jobs, which the queue lists, and the records whose numbers this dashboard has `written`.
+    """
+    own_log = audit_log.own_path().stem
+    records = []
+    for record in audit_log.read_records(AUDIT_BYTES):
+        is_listed_already = record.log == own_log and (record.kind == "job" or record.number in written)
+        if record.results and not is_listed_already:
+            records.append(record)
+    return [_audit_entry(record, is_own=record.log == own_log) for record in records[-MAX_ENTRIES:]]
 
 
-def _describe_record(record: AuditRecord, is_own: bool) -> tuple[ActivityKind, str]:
+def _audit_entry(record: AuditRecord, is_own: bool) -> Activity:
+    """The entry for an audit record. `is_own` says whether the record is from this user's log."""
     if is_own and record.kind in (ActivityKind.PUSH, ActivityKind.SHELL):
-        return ActivityKind(record.kind), record.what
-    return ActivityKind.AUDIT, f"{record.kind} {record.what}"
+        kind = ActivityKind(record.kind)
+        description = record.what
+    else:
+        kind = ActivityKind.AUDIT
+        description = f"{record.kind} {record.what}"
+
+    statuses: list[str] = []
+    for status, names in record.results.items():
+        statuses += [status] * len(names)
+
+    return Activity(
+        id=("audit", record.log, record.start or record.number),
+        kind=kind,
+        description=description,
+        started=record.time,
+        names=tuple(record.nodes),
+        count=len(record.nodes),
+        seconds=record.seconds,
+        status_counts=count_statuses(statuses),
+        failed=tuple(record.failed),
+        user=record.user,
+        note="" if is_own else f"by {record.user}",
+        source=record,
+    )
+
+
+def _is_by_this_user(audit_entry: Activity) -> bool:
+    """Whether an audit entry is from this user's log. Only the entries of other users have a note, `by USER`."""
+    return not audit_entry.note
 
 
 def _without_details(audited: Sequence[Activity], details: Iterable[Activity]) -> list[Activity]:
-    """Omit one of this user's audit records for each entry of `details` that describes the same change and results."""
-    counts = Counter(_identify_change(entry.source) for entry in details)
+    """Return the audit entries, without those for which `details` has a better entry.
+
+    Each entry of `details` replaces one of this user's audit entries: the newest with the same change and results.
+    """
+    unmatched = Counter(_identify_change(entry.source) for entry in details)
     remaining = []
     for entry in reversed(audited):
-        if not entry.note and counts[key := _identify_change(entry.source)]:
-            counts[key] -= 1
-        else:
-            remaining.append(entry)
-    return remaining[::-1]
+        if _is_by_this_user(entry):
+            change = _identify_change(entry.source)
+            if unmatched[change]:
+                unmatched[change] -= 1
+                continue
+        remaining.append(entry)
+    remaining.reverse()
+    return remaining
 
 
 def _identify_change(source: object) -> Hashable:
-    """Return what the audit log and the other logs both know about a change."""
+    """Return what the audit log and the other logs both know about a change, so that they can be compared.
+
+    That is its kind, its description, and a set of (node, status). `source` is an audit record, a run from the joblog
+    or a stored playbook run.
+    """
     if isinstance(source, AuditRecord):
-        what = source.what.partition(" -")[0] if source.kind == "playbook" else source.what  # without the options
-        return (
-            source.kind,
-            what,
-            frozenset((name, status) for status, names in source.results.items() for name in names),
-        )
+        description = source.what
+        if source.kind == "playbook":
+            description, _, _options = description.partition(" -")
+        results: list[tuple[str, str]] = []
+        for status, names in source.results.items():
+            results += [(name, status) for name in names]
+        return source.kind, description, frozenset(results)
+
     if isinstance(source, joblog.LoggedRun):
-        what = clean(mask_secrets(f"{'sudo ' * source.sudo}{source.command}"), MAX_TEXT)
-        return "exec", what, frozenset((result.node, str(result.status)) for result in source.outcomes)
+        description = clean(mask_secrets(_describe_command(source)), MAX_TEXT)
+        return "exec", description, frozenset((result.node, str(result.status)) for result in source.outcomes)
+
     run = cast("StoredRun", source)
+    kind = "dry run" if run.check else "playbook"
     statuses = dict.fromkeys(run.nodes, STARTED) if run.outcomes is None else run.outcomes
-    return "dry run" if run.check else "playbook", " ".join(run.playbooks), frozenset(statuses.items())
+    return kind, " ".join(run.playbooks), frozenset(statuses.items())
 
 
-def _longest(logged: joblog.LoggedRun) -> float:
+def _describe_command(logged: joblog.LoggedRun) -> str:
+    return f"sudo {logged.command}" if logged.sudo else logged.command
+
+
+def _longest_duration(logged: joblog.LoggedRun) -> float:
     return max((outcome.seconds for outcome in logged.outcomes), default=0.0)
 
 
 def _log_entry(logged: joblog.LoggedRun) -> Activity:
+    """The entry for a command from the joblog."""
     return Activity(
-        ("log", logged.path),
-        ActivityKind.EXEC,
-        f"{'sudo ' if logged.sudo else ''}{logged.command}",
-        logged.time,
-        tuple(outcome.node for outcome in logged.outcomes),
-        len(logged.outcomes),
-        _longest(logged),
+        id=("log", logged.path),
+        kind=ActivityKind.EXEC,
+        description=_describe_command(logged),
+        started=logged.time,
+        names=tuple(outcome.node for outcome in logged.outcomes),
+        count=len(logged.outcomes),
+        seconds=_longest_duration(logged),
         status_counts=count_statuses(str(outcome.status) for outcome in logged.outcomes),
         failed=logged.failed,
         source=logged,
@@ -394,37 +457,56 @@ def _log_entry(logged: joblog.LoggedRun) -> Activity:
 
 
 def _stored_statuses(run: StoredRun) -> dict[str, str]:
-    return {name: status_label(status, run.check) for name, status in (run.outcomes or {}).items()}
+    """The status of each node of a stored playbook run. Empty if the run has not ended."""
+    outcomes = run.outcomes or {}
+    return {name: status_label(status, run.check) for name, status in outcomes.items()}
 
 
 def stored_run_entry(run: StoredRun) -> Activity:
-    outcomes = _stored_statuses(run)
+    """The entry for a stored playbook run."""
+    statuses = _stored_statuses(run)
+    description = ", ".join(run.playbooks)
+    if run.check:
+        description += " (dry run)"
+
     return Activity(
-        ("run", run.run),
-        ActivityKind.PLAYBOOK,
-        ", ".join(run.playbooks) + (" (dry run)" if run.check else ""),
-        run.time,
-        run.nodes,
-        len(run.nodes),
-        status_counts=count_statuses(outcomes.values()),
-        failed=tuple(name for name, status in outcomes.items() if status not in OK_STATUSES),
+        id=("run", run.run),
+        kind=ActivityKind.PLAYBOOK,
+        description=description,
+        started=run.time,
+        names=run.nodes,
+        count=len(run.nodes),
+        status_counts=count_statuses(statuses.values()),
+        failed=tuple(name for name, status in statuses.items() if status not in OK_STATUSES),
         note="interrupted, or running elsewhere" if run.outcomes is None else "",
         source=run,
     )
 
 
+def _shell_status(shell: ShellSession) -> str:
+    if shell.stopped:
+        return "stopped"
+    if shell.open:
+        return "open"
+    return "lost" if shell.lost else "closed"
+
+
 def _shell_entry(shell: ShellSession) -> Activity:
-    status = "stopped" if shell.stopped else "open" if shell.open else "lost" if shell.lost else "closed"
+    """The entry for an interactive shell that this dashboard has opened."""
+    description = f"shell on {shell.node}"
+    if shell.window is not None:
+        description += " (tmux)"
+
     return Activity(
-        id(shell),
-        ActivityKind.SHELL,
-        f"shell on {shell.node}{' (tmux)' if shell.window is not None else ''}",
-        shell.started,
-        (shell.node,),
-        1,
-        None if shell.ended is None else shell.ended - shell.started,
-        shell.open,
-        status_counts=((status, 1),),
+        id=id(shell),
+        kind=ActivityKind.SHELL,
+        description=description,
+        started=shell.started,
+        names=(shell.node,),
+        count=1,
+        seconds=None if shell.ended is None else shell.ended - shell.started,
+        running=shell.open,
+        status_counts=((_shell_status(shell), 1),),
         failed=(shell.node,) if shell.lost else (),
         note=f"status {shell.status}" if shell.lost else "",
         source=shell,
@@ -432,27 +514,27 @@ def _shell_entry(shell: ShellSession) -> Activity:
 
 
 def _submission_entry(submission: SubmissionProgress) -> Activity:
+    """The entry for a job, or for all jobs of an array."""
     unfinished = any(state not in ENDED for state in submission.counts)
     running = any(state in PLACED for state in submission.counts)
-    took = (
-        submission.ended - submission.started
-        if submission.ended is not None and submission.started is not None
-        else None
-    )
-    states = list(text.GLYPHS)
+    seconds = None
+    if not unfinished and submission.started is not None and submission.ended is not None:
+        seconds = submission.ended - submission.started
+
+    array_mark = "[]" if submission.array else ""
+    display_order = list(text.GLYPHS)
+    states = sorted(submission.counts, key=display_order.index)
     return Activity(
-        ("job", submission.number),
-        ActivityKind.JOB,
-        f"{submission.number}{'[]' if submission.array else ''} {submission.name}".rstrip(),
-        submission.submitted,
-        (),
-        submission.jobs,
-        None if unfinished else took,
-        running,
-        text.percent_ended(submission.counts) if running else None,
-        tuple((str(state), submission.counts[state]) for state in sorted(submission.counts, key=states.index)),
-        (),
-        submission.user,
+        id=("job", submission.number),
+        kind=ActivityKind.JOB,
+        description=f"{submission.number}{array_mark} {submission.name}".rstrip(),
+        started=submission.submitted,
+        count=submission.jobs,
+        seconds=seconds,
+        running=running,
+        percent=text.percent_ended(submission.counts) if running else None,
+        status_counts=tuple((str(state), submission.counts[state]) for state in states),
+        user=submission.user,
         source=submission,
         waiting=unfinished and not running,
     )

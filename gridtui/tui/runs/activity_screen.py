@@ -1,10 +1,14 @@
-"""The activity screen: list, open and repeat running and past operations."""
+"""The activity screen: list, open and repeat running and past operations.
+
+Each row is an entry of the activity log. An entry's `source` is the object that it was built from: an operation of this
+dashboard, a command from the joblog, a stored playbook run, a shell, a job's submission or an audit record.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Hashable, Sequence
-from typing import TYPE_CHECKING, ClassVar, cast
+from typing import TYPE_CHECKING, ClassVar, NamedTuple, cast
 
 from textual import on
 from textual.app import ComposeResult
@@ -39,7 +43,53 @@ DETAILS_BACKOFF = 200
 """Wait this many times the formatting time before updating a running entry's details: 0.5 % of a core."""
 
 
+class _CachedDetails(NamedTuple):
+    """The formatted details of an entry, for one width."""
+
+    entry: Activity
+    width: int
+    lines: Sequence[StyledText]
+
+
+def _format_totals(entries: Sequence[Activity]) -> list[StyledText]:
+    """The numbers of running, waiting, ended and failed entries. Zeros are omitted."""
+    running = sum(entry.running for entry in entries)
+    waiting = sum(entry.waiting for entry in entries)
+    ended = len(entries) - running - waiting
+    failed = sum(not (entry.running or entry.waiting or entry.ok) for entry in entries)
+
+    totals: list[StyledText] = []
+    if running:
+        totals.append(((f"▸ {running} running", "accent"),))
+    if waiting:
+        totals.append(((f"○ {waiting} waiting", "text"),))
+    if ended:
+        totals.append(((f"{ended} ended", "text"),))
+    if failed:
+        totals.append(((f"✖ {failed} failed", "critical"),))
+    return totals
+
+
+def _is_repeatable(entry: Activity) -> bool:
+    """Whether an entry can be run again."""
+    if entry.kind is ActivityKind.SHELL:
+        return True
+    if entry.running:
+        return False
+    if isinstance(entry.source, LoggedRun):
+        return not entry.source.stdin  # the joblog does not store standard input
+    return isinstance(entry.source, Operation)
+
+
+def _format_tab(tab: str, is_selected: bool) -> StyledText:
+    if is_selected:
+        return ((f"[{tab}]", "title"),)
+    return ((tab, "dim"),)
+
+
 class ActivityLines(NodeLines):
+    """The list with one row per entry."""
+
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._entries: Sequence[Activity] = ()
@@ -61,17 +111,20 @@ class ActivityLines(NodeLines):
         return activity.entry_cells(self._entries[index])
 
     def parts(self, index: int) -> StyledText:
-        return format_entry(self._entries[index], self._now, max(1, self.scrollable_content_region.width - 2))
+        width = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
+        return format_entry(self._entries[index], self._now, width)
 
 
 class ActivityScreen(NodeListPage):
+    """The entries of the activity log in tabs, with the details of the selected one."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("activity")]
 
     def __init__(self) -> None:
         super().__init__()
         self._entries: list[Activity] = []
         self._tab = 0
-        self._details_cache: tuple[Activity, int, Sequence[StyledText]] | None = None
+        self._details_cache: _CachedDetails | None = None
         self._details_valid_until = 0.0
 
     @property
@@ -114,47 +167,40 @@ class ActivityScreen(NodeListPage):
             self.show()
 
     def show(self) -> None:
-        context = self.context
         now = self.context.clock()
-        entries = context.activity.entries()
-        self._entries = activity.select_entries(entries, TABS[self._tab])
+        entries = self.context.activity.entries()
+        current_tab = TABS[self._tab]
+        self._entries = activity.select_entries(entries, current_tab)
         self._lines.set_entries(self._entries, now)
-        running = sum(entry.running for entry in entries)
-        waiting = sum(entry.waiting for entry in entries)
-        failed = sum(not (entry.running or entry.waiting or entry.ok) for entry in entries)
-        counts: list[StyledText] = [
-            ((content.format(count), role),)
-            for content, count, role in (
-                ("▸ {} running", running, "accent"),
-                ("○ {} waiting", waiting, "text"),
-                ("{} ended", len(entries) - running - waiting, "text"),
-                ("✖ {} failed", failed, "critical"),
-            )
-            if count
-        ]
-        self.query_one("#summary", TextLine).show(([(("activity", "title"),), *counts], self.status_chunks()))
-        tabs: list[StyledText] = [
-            ((f"[{word}]", "title") if at == self._tab else (word, "dim"),) for at, word in enumerate(TABS)
-        ]
+
+        summary = [(("activity", "title"),), *_format_totals(entries)]
+        self.query_one("#summary", TextLine).show((summary, self.status_chunks()))
+        tabs = [_format_tab(tab, is_selected=tab == current_tab) for tab in TABS]
         self.query_one("#tabs", TextLine).show((tabs, ()))
+
         self.query_one("#about").visible = bool(self._entries)
         self.query_one(Panel).show(self._details)
         self.show_detail()
 
     def _details(self, width: int) -> Sequence[StyledText]:
-        """The details of the selected entry. Cached, and throttled while it runs, because folding 5,000 names takes 10 ms."""
+        """The details of the selected entry.
+
+        They are cached, and updated less often while the entry runs, because folding 5,000 names takes 10 ms.
+        """
         entry = self._selected_entry()
         if entry is None:
             return []
+
         now = time.perf_counter()
-        cached = self._details_cache if self._details_cache is not None and self._details_cache[1] == width else None
-        recent = entry.running and now < self._details_valid_until
-        if cached is not None and (cached[0] == entry or (recent and cached[0].id == entry.id)):
-            return cached[2]
-        activity_log = self.context.activity
-        fold = self.context.fleet.fold
-        lines = activity.format_details(entry, fold, activity_log.nodes_by_status(entry), width)
-        self._details_cache = entry, width, lines
+        cached = self._details_cache
+        if cached is not None and cached.width == width:
+            is_recent_enough = entry.running and cached.entry.id == entry.id and now < self._details_valid_until
+            if cached.entry == entry or is_recent_enough:
+                return cached.lines
+
+        groups = self.context.activity.nodes_by_status(entry)
+        lines = activity.format_details(entry, self.context.fleet.fold, groups, width)
+        self._details_cache = _CachedDetails(entry, width, lines)
         self._details_valid_until = now + DETAILS_BACKOFF * (time.perf_counter() - now)
         return lines
 
@@ -163,24 +209,25 @@ class ActivityScreen(NodeListPage):
         return [((text.plain(error), "critical"),)] if error else []
 
     def applies(self, action: str) -> bool:
+        """Whether an action is available for the selected entry."""
+        if action == "activity":  # this screen is open already
+            return False
         if action not in ("open_entry", "repeat", "rerun"):
-            return action != "activity" and super().applies(action)
+            return super().applies(action)
+
         entry = self._selected_entry()
         if entry is None:
             return False
         if action == "open_entry":
             return entry.source is not None or super().applies("show_node")
         if entry.kind is ActivityKind.JOB:
-            return action == "rerun" and any(
-                state in ("failed", "lost", "cancelled") for state, _ in entry.status_counts
-            )
-        source = entry.source
-        repeatable = isinstance(source, Operation) or (isinstance(source, LoggedRun) and not source.stdin)
-        return (entry.kind is ActivityKind.SHELL or (repeatable and not entry.running)) and super().applies(action)
+            has_jobs_to_retry = any(state in ("failed", "lost", "cancelled") for state, _ in entry.status_counts)
+            return action == "rerun" and has_jobs_to_retry
+        return _is_repeatable(entry) and super().applies(action)
 
     def _selected_entry(self) -> Activity | None:
-        at = self._lines.cursor
-        return self._entries[at] if at < len(self._entries) else None
+        index = self._lines.cursor
+        return self._entries[index] if index < len(self._entries) else None
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -209,6 +256,7 @@ class ActivityScreen(NodeListPage):
         self.action_open_entry()
 
     def action_open_entry(self) -> None:
+        """Open the screen that shows the selected entry in full."""
         entry = self._selected_entry()
         if entry is None:
             return
@@ -225,17 +273,19 @@ class ActivityScreen(NodeListPage):
             elif entry.kind is ActivityKind.PLAYBOOK:
                 self._open_stored_run(cast("StoredRun", source))
             elif entry.kind is ActivityKind.JOB:
-                progress = cast("SubmissionProgress", source)
-                if progress.array:
-                    self.context.navigator.open_array(progress.number)
-                else:
-                    self.context.navigator.open_job(JobId(progress.number))
+                self._open_submission(cast("SubmissionProgress", source))
             elif len(entry.names) == 1 and self._known(entry.names):
                 self.context.navigator.open_node(entry.names[0])
             else:
                 self.show_message("no further details", "text")
         except GridtuiError as error:
             self.show_message(str(error))
+
+    def _open_submission(self, submission: SubmissionProgress) -> None:
+        if submission.array:
+            self.context.navigator.open_array(submission.number)
+        else:
+            self.context.navigator.open_job(JobId(submission.number))
 
     def _open_stored_run(self, run: StoredRun) -> None:
         if "playbook" in self.context.navigator.running():
@@ -250,60 +300,69 @@ class ActivityScreen(NodeListPage):
             self.show_message(str(error))
 
     def action_rerun(self) -> None:
+        """Run the selected entry again where it failed."""
         entry = self._selected_entry()
-        if entry is not None:
-            if entry.kind is ActivityKind.JOB:
-                self._retry(cast("SubmissionProgress", entry.source))
-            elif not entry.failed:
-                self._refuse("no failed nodes")
-            else:
-                self._repeat(entry, entry.failed)
+        if entry is None:
+            return
+        if entry.kind is ActivityKind.JOB:
+            self._retry(cast("SubmissionProgress", entry.source))
+        elif not entry.failed:
+            self._refuse("no failed nodes")
+        else:
+            self._repeat(entry, entry.failed)
 
     def action_repeat(self) -> None:
+        """Run the selected entry again on all of its nodes."""
         entry = self._selected_entry()
-        if entry is not None:
-            if entry.kind is ActivityKind.JOB:
-                self._refuse("cannot repeat a job here: use `gridtui job submit`")
-            else:
-                self._repeat(entry, entry.names)
+        if entry is None:
+            return
+        if entry.kind is ActivityKind.JOB:
+            self._refuse("cannot repeat a job here: use `gridtui job submit`")
+        else:
+            self._repeat(entry, entry.names)
 
     def _refuse(self, message: str) -> None:
         self.show_message(message, "text")
 
     def _repeat(self, entry: Activity, names: Collection[str]) -> None:
-        """Repeat an entry on its own screen, which asks for confirmation."""
-        known = self._known(sorted(names, key=list(entry.names).index))
+        """Repeat an entry on the nodes `names`. The screen for its kind opens, and asks for confirmation."""
+        in_original_order = sorted(names, key=entry.names.index)
+        known = self._known(in_original_order)
         source = entry.source
-        context = self.context
         if isinstance(source, ExecOperation) and isinstance(source.task, CustomTask) and source.task.local:
-            self._exec(source.task, list(names))
+            self._repeat_task(source.task, list(names))  # it runs on this machine, so it needs no known node
         elif not known:
             self._refuse("none of its nodes is in this inventory")
         elif entry.kind is ActivityKind.SHELL:
-            context.shells.open(known)
+            self.context.shells.open(known)
         elif isinstance(source, ExecOperation):
-            self._exec(source.task, known)
+            self._repeat_task(source.task, known)
         elif isinstance(source, LoggedRun):
-            if source.stdin:
-                self._refuse("cannot repeat: standard input was not stored")
-            else:
-                self._exec(Task(source.command, sudo=source.sudo, timeout=source.timeout), known)
+            self._repeat_logged_command(source, known)
         elif isinstance(source, PushOperation):
-            push = self.context.navigator.singleton(PushScreen)
-            self._open_run_screen(push, known, lambda: push.repeat(source, known))
+            screen = self.context.navigator.singleton(PushScreen)
+            self._open_run_screen(screen, known, lambda: screen.repeat(source, known))
         elif isinstance(source, PlaybookOperation) and not source.stored:
-            if "playbook" in self.context.navigator.running():
-                self._refuse("cannot repeat: another playbook is still running")
-            else:
-                plan = source.plan
-                playbook = self.context.navigator.singleton(PlaybookScreen)
-                self._open_run_screen(playbook, known, lambda: playbook.repeat(plan, known))
+            self._repeat_playbook(source, known)
         elif entry.kind is ActivityKind.PLAYBOOK:
             self._refuse("cannot repeat: the variables were not stored; select the playbook again")
         else:
             self._refuse("cannot repeat: the parameters were not stored")
 
-    def _exec(self, task: Task, names: Sequence[str]) -> None:
+    def _repeat_logged_command(self, logged: LoggedRun, names: Sequence[str]) -> None:
+        if logged.stdin:
+            self._refuse("cannot repeat: standard input was not stored")
+        else:
+            self._repeat_task(Task(logged.command, sudo=logged.sudo, timeout=logged.timeout), names)
+
+    def _repeat_playbook(self, operation: PlaybookOperation, names: Sequence[str]) -> None:
+        if "playbook" in self.context.navigator.running():
+            self._refuse("cannot repeat: another playbook is still running")
+            return
+        screen = self.context.navigator.singleton(PlaybookScreen)
+        self._open_run_screen(screen, names, lambda: screen.repeat(operation.plan, names))
+
+    def _repeat_task(self, task: Task, names: Sequence[str]) -> None:
         screen = self.context.navigator.singleton(ExecScreen)
         self._open_run_screen(screen, names, lambda: screen.run_task(task, names, ask=True))
 
@@ -314,15 +373,19 @@ class ActivityScreen(NodeListPage):
             screen.call_when_shown(call)
         self.context.navigator.show(screen)
 
-    def _retry(self, progress: SubmissionProgress) -> None:
-        """Retry the failed jobs of a submission."""
-        lines = [(f"job {progress.number}{'[]' if progress.array else ''} {progress.name}".rstrip(), "strong")]
+    def _retry(self, submission: SubmissionProgress) -> None:
+        """Retry the failed jobs of a submission, after confirmation."""
 
-        def change() -> str:
-            count = len(self.context.queue.jobs.retry([JobId(progress.number)]))
-            return f"{count:,} job{'' if count == 1 else 's'} queued again" if count else "nothing to retry"
+        def retry_jobs() -> str:
+            count = len(self.context.queue.jobs.retry([JobId(submission.number)]))
+            if not count:
+                return "nothing to retry"
+            noun = "job" if count == 1 else "jobs"
+            return f"{count:,} {noun} queued again"
 
-        confirm_change(self.context, "Retry the failed jobs?", lines, change, self.show_message)
+        array_mark = "[]" if submission.array else ""
+        lines = [(f"job {submission.number}{array_mark} {submission.name}".rstrip(), "strong")]
+        confirm_change(self.context, "Retry the failed jobs?", lines, retry_jobs, self.show_message)
 
     def action_back(self) -> None:
         if self.is_active:  # the key may repeat before the screen closes

@@ -1,4 +1,8 @@
-"""The screen that selects playbooks and their options. `playbook_screen` shows the run."""
+"""The screen that selects playbooks and their options. `playbook_screen` shows the run.
+
+A playbook is "shipped" if it comes with gridtui. One that `cuts` may cut SSH access to a node. The node then rolls the
+change back by itself, unless gridtui confirms it within some seconds, the "window".
+"""
 
 from __future__ import annotations
 
@@ -32,72 +36,101 @@ from .pane import TitledPane
 ROLLBACK_WINDOWS = (60.0, 120.0, 300.0, 600.0, 30.0)
 """The rollback windows in seconds that the key cycles through."""
 
+_POSITION_WIDTH = 2
+_KEY_WIDTH = 4
+_OPTION_NAME_WIDTH = 11
+_OPTION_INDENT = _KEY_WIDTH + _OPTION_NAME_WIDTH + 1
+
 
 def format_playbook(playbook: Playbook, position: int, longest: int, width: int) -> StyledText:
-    """A list row: position among the marked playbooks, name, flags and title."""
-    name = max(8, min(longest, width // 3 if width < 60 else 24))
+    """A list row: position among the marked playbooks, name, flags and title.
+
+    `position` is 0 if the playbook is not marked. `longest` is the width of the longest name in the list.
+    """
+    max_name_width = width // 3 if width < 60 else 24
+    name_width = max(8, min(longest, max_name_width))
     mark = f"{position} " if position else "  "
-    signs = (
-        ("▲" if playbook.cuts else " ") + ("↶" if playbook.undoable else " ") + " ",
-        "warning" if playbook.cuts else "dim",
-    )
-    origin = "" if playbook.shipped else "own: "
-    space = width - 2 - name - 1 - 3
-    parts: list[Span] = [(text.fit(mark, 2), "accent"), (text.fit(playbook.name, name) + " ", "strong"), signs]
+    cut_flag = "▲" if playbook.cuts else " "
+    undo_flag = "↶" if playbook.undoable else " "
+    flags = f"{cut_flag}{undo_flag} "
+    parts: list[Span] = [
+        (text.fit(mark, _POSITION_WIDTH), "accent"),
+        (text.fit(playbook.name, name_width) + " ", "strong"),
+        (flags, "warning" if playbook.cuts else "dim"),
+    ]
+
+    space = width - _POSITION_WIDTH - (name_width + 1) - len(flags)
     if space > 0:
+        origin = "" if playbook.shipped else "own: "
         parts.append((text.fit(origin + playbook.title, space), "text"))
     return tuple(parts)
 
 
 def describe_playbook(playbook: Playbook, width: int) -> list[StyledText]:
-    lines: list[StyledText] = [
-        ((text.plain(playbook.name), "strong"), ("" if playbook.shipped else "  your own", "accent"))
-    ]
-    lines += [((part, "text"),) for part in text.wrap(text.plain(playbook.title), width) if part]
+    """The lines of the "About" panel: name, title, flags, description and path."""
+    empty_line: StyledText = ()
+    origin = "" if playbook.shipped else "  your own"
+    lines: list[StyledText] = [((text.plain(playbook.name), "strong"), (origin, "accent"))]
+    lines += [((line, "text"),) for line in text.wrap(text.plain(playbook.title), width) if line]
+
     if playbook.cuts:
-        content = "▲ may cut SSH access: runs in batches, with automatic rollback unless confirmed"
-        lines += [((part, "warning"),) for part in text.wrap(content, width)]
+        warning = "▲ may cut SSH access: runs in batches, with automatic rollback unless confirmed"
+        lines += _wrap_styled(warning, "warning", width)
     if playbook.undoable:
         lines.append((("↶ can be undone", "ok"),))
-    paragraphs = [part for part in playbook.description.splitlines() if part != playbook.title]
+
+    paragraphs = [line for line in playbook.description.splitlines() if line != playbook.title]
     if any(paragraphs):
-        lines.append(())
+        lines.append(empty_line)
         for paragraph in paragraphs:
-            lines += [((part, "dim"),) for part in text.wrap(text.plain(paragraph), width)]
-    lines += [(), *(((part, "faint"),) for part in text.wrap(text.plain(str(playbook.path)), width)), ()]
+            lines += _wrap_styled(text.plain(paragraph), "dim", width)
+
+    lines.append(empty_line)
+    lines += _wrap_styled(text.plain(str(playbook.path)), "faint", width)
+    lines.append(empty_line)
     return lines
+
+
+def _wrap_styled(content: str, role: str, width: int) -> list[StyledText]:
+    return [((line, role),) for line in text.wrap(content, width)]
 
 
 def format_options(plan: PlaybookPlan, key: Callable[[str], str], width: int) -> list[StyledText]:
-    """Each option with its key and its value."""
+    """The lines of the "Options" panel: each option with its key and its value. `key` returns an action's key."""
     cuts = any(playbook.cuts for playbook in plan.playbooks)
-    usual = "a canary first (may cut SSH access)" if cuts else "all nodes at once"
-    rows = (
+    default_batches = "a canary first (may cut SSH access)" if cuts else "all nodes at once"
+    # The action, the option's name, its value (empty if it is not set), and the text to show if it is not set.
+    options = (
         ("undo", "undo", "revert the changes" if plan.undo else "", "no"),
         ("variables", "variables", format_variables(plan.extra), "none"),
-        ("batches", "batches", ", ".join(plan.batches), usual),
+        ("batches", "batches", ", ".join(plan.batches), default_batches),
         ("window", "window", f"{plan.window:g} s until automatic rollback" if cuts else "", "not needed"),
         ("password", "sudo", "asks for the password once" if plan.become_password else "", "without a password"),
         ("diffs", "diffs", "" if plan.diff else "none in the real run", "shown"),
-        (
-            "skip_matching",
-            "matching",
-            {None: "", True: "skips your own playbooks too", False: "skips nothing"}[plan.skip_matching],
-            "skips shipped playbooks",
-        ),
+        ("skip_matching", "matching", _describe_skipping(plan.skip_matching), "skips shipped playbooks"),
     )
+
     lines: list[StyledText] = []
-    for action, name, value, otherwise in rows:
-        content = text.plain(value) if value else otherwise
-        first, *rest = text.wrap(content, max(8, width - 16)) or [""]
+    for action, name, value, default in options:
+        content = text.plain(value) if value else default
         role = "accent" if value else "dim"
-        lines.append(((text.fit(key(action), 4), "key"), (text.fit(name, 11) + " ", "text"), (first, role)))
-        lines += [((" " * 16, "text"), (part, role)) for part in rest]
+        first, *rest = text.wrap(content, max(8, width - _OPTION_INDENT)) or [""]
+        key_span = (text.fit(key(action), _KEY_WIDTH), "key")
+        name_span = (text.fit(name, _OPTION_NAME_WIDTH) + " ", "text")
+        lines.append((key_span, name_span, (first, role)))
+        lines += [((" " * _OPTION_INDENT, "text"), (line, role)) for line in rest]
     return lines
 
 
+def _describe_skipping(skip_matching: bool | None) -> str:
+    """Say which playbooks are skipped on nodes that have not changed since their last run. Empty for the default."""
+    if skip_matching is None:
+        return ""
+    return "skips your own playbooks too" if skip_matching else "skips nothing"
+
+
 def parse_variable_line(content: str) -> dict[str, object]:
-    """`name=value other="two words"`; values are as for `-e`. Raises UsageError."""
+    """Parse `name=value other="two words"`. Values are read like those of the option `-e`. Raises UsageError."""
     try:
         parts = shlex.split(content)
     except ValueError as error:
@@ -105,19 +138,25 @@ def parse_variable_line(content: str) -> dict[str, object]:
     invalid = [part for part in parts if "=" not in part]
     if invalid:
         raise UsageError(f"invalid variable {invalid[0]!r}", hint="use name=value")
-    return {name: parse_value(name, text) for name, _, text in (part.partition("=") for part in parts)}
+
+    variables: dict[str, object] = {}
+    for part in parts:
+        name, _, value = part.partition("=")
+        variables[name] = parse_value(name, value)
+    return variables
 
 
 def format_variables(extra: Mapping[str, object]) -> str:
-    """The inverse of `parse_variable_line`."""
+    """Write variables as a line that `parse_variable_line` reads back."""
+    return " ".join(f"{name}={_format_value(name, value)}" for name, value in extra.items())
 
-    def format_value(name: str, value: object) -> str:
-        with suppress(UsageError):
-            if isinstance(value, str) and parse_value(name, value) == value:
-                return value and shlex.quote(value)
-        return shlex.quote(json.dumps(value, ensure_ascii=False, default=str))
 
-    return " ".join(f"{name}={format_value(name, value)}" for name, value in extra.items())
+def _format_value(name: str, value: object) -> str:
+    """Quote a variable's value: as plain text if it is read back unchanged, otherwise as JSON."""
+    with suppress(UsageError):
+        if isinstance(value, str) and parse_value(name, value) == value:
+            return shlex.quote(value) if value else ""
+    return shlex.quote(json.dumps(value, ensure_ascii=False, default=str))
 
 
 def parse_batches(content: str) -> tuple[str, ...]:
@@ -126,7 +165,7 @@ def parse_batches(content: str) -> tuple[str, ...]:
 
 
 class PlaybookLines(Lines):
-    """Marked playbooks show their position in the run order."""
+    """The list of playbooks. Marked playbooks show their position in the run order."""
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
@@ -135,7 +174,8 @@ class PlaybookLines(Lines):
         self._longest = 8
 
     def set_playbooks(self, playbooks: Sequence[Playbook], marked: Sequence[str]) -> None:
-        self._playbooks, self._marked = playbooks, tuple(marked)
+        self._playbooks = playbooks
+        self._marked = tuple(marked)
         self._longest = max((width(playbook.name) for playbook in playbooks), default=8)
         self.reload_lines(len(playbooks))
 
@@ -149,7 +189,8 @@ class PlaybookLines(Lines):
     def parts(self, index: int) -> StyledText:
         playbook = self._playbooks[index]
         position = self._marked.index(playbook.name) + 1 if playbook.name in self._marked else 0
-        return format_playbook(playbook, position, self._longest, max(1, self.scrollable_content_region.width - 2))
+        row_width = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
+        return format_playbook(playbook, position, self._longest, row_width)
 
 
 class PlaybooksScreen(DetailPage):
@@ -164,8 +205,10 @@ class PlaybooksScreen(DetailPage):
         self._playbooks: list[Playbook] = []
         self._marked: list[str] = []
         self._plan = PlaybookPlan((), diff=True)
-        self._typing = ""
+        self._edited_option = ""
+        """The option that the prompt edits: "variables" or "batches"."""
         self._wanted = ""
+        """The name of the playbook that the cursor goes to at the next `show`."""
 
     @property
     def breadcrumb(self) -> str:
@@ -186,7 +229,7 @@ class PlaybooksScreen(DetailPage):
         self.set_focus(self._list)
 
     def on_screen_resume(self) -> None:
-        self._read()
+        self._read_catalogue()
         self.show()
 
     @property
@@ -196,7 +239,8 @@ class PlaybooksScreen(DetailPage):
     def set_targets(self, names: Sequence[str]) -> None:
         """Set the target nodes. Different nodes reset the marks and options."""
         if tuple(names) != self.names:
-            self._marked, self._plan = [], PlaybookPlan((), diff=True)
+            self._marked = []
+            self._plan = PlaybookPlan((), diff=True)
         self.names = tuple(names)
         self.set_message("")
 
@@ -212,9 +256,9 @@ class PlaybooksScreen(DetailPage):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
-        self._summarise()
+        self._show_summary()
 
-    def _read(self) -> None:
+    def _read_catalogue(self) -> None:
         try:
             catalogue = self.context.fleet.queries.playbooks()
         except GridtuiError as error:
@@ -222,32 +266,41 @@ class PlaybooksScreen(DetailPage):
             return
         # The user's playbooks come first: they were written for this fleet.
         self._playbooks = sorted(catalogue.playbooks.values(), key=lambda playbook: (playbook.shipped, playbook.name))
-        self._marked = [name for name in self._marked if any(playbook.name == name for playbook in self._playbooks)]
+        available = {playbook.name for playbook in self._playbooks}
+        self._marked = [name for name in self._marked if name in available]
         if catalogue.warnings and not self._detail_message:
             self.set_message(catalogue.warnings[0], "warning")
 
     def show(self) -> None:
         self._list.set_playbooks(self._playbooks, self._marked)
         if self._wanted and self._playbooks:
-            wanted = self._wanted
-            self._wanted = ""
-            self._list.move_cursor(
-                next((at for at, playbook in enumerate(self._playbooks) if playbook.name == wanted), self._list.cursor)
-            )
-        self._summarise()
+            self._move_to_wanted()
+        self._show_summary()
+
         chosen = self.selected_playbooks()
-        self.query_one("#catalogue", TitledPane).set_title(
-            "Playbooks", [((f"{len(self._playbooks)} available", "dim"),)]
-        )
+        available = ((f"{len(self._playbooks)} available", "dim"),)
+        self.query_one("#catalogue", TitledPane).set_title("Playbooks", [available])
         self.query_one("#chosen", TitledPane).set_title(", ".join(playbook.name for playbook in chosen))
-        about = self.query_one("#about", Panel)
-        options = self.query_one("#how", Panel)
-        about.show(lambda width: [line for playbook in chosen for line in describe_playbook(playbook, width)])
+
+        def describe_chosen(width: int) -> list[StyledText]:
+            lines = []
+            for playbook in chosen:
+                lines += describe_playbook(playbook, width)
+            return lines
+
+        self.query_one("#about", Panel).show(describe_chosen)
         key = self.context.key
         plan = replace(self._plan, playbooks=chosen)
-        options.show(lambda width: format_options(plan, key, width) if chosen else [])
+        self.query_one("#how", Panel).show(lambda width: format_options(plan, key, width) if chosen else [])
 
-    def _summarise(self) -> None:
+    def _move_to_wanted(self) -> None:
+        """Put the cursor on the playbook that `seek` has asked for, if it exists."""
+        names = [playbook.name for playbook in self._playbooks]
+        index = names.index(self._wanted) if self._wanted in names else self._list.cursor
+        self._wanted = ""
+        self._list.move_cursor(index)
+
+    def _show_summary(self) -> None:
         context = self.context
         first: list[StyledText] = [((f"playbooks on {context.marks.describe(self.names)}", "title"),)]
         if len(self.names) > 1:
@@ -261,20 +314,25 @@ class PlaybooksScreen(DetailPage):
         return [(("▲", "warning"), (" may cut SSH access", "dim")), (("↶ can be undone", "dim"),)]
 
     def applies(self, action: str) -> bool:
+        """Whether an action is available for the selected playbooks."""
         chosen = self.selected_playbooks()
         if action == "undo":
-            return self._plan.undo or (bool(chosen) and all(playbook.undoable for playbook in chosen))
+            can_be_undone = bool(chosen) and all(playbook.undoable for playbook in chosen)
+            return self._plan.undo or can_be_undone  # the option can always be switched off
         if action == "window":
             return any(playbook.cuts for playbook in chosen)
-        return bool(chosen) or BY_NAME[action].scopes != ("playbooks",)
+        if chosen:
+            return True
+        # The actions that exist only on this screen need a playbook.
+        return BY_NAME[action].scopes != ("playbooks",)
 
     def selected_playbooks(self) -> tuple[Playbook, ...]:
         """The marked playbooks in marking order, otherwise the one under the cursor."""
         if self._marked:
             by_name = {playbook.name: playbook for playbook in self._playbooks}
             return tuple(by_name[name] for name in self._marked)
-        at = self._list.cursor
-        return (self._playbooks[at],) if at < len(self._playbooks) else ()
+        index = self._list.cursor
+        return (self._playbooks[index],) if index < len(self._playbooks) else ()
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -290,7 +348,8 @@ class PlaybooksScreen(DetailPage):
         chosen = self.selected_playbooks()
         if not chosen:
             return
-        if self._plan.undo and (irreversible := [playbook.name for playbook in chosen if not playbook.undoable]):
+        irreversible = [playbook.name for playbook in chosen if not playbook.undoable]
+        if self._plan.undo and irreversible:
             self.show_message(f"{', '.join(irreversible)} cannot be undone")
             return
         self.set_message("")
@@ -304,14 +363,14 @@ class PlaybooksScreen(DetailPage):
 
     # ---- options ----
 
-    def _change(self, plan: PlaybookPlan) -> None:
+    def _set_plan(self, plan: PlaybookPlan) -> None:
         self._plan = plan
         self.show_message("")
 
     def action_mark_playbook(self) -> None:
-        at = self._list.cursor
-        if at < len(self._playbooks):
-            name = self._playbooks[at].name
+        index = self._list.cursor
+        if index < len(self._playbooks):
+            name = self._playbooks[index].name
             if name in self._marked:
                 self._marked.remove(name)
             else:
@@ -319,33 +378,44 @@ class PlaybooksScreen(DetailPage):
             self.show()
 
     def action_undo(self) -> None:
-        self._change(replace(self._plan, undo=not self._plan.undo))
+        self._set_plan(replace(self._plan, undo=not self._plan.undo))
 
     def action_diffs(self) -> None:
-        self._change(replace(self._plan, diff=not self._plan.diff))
+        self._set_plan(replace(self._plan, diff=not self._plan.diff))
 
     def action_password(self) -> None:
-        self._change(replace(self._plan, become_password=not self._plan.become_password))
+        self._set_plan(replace(self._plan, become_password=not self._plan.become_password))
 
     def action_skip_matching(self) -> None:
-        self._change(
-            replace(self._plan, skip_matching={None: True, True: False, False: None}[self._plan.skip_matching])
-        )
+        """Cycle through the default (None), True and False."""
+        skip_matching: bool | None
+        if self._plan.skip_matching is None:
+            skip_matching = True
+        elif self._plan.skip_matching:
+            skip_matching = False
+        else:
+            skip_matching = None
+        self._set_plan(replace(self._plan, skip_matching=skip_matching))
 
     def action_window(self) -> None:
-        at = ROLLBACK_WINDOWS.index(self._plan.window) if self._plan.window in ROLLBACK_WINDOWS else -1
-        self._change(replace(self._plan, window=ROLLBACK_WINDOWS[(at + 1) % len(ROLLBACK_WINDOWS)]))
+        """Select the next rollback window."""
+        next_index = 0
+        if self._plan.window in ROLLBACK_WINDOWS:
+            next_index = (ROLLBACK_WINDOWS.index(self._plan.window) + 1) % len(ROLLBACK_WINDOWS)
+        self._set_plan(replace(self._plan, window=ROLLBACK_WINDOWS[next_index]))
 
     def action_variables(self) -> None:
-        self._type("variables", format_variables(self._plan.extra), 'name=value  other="two words"   (empty: none)')
+        self._open_box("variables", format_variables(self._plan.extra), 'name=value  other="two words"   (empty: none)')
 
     def action_batches(self) -> None:
-        self._type("batches", ",".join(self._plan.batches), f"{','.join(BATCHES)}   (empty: the playbook's default)")
+        example = ",".join(BATCHES)
+        self._open_box("batches", ",".join(self._plan.batches), f"{example}   (empty: the playbook's default)")
 
-    def _type(self, what: str, value: str, placeholder: str) -> None:
-        self._typing = what
+    def _open_box(self, option: str, value: str, placeholder: str) -> None:
+        """Open the prompt in which the user edits an option's value."""
+        self._edited_option = option
         box = self.query_one("#typed", Prompt)
-        box.placeholder = f"{what}, e.g.  {placeholder}"
+        box.placeholder = f"{option}, e.g.  {placeholder}"
         box.value = value
         box.cursor_position = len(value)
         self.add_class("-typing")
@@ -353,14 +423,15 @@ class PlaybooksScreen(DetailPage):
 
     @on(Input.Submitted, "#typed")
     def _typed(self, event: Input.Submitted) -> None:
+        """Set the edited option. If the text is invalid, show the error and keep the prompt open."""
         try:
-            if self._typing == "variables":
+            if self._edited_option == "variables":
                 self._plan = replace(self._plan, extra=parse_variable_line(event.value))
             else:
                 self._plan = replace(self._plan, batches=parse_batches(event.value))
         except UsageError as error:
             self.set_message(str(error))
-            self._summarise()
+            self._show_summary()
             return
         self.set_message("")
         self._close_box()

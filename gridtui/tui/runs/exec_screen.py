@@ -1,4 +1,8 @@
-"""The exec screen: run a command on many nodes and group identical results as they arrive."""
+"""The exec screen: run a command on many nodes and group identical results as they arrive.
+
+A "task" is a command with its options. An "operation" is one run of a task, with its results. The "common" group is the
+largest successful one, and "outliers" are the nodes that differ from it or have failed.
+"""
 
 from __future__ import annotations
 
@@ -40,18 +44,27 @@ LOCAL_FANOUT = 16
 
 
 def _is_local(task: Task | None) -> bool:
+    """Whether a task is a custom command that runs on this machine."""
     return isinstance(task, CustomTask) and task.local
 
 
 class CommandPrompt(Prompt):
+    """The prompt for a shell command."""
+
     def on_key(self, event: events.Key) -> None:
-        """Keep the focus when a habit from the shell presses Tab within a command. The rest of it would be shortcuts."""
+        """Ignore Tab within a command.
+
+        Users press it out of habit from the shell. If it moved the focus, the rest of the command would act as
+        shortcuts.
+        """
         if event.key == "tab" and self.value:
             event.stop()
             event.prevent_default()
 
 
 class ExecScreen(RunScreen):
+    """The groups of results, the output of the selected group, and a prompt for the next command."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("exec")]
     NOUN = "exec"
 
@@ -62,6 +75,7 @@ class ExecScreen(RunScreen):
         self._timeout: float | None = None
         self._diff = False
         self._shown: tuple[object, ...] = ()
+        """Identifies the content of the output pane, so that it is rebuilt only when it changes."""
         self._keeps_prompt = False
         """Whether the latest command was typed at the prompt, which then stays for the next one."""
 
@@ -137,7 +151,12 @@ class ExecScreen(RunScreen):
         self._timeout = None
 
     def options(self) -> list[str]:
-        return ["as root"] * self._sudo + ([f"timeout {text.age(self._timeout)}"] if self._timeout else [])
+        options = []
+        if self._sudo:
+            options.append("as root")
+        if self._timeout:
+            options.append(f"timeout {text.age(self._timeout)}")
+        return options
 
     def results_title(self) -> str:
         return f"Results on {THIS_MACHINE}" if _is_local(self._exec_task) else super().results_title()
@@ -150,6 +169,7 @@ class ExecScreen(RunScreen):
         return None if isinstance(self._exec_task, CustomTask) else self._exec_task
 
     def applies(self, action: str) -> bool:
+        """Whether an action is available now."""
         match action:
             case "unfold":
                 return self._groups.key is not None
@@ -176,25 +196,31 @@ class ExecScreen(RunScreen):
         return [*super().copy_choices(), ("output of all nodes", self._format_all), ("command", task.command)]
 
     def _format_all(self) -> str:
-        return "\n".join(
-            f"--- {self.context.fleet.fold(group.names)}: {result_text.status_label(group.sample) or 'ok'}\n"
-            + output.from_result(group.sample).to_text()
-            for group in self._results.groups()
-        )
+        """The output of all groups as plain text, each below a heading with its nodes and status."""
+        sections = []
+        for group in self._results.groups():
+            node_set = self.context.fleet.fold(group.names)
+            status = result_text.status_label(group.sample) or "ok"
+            content = output.from_result(group.sample).to_text()
+            sections.append(f"--- {node_set}: {status}\n{content}")
+        return "\n".join(sections)
 
     def show(self) -> None:
         results = self._results
         groups = results.groups()
         self._groups.set_groups(groups, results.running)
         self.query_one("#results", TitledPane).fit_height(self._groups.count)
-        counts = result_text.format_counts(
-            (result.status for result in results.outcomes.values()), len(results.running)
-        )
-        different: list[StyledText] = [((f"{len(groups)} different outcomes", "dim"),)] if len(groups) > 1 else []
+
+        statuses = (result.status for result in results.outcomes.values())
+        counts = result_text.format_counts(statuses, len(results.running))
+        different: list[StyledText] = []
+        if len(groups) > 1:
+            different.append(((f"{len(groups)} different outcomes", "dim"),))
         self.show_lines(counts + self.elapsed_chunks(), different)
         self._show_output()
 
     def default_detail(self) -> list[StyledText]:
+        """The text of the detail line: a remark on the results, or where the next command will run."""
         prompt = self.focused
         if self.operation is None or not isinstance(prompt, Prompt):
             return self._describe_results()
@@ -204,60 +230,77 @@ class ExecScreen(RunScreen):
         return [*self._describe_results(), way_out]
 
     def _describe_results(self) -> list[StyledText]:
+        """A remark on the results as a whole, if there is one to make."""
         if isinstance(self.operation, ExecOperation) and self.operation.output_missing:
             return [(("the output was not stored", "dim"),)]
-        left = summary.find_left_running(self._results.outcomes.values())
-        if left:
-            return [((f"may still be running on {text.plain(self.context.fleet.fold(left))}", "warning"),)]
-        outliers = len(self._results.outliers())
+
+        left_running = summary.find_left_running(self._results.outcomes.values())
+        if left_running:
+            node_set = text.plain(self.context.fleet.fold(left_running))
+            return [((f"may still be running on {node_set}", "warning"),)]
+
         if self._exec_task is None or self.running or len(self._results.outcomes) < 2:
             return []
-        return [((f"{outliers} differ or failed" if outliers else "identical on all nodes", "dim"),)]
+        outliers = self._results.outliers()
+        remark = f"{len(outliers)} differ or failed" if outliers else "identical on all nodes"
+        return [((remark, "dim"),)]
 
     def _show_output(self) -> None:
         """Show the selected group's output. The page is rebuilt only when the group changes."""
         if self.operation is None:
             self._show_suggestions()
             return
-        groups = self._groups
-        results = self._results
-        group = groups.group
-        common = results.most_common()
-        key = groups.key
+
+        group = self._groups.group
+        common = self._results.most_common()
         if group is None:
-            replaced = self._shown != (RUNNING_KEY,)
-            self._shown = (RUNNING_KEY,)
-            page = output.from_running(results.running) if key == RUNNING_KEY else output.OutputText([])
-            self._search.output.set_output(page, replaced)
+            self._show_latest_lines()
         else:
-            compared = self._diff and common is not None and common is not group and group.ran
-            shown = (group, common if compared else None)
-            if shown != self._shown:
-                self._shown = shown
-                self._search.output.set_output(self._page(group, common if compared else None), True)
-        self._head(group, common)
+            diff_base = self._diff_base(group, common)
+            if (group, diff_base) != self._shown:
+                self._shown = (group, diff_base)
+                self._search.output.set_output(self._build_page(group, diff_base), True)
+        self._show_output_title(group, common)
 
-    def _page(self, group: ExecResultGroup, common: ExecResultGroup | None) -> output.OutputText:
-        return (
-            output.from_result(group.sample)
-            if common is None
-            else output.from_diff(common.comparable, group.comparable)
-        )
+    def _show_latest_lines(self) -> None:
+        """Show the newest line of each node that still runs."""
+        rewind = self._shown != (RUNNING_KEY,)
+        self._shown = (RUNNING_KEY,)
+        is_running_selected = self._groups.key == RUNNING_KEY
+        page = output.from_running(self._results.running) if is_running_selected else output.OutputText([])
+        self._search.output.set_output(page, rewind)
 
-    def _head(self, group: ExecResultGroup | None, common: ExecResultGroup | None) -> None:
+    def _diff_base(self, group: ExecResultGroup, common: ExecResultGroup | None) -> ExecResultGroup | None:
+        """The group against which `group` is shown as a diff. None means that its own output is shown."""
+        if self._diff and group is not common and group.ran:
+            return common
+        return None
+
+    def _build_page(self, group: ExecResultGroup, diff_base: ExecResultGroup | None) -> output.OutputText:
+        if diff_base is None:
+            return output.from_result(group.sample)
+        return output.from_diff(diff_base.comparable, group.comparable)
+
+    def _show_output_title(self, group: ExecResultGroup | None, common: ExecResultGroup | None) -> None:
         chunks: list[StyledText] = []
         if group is not None:
             if self._diff:
-                chunks.append((("the most common" if group is common else "diff against the most common", "dim"),))
+                label = "the most common" if group is common else "diff against the most common"
+                chunks.append(((label, "dim"),))
             if len(group.names) == 1:
                 chunks.append(((f"{group.sample.seconds:.1f} s", "dim"),))
         chunks.append(((self._groups.node_set(), "accent"),))
         self.query_one("#lower", TitledPane).set_title("Output" if group else "Latest lines", chunks)
 
     def _show_suggestions(self) -> None:
-        recent = [line for line in reversed(self.context.activity.commands()) if line.isprintable()]
-        hint: list[StyledText] = [((f"{self.context.key('older')} recalls them", "dim"),)] if recent else []
-        self.query_one("#lower", TitledPane).set_title("Recent commands" if recent else "Examples", hint)
+        """Fill the output pane before the first run: with recent commands, or with examples if there are none."""
+        recent = [command for command in reversed(self.context.activity.commands()) if command.isprintable()]
+        pane = self.query_one("#lower", TitledPane)
+        if recent:
+            key = self.context.key("older")
+            pane.set_title("Recent commands", [((f"{key} recalls them", "dim"),)])
+        else:
+            pane.set_title("Examples")
         self._search.output.set_output(output.OutputText([("text", recent or EXAMPLES)]), False)
 
     @on(Input.Changed, "#command")
@@ -288,7 +331,7 @@ class ExecScreen(RunScreen):
             self.run_typed(command, at_prompt=True)
 
     def _postpone(self, line: str) -> None:
-        """Deal with a line that was entered during a run."""
+        """Keep a line that was entered during a run for later, and warn that it has not run."""
         prompt = self.query_one(Prompt)
         if self._exec_task is not None and self._exec_task.sudo:
             prompt.clear()  # it may be the password, typed before its dialog has opened
@@ -299,9 +342,13 @@ class ExecScreen(RunScreen):
         self.context.app.warn("not run: the last command is still running; press Enter again when it has ended")
 
     def run_typed(self, command: str, *, at_prompt: bool = False) -> None:
-        """Run a command on the current targets. As on the command line, `--` before it allows words that name nodes."""
+        """Run a command on the current targets.
+
+        A command is refused if some of its words look as if they were meant to select nodes. As on the command line,
+        `--` before the command allows such words.
+        """
         if command.startswith("-- "):
-            command = command[3:].lstrip()
+            command = command.removeprefix("-- ").lstrip()
         elif correction := find_misplaced(command.split(), self.context.fleet.inventory):
             named = text.plain(correction.options[-1])
             self.show_message(
@@ -327,24 +374,18 @@ class ExecScreen(RunScreen):
         run = partial(self._execute, task, names, stop, retry)
         self.request_run(title, names, preview_task(task, names), stop, run, ask=ask, local=local)
 
-    async def _execute(self, task: Task, names: Sequence[str], stop: Stop, again: bool) -> None:
+    async def _execute(self, task: Task, names: Sequence[str], stop: Stop, retry: bool) -> None:
+        """Run a confirmed task to its end, and store the results in the joblog."""
         if not isinstance(task, CustomTask):
             self.query_one(Prompt).remember(task.command)
         started = time.time()
-        now = self.context.clock()
-        operation = self.operation
-        if again and isinstance(operation, ExecOperation) and not operation.output_missing:
-            operation.restart(names, now)
-        else:
-            operation = ExecOperation(task, names, now)
-        self.track_operation(operation)
+        operation = self._start_operation(task, names, retry)
         results = operation.results
-        results.start(names)
-        self._groups.move_cursor(0)
-        self.show()
+
         fleet = self.context.fleet
+        execute = self._exec_locally if _is_local(task) else fleet.changes.exec
         try:
-            await (self._exec_locally if _is_local(task) else fleet.changes.exec)(
+            await execute(
                 task,
                 names=names,
                 on_lines=lambda node, stream, lines: results.on_output(node, lines),
@@ -354,16 +395,31 @@ class ExecScreen(RunScreen):
             )
         finally:
             results.running.clear()
+
         if isinstance(task, CustomTask):
             return  # the joblog holds one command for all nodes, which `exec --retry-failed` would run
+        outcomes = [results.outcomes[name] for name in names]
         try:
-            operation.log = log.write(
-                task, [results.outcomes[name] for name in names], started, fleet.inventory.sources
-            )
+            operation.log = log.write(task, outcomes, started, fleet.inventory.sources)
         except StateError as error:
             self.set_message(f"{error}; `gridtui exec --retry-failed` cannot retry this run", "warning")
 
+    def _start_operation(self, task: Task, names: Sequence[str], retry: bool) -> ExecOperation:
+        """Show the nodes as running. A retry continues the current operation if that still has its output."""
+        now = self.context.clock()
+        operation = self.operation
+        if retry and isinstance(operation, ExecOperation) and not operation.output_missing:
+            operation.restart(names, now)
+        else:
+            operation = ExecOperation(task, names, now)
+        self.track_operation(operation)
+        operation.results.start(names)
+        self._groups.move_cursor(0)
+        self.show()
+        return operation
+
     async def _exec_locally(self, task: Task, *, names: Sequence[str], **callbacks: Any) -> dict[str, ExecResult]:
+        """Run a task on this machine, once for each name."""
         self.context.require_allowed("custom")  # the core does not see a command for this machine
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
@@ -372,11 +428,13 @@ class ExecScreen(RunScreen):
     # ---- keys ----
 
     def action_command(self) -> None:
+        """Begin a new command, for the marked nodes if there are any."""
         self.target_marked()
         self.show()
         self.focus_input()
 
     def action_close(self) -> None:
+        """Go one step back: close the search box, leave the prompt, or stop the run or close the screen."""
         prompt = self.query_one(Prompt)
         has_begun_command = self.focused is prompt and bool(prompt.value or not self._keeps_prompt)
         if self._search.box.display:
@@ -395,9 +453,11 @@ class ExecScreen(RunScreen):
         self.show()
 
     def action_unfold(self) -> None:
+        """Expand or collapse the selected group. Before the first run, copy the selected suggestion to the prompt."""
         if self.operation is None:
             self.focus_input()
-            self.query_one(Prompt).insert_text_at_cursor(self._search.output.page.line(self._search.output.cursor))
+            suggestions = self._search.output
+            self.query_one(Prompt).insert_text_at_cursor(suggestions.page.line(suggestions.cursor))
         self._groups.toggle_group()
         self.show()
 
@@ -406,46 +466,66 @@ class ExecScreen(RunScreen):
         self._show_output()
 
     def action_rerun(self) -> None:
-        if self._exec_task is None:
-            self.set_message("nothing was run yet", "text")
-        elif not self.running and not (outliers := self._results.outliers()):
-            self.set_message("no node differs or failed", "text")
+        """Run the command again on the nodes that differ or have failed."""
+        task = self._exec_task
+        if task is None:
+            self.show_message("nothing was run yet", "text")
+        elif self.running:
+            self.run_task(task, [], retry=True)  # refuses, and says that a command is still running
         else:
-            self.run_task(self._exec_task, [] if self.running else outliers, retry=True)
-            return
-        self.show()
+            outliers = self._results.outliers()
+            if outliers:
+                self.run_task(task, outliers, retry=True)
+            else:
+                self.show_message("no node differs or failed", "text")
 
     # ---- search ----
 
     def _find(self, step: int, including: bool) -> None:
-        """Go to the next match in the visible output, then in the other groups, wrapping around."""
-        lines = self._search.output
+        """Go to the next (`step` 1) or previous (-1) match. With `including`, the cursor's line may be the match."""
         self.set_message("")
-        if not lines.needle:
-            self.set_message("no search text", "text")
-        elif (line := lines.page.find(lines.needle, lines.cursor, step, including)) is not None:
-            lines.move_cursor(line)
-        elif (match := self._find_in_groups(step)) is not None:
-            key, line = match
-            self._groups.seek(key)
-            self._show_output()
-            lines.move_cursor(line)
-            self.set_message("in another group", "text")
+        if self._search.output.needle:
+            self._go_to_match(step, including)
         else:
-            self.set_message(f"{lines.needle!r} not found", "warning")
+            self.set_message("no search text", "text")
         self.show()
 
+    def _go_to_match(self, step: int, including: bool) -> None:
+        """Search the visible output, and then the other groups, wrapping around."""
+        lines = self._search.output
+        line = lines.page.find(lines.needle, lines.cursor, step, including)
+        if line is not None:
+            lines.move_cursor(line)
+            return
+
+        match = self._find_in_groups(step)
+        if match is None:
+            self.set_message(f"{lines.needle!r} not found", "warning")
+            return
+        key, line = match
+        self._groups.seek(key)
+        self._show_output()
+        lines.move_cursor(line)
+        self.set_message("in another group", "text")
+
     def _find_in_groups(self, step: int) -> tuple[GroupKey, int] | None:
-        """The first match in the following or preceding groups. The current group is searched last."""
+        """The group and line of the first match in the following or preceding groups.
+
+        The current group is searched last.
+        """
         groups = self._results.groups()
-        key = self._groups.key
         common = self._results.most_common()
-        at = next((index for index, group in enumerate(groups) if group.key == key), -1 if step > 0 else 0)
+        forwards = step > 0
+        keys = [group.key for group in groups]
+        current = -1 if forwards else 0  # without a selected group, begin with the first or the last one
+        if self._groups.key in keys:
+            current = keys.index(self._groups.key)
+
         for distance in range(1, len(groups) + 1):
-            group = groups[(at + step * distance) % len(groups)]
-            compared = common if self._diff and common is not group and group.ran else None
-            page = self._page(group, compared)
-            line = page.find(self._search.output.needle, 0 if step > 0 else page.count - 1, step, including=True)
+            group = groups[(current + step * distance) % len(groups)]
+            page = self._build_page(group, self._diff_base(group, common))
+            start = 0 if forwards else page.count - 1
+            line = page.find(self._search.output.needle, start, step, including=True)
             if line is not None:
                 return group.key, line
         return None

@@ -26,22 +26,29 @@ if TYPE_CHECKING:
     from ...playbooks.artefacts import StoredRun
 
 
-def _format_result(entry: Activity) -> Span:
-    return "".join(content for content, _ in format_counts(entry)).rstrip() or entry.note, entry_glyph(entry)[1]
+def _time_cell(entry: Activity) -> Span:
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(entry.started)), "dim"
+
+
+def _result_cell(entry: Activity) -> Span:
+    """The counts of a run, or its note if it has no results, in the style of its worst status."""
+    counts = "".join(content for content, _role in format_counts(entry)).rstrip()
+    _glyph, role = entry_glyph(entry)
+    return counts or entry.note, role
 
 
 class RunsScreen(TablePage[Activity]):
+    """A table of the stored playbook runs, newest first, with the details of the selected one."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("runs")]
 
     def __init__(self) -> None:
         columns: list[TableColumn[Activity]] = [
-            TableColumn(
-                "TIME", lambda run: (time.strftime("%Y-%m-%d %H:%M", time.localtime(run.started)), "dim"), optional=True
-            ),
+            TableColumn("TIME", _time_cell, optional=True),
             TableColumn("AGE", lambda run: (text.age(self.context.clock() - run.started), "dim"), right=True),
             TableColumn("PLAYBOOKS", lambda run: (run.description, "strong"), min_width=24),
             TableColumn("NODES", lambda run: (f"{run.count:,}", "text"), right=True),
-            TableColumn("RESULT", _format_result, min_width=36),
+            TableColumn("RESULT", _result_cell, min_width=36),
         ]
         super().__init__(columns, lambda run: run.id)
 

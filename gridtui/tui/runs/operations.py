@@ -24,7 +24,10 @@ MAX_PREVIEW_LINES = 10
 
 
 class Operation:
-    """`names` are the nodes of the latest start, which may be a retry on some of the nodes."""
+    """A command, push or playbook run on some nodes, running or finished.
+
+    `names` are the nodes of the latest start, which may be a retry on some of the nodes.
+    """
 
     KIND: ClassVar[ActivityKind]
 
@@ -63,6 +66,7 @@ class Operation:
         raise NotImplementedError
 
     def all_nodes(self) -> Sequence[str]:
+        """All nodes of the operation, including those that a retry has left out."""
         return self.names
 
     def percent_done(self, ended: int) -> float | None:
@@ -73,43 +77,42 @@ class Operation:
     # ---- results ----
 
     def failed(self) -> list[str]:
-        return _failed(self.all_nodes(), self.statuses())
+        """The nodes that have ended and need a retry."""
+        return _select_failed(self.all_nodes(), self.statuses())
 
     def to_activity(self) -> Activity:
         """The current activity entry. Cached once finished: 100 operations on 5,000 nodes have 500,000 statuses."""
         cached = self._entry
-        if (
-            cached is not None
-            and not cached.running
-            and cached.seconds == self.duration
-            and cached.started == self.started
-        ):
-            return cached
+        if cached is not None and not cached.running:
+            was_restarted = cached.seconds != self.duration or cached.started != self.started
+            if not was_restarted:
+                return cached
+
         names = tuple(self.all_nodes())
-        ended = self.statuses()
+        statuses = self.statuses()
         self._entry = Activity(
-            id(self),
-            self.kind,
-            self.describe(),
-            self.started,
-            names,
-            len(names),
-            self.duration,
-            self.running,
-            self.percent_done(len(ended)) if self.running else None,
-            count_statuses(ended.values()),
-            tuple(_failed(names, ended)),
-            "",
-            self.error,
-            self,
+            id=id(self),
+            kind=self.kind,
+            description=self.describe(),
+            started=self.started,
+            names=names,
+            count=len(names),
+            seconds=self.duration,
+            running=self.running,
+            percent=self.percent_done(len(statuses)) if self.running else None,
+            status_counts=count_statuses(statuses.values()),
+            failed=tuple(_select_failed(names, statuses)),
+            note=self.error,
+            source=self,
         )
         return self._entry
 
 
-def _failed(names: Iterable[str], ended: Mapping[str, str]) -> list[str]:
-    if OK_STATUSES.issuperset(ended.values()):
+def _select_failed(names: Iterable[str], statuses: Mapping[str, str]) -> list[str]:
+    """The nodes among `names` whose status needs a retry. A node without a status has not ended."""
+    if OK_STATUSES.issuperset(statuses.values()):
         return []
-    return [name for name in names if name in ended and ended[name] not in OK_STATUSES]
+    return [name for name in names if name in statuses and statuses[name] not in OK_STATUSES]
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,24 +132,40 @@ class CustomTask(Task):
 
 
 def preview_task(task: Task, names: Sequence[str]) -> list[Span]:
-    """The final command, for a confirmation. If it differs between nodes, the first few."""
-    commands: dict[str, list[str]] = {}
+    """The lines that show the final command in a confirmation. If it differs between nodes, show the first few."""
+    nodes_by_command: dict[str, list[str]] = {}
     for name in names:
-        commands.setdefault(task.previews[name] if isinstance(task, CustomTask) else task.command, []).append(name)
+        command = task.previews[name] if isinstance(task, CustomTask) else task.command
+        nodes_by_command.setdefault(command, []).append(name)
+
     lines: list[Span] = []
-    for at, (command, nodes) in enumerate(commands.items()):
-        if len(lines) >= 3:
-            lines.append((f"… and {len(commands) - at} more", "dim"))
+    for shown_count, (command, nodes) in enumerate(nodes_by_command.items()):
+        if len(lines) >= 3:  # no room for another command
+            lines.append((f"… and {len(nodes_by_command) - shown_count} more", "dim"))
             break
-        shown = (f"{fit(fold(nodes), 40).rstrip()}: {command}" if len(commands) > 1 else command).splitlines()
-        lines += [(line, "strong") for line in shown[:MAX_PREVIEW_LINES]]
-        rest = shown[MAX_PREVIEW_LINES:]
-        if rest:
-            lines.append((f"… and {plural(len(rest), 'more line')}", "dim"))
-    return [*lines, ("as root", "warning")] if task.sudo else lines
+        if len(nodes_by_command) > 1:
+            node_set = fit(fold(nodes), 40).rstrip()
+            command = f"{node_set}: {command}"
+        lines += _preview_command(command)
+
+    if task.sudo:
+        lines.append(("as root", "warning"))
+    return lines
+
+
+def _preview_command(command: str) -> list[Span]:
+    """The first lines of a command, and the number of the others."""
+    command_lines = command.splitlines()
+    preview = [(line, "strong") for line in command_lines[:MAX_PREVIEW_LINES]]
+    omitted = len(command_lines) - MAX_PREVIEW_LINES
+    if omitted > 0:
+        preview.append(("… and " + plural(omitted, "more line"), "dim"))
+    return preview
 
 
 class ExecOperation(Operation):
+    """A shell command or a custom command, with its results."""
+
     KIND = ActivityKind.EXEC
 
     def __init__(self, task: Task, names: Sequence[str], started: float) -> None:
@@ -169,7 +188,7 @@ class ExecOperation(Operation):
         self.duration = None
 
     def describe(self) -> str:
-        return f"{'sudo ' if self.task.sudo else ''}{self.task.command}"
+        return f"sudo {self.task.command}" if self.task.sudo else self.task.command
 
     def all_nodes(self) -> Sequence[str]:
         return (*self.results.outcomes, *self.results.running) or self.names
@@ -179,6 +198,8 @@ class ExecOperation(Operation):
 
 
 class PushOperation(Operation):
+    """A push, with the progress and result of each node. With `peers`, nodes pass the files on to each other."""
+
     KIND = ActivityKind.PUSH
 
     def __init__(self, plan: TransferPlan, peers: bool, names: Sequence[str], started: float) -> None:
@@ -202,6 +223,7 @@ class PushOperation(Operation):
         self.progress[progress.node] = progress
 
     def on_result(self, outcome: TransferResult) -> None:
+        """Record a node that has finished, and set its progress to 100 %."""
         from ...push import TransferProgress, TransferStage
 
         self.done[outcome.node] = outcome
@@ -218,7 +240,11 @@ class PushOperation(Operation):
 
 
 class PlaybookOperation(Operation):
-    """A playbook run. `stored` is true if it was loaded from disk."""
+    """A playbook run.
+
+    `stored` is true if it was loaded from disk. `guarded` is true if such a run had guards, with which the nodes can
+    roll it back.
+    """
 
     KIND = ActivityKind.PLAYBOOK
 
@@ -258,17 +284,21 @@ class PlaybookOperation(Operation):
 
 
 def describe_transfer(plan: TransferPlan) -> str:
-    return f"{' '.join(plan.sources)} → {plan.destination}{' (dry run)' if plan.options.dry_run else ''}"
+    """For example `site/ → /srv/www (dry run)`."""
+    sources = " ".join(plan.sources)
+    description = f"{sources} → {plan.destination}"
+    return f"{description} (dry run)" if plan.options.dry_run else description
 
 
 def transfer_status(result: TransferResult, dry: bool) -> str:
-    if not (dry and result.ok):
-        return str(result.status)
-    return playbook_text.WOULD_CHANGE if result.changes else "matching"
+    """A node's status. After a successful dry run, it says whether the push would change the node."""
+    if dry and result.ok:
+        return playbook_text.WOULD_CHANGE if result.changes else "matching"
+    return str(result.status)
 
 
 def transfer_percent(progress: TransferProgress | None) -> float | None:
-    """None while the total size is unknown."""
+    """The percentage of bytes that are transferred, or None while the total size is unknown."""
     if progress is None or not progress.total:
         return None
     return min(100.0, 100.0 * progress.bytes / progress.total)

@@ -12,6 +12,8 @@ from ..kit.text import StyledText, plain
 
 
 class TitledPane(Vertical):
+    """A frame around some widgets. Its border has a title, and is highlighted while it holds the focus."""
+
     def __init__(self, *children: Widget, title: str = "", id: str) -> None:
         super().__init__(*children, id=id)
         self._shown = ("", "")
@@ -19,11 +21,14 @@ class TitledPane(Vertical):
 
     def set_title(self, title: str, chunks: Iterable[StyledText] = ()) -> None:
         """Show a title, followed by the text of `chunks`."""
-        more = "".join("  " + "".join(content for content, _ in chunk) for chunk in chunks)
+        more = ""
+        for chunk in chunks:
+            more += "  " + "".join(content for content, _role in chunk)
         if (title, more) != self._shown:
             self._shown = title, more
             self.border_title = Content.assemble((plain(title), "bold"), plain(more))
 
     def fit_height(self, lines: int) -> None:
         """Be as high as the content, within the stylesheet's limits."""
-        self.styles.height = max(1, lines) + 2
+        border_lines = 2
+        self.styles.height = max(1, lines) + border_lines

@@ -18,22 +18,47 @@ from ..kit.inputs import Prompt
 
 TAB_WAIT = 1.0
 """Seconds that Tab waits for a listing, so that text typed after it follows the completion."""
-_WORD = re.compile(r"""(?:\\.?|'[^']*'?|"(?:\\.?|[^"\\])*"?|[^\s\\'"])+""")
+_SHELL_WORD = re.compile(
+    r"""
+    (?: \\.?                    # a character after a backslash
+      | '[^']*'?                # single quotes, which may be open
+      | "(?:\\.?|[^"\\])*"?     # double quotes, which may be open
+      | [^\s\\'"]               # an ordinary character
+    )+
+    """,
+    re.VERBOSE,
+)
 
 
 def split_last_word(line: str) -> tuple[str, str]:
-    """The text before the last shell word, and that word unquoted. Its last quote may be open."""
-    start = next((word.start() for word in _WORD.finditer(line) if word.end() == len(line)), len(line))
-    for closing in ("", "'", '"'):
+    """Return the text before the last shell word, and that word unquoted. Its last quote may be open.
+
+    The word is empty if the line ends with a space.
+    """
+    start = len(line)
+    for word in _SHELL_WORD.finditer(line):
+        if word.end() == len(line):
+            start = word.start()
+    before = line[:start]
+    last_word = line[start:]
+
+    for closing_quote in ("", "'", '"'):
         try:
-            return line[:start], "".join(shlex.split(line[start:] + closing))
+            return before, "".join(shlex.split(last_word + closing_quote))
         except ValueError:
             continue
-    return line[:start], line[start:]
+    return before, last_word
+
+
+def _escape_for_shell(path: str) -> str:
+    """Put a backslash before each space, backslash and quote."""
+    return re.sub(r"""[\s\\'"]""", r"\\\g<0>", path)
 
 
 class PathPrompt(Prompt):
-    """Tab completes as far as the path is unambiguous, and moves the focus if there is nothing to complete.
+    """A prompt in which Tab completes a path.
+
+    Tab completes as far as the path is unambiguous, and moves the focus if there is nothing to complete.
 
     `list_names` lists a directory, with `/` after subdirectories. With `several`, the text is a list of shell words.
     """
@@ -54,26 +79,35 @@ class PathPrompt(Prompt):
         """Shown if there are no matches."""
 
     def _split(self) -> tuple[str, str, str]:
-        """The text before the last path, its directory, and the start of its name."""
-        before, path = split_last_word(self.value) if self._several else ("", self.value.lstrip())
-        cut = path.rfind("/") + 1
-        return before, path[:cut], path[cut:]
+        """The text before the last path, the path's directory, and the typed start of its name."""
+        if self._several:
+            before, path = split_last_word(self.value)
+        else:
+            before = ""
+            path = self.value.lstrip()
+        directory, slash, prefix = path.rpartition("/")
+        return before, directory + slash, prefix
 
     def matches(self) -> list[str]:
-        start = self._split()[2]
-        return [name for name in self._names if name.startswith(start) and (start or name[0] != ".")]
+        """The names that complete the typed path. Hidden names appear only after their dot is typed."""
+        _before, _directory, prefix = self._split()
+        if not prefix:
+            return [name for name in self._names if not name.startswith(".")]
+        return [name for name in self._names if name.startswith(prefix)]
 
     def on_focus(self) -> None:
         self.reload()
 
     def reload(self) -> None:
+        """List the typed directory again."""
         self._directory = None
         self.watch_value()
 
     def watch_value(self) -> None:
+        """Start to list the typed directory if it has changed. Textual calls this after each edit."""
         if not self.is_mounted or self.screen.focused is not self:
             return
-        directory = self._split()[1]
+        _before, directory, _prefix = self._split()
         if directory != self._directory:
             self._directory = directory
             self._names = ()
@@ -84,9 +118,8 @@ class PathPrompt(Prompt):
 
     async def _list(self) -> None:
         try:
-            self._names = sorted(
-                name for name in await self._list_names(self._directory or ".") if name and name.isprintable()
-            )
+            names = await self._list_names(self._directory or ".")
+            self._names = sorted(name for name in names if name and name.isprintable())
             self.problem = "no match" if self._names else "empty directory"
         except GridtuiError as error:
             self.problem = str(error)
@@ -96,21 +129,31 @@ class PathPrompt(Prompt):
         self.post_message(self.Listed())
 
     async def on_key(self, event: events.Key) -> None:
-        before, directory, start = self._split()
-        # Never after a slash: `site/` is a complete source, even if it holds only one file.
-        if event.key != "tab" or not start or start in (".", "..") or not self.cursor_at_end:
+        """Complete the path on Tab. If the event is not stopped here, Tab moves the focus."""
+        before, directory, prefix = self._split()
+        if event.key != "tab" or not self.cursor_at_end:
             return
+        # Never after a slash: `site/` is a complete source, even if it holds only one file.
+        if prefix in ("", ".", ".."):
+            return
+
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._listed.wait(), TAB_WAIT)
         matches = self.matches()
-        if start not in matches and (matches or not self._listed.is_set()):
-            event.stop()
-            path = directory + (commonprefix(matches) or start)  # noqa: RUF071 - by character
-            self.value = before + (re.sub(r"""[\s\\'"]""", r"\\\g<0>", path) if self._several else path)
-            self.cursor_position = len(self.value)
+        is_complete = prefix in matches
+        nothing_matches = not matches and self._listed.is_set()
+        if is_complete or nothing_matches:
+            return
+
+        event.stop()
+        path = directory + (commonprefix(matches) or prefix)  # noqa: RUF071 - by character
+        if self._several:
+            path = _escape_for_shell(path)
+        self.value = before + path
+        self.cursor_position = len(self.value)
 
 
 def list_local(directory: str) -> list[str]:
-    """Blocks. Raises OSError."""
+    """List a directory of this machine, with `/` after subdirectories. Blocks. Raises OSError."""
     with os.scandir(os.path.expanduser(directory)) as entries:
-        return [entry.name + "/" * entry.is_dir() for entry in entries]
+        return [f"{entry.name}/" if entry.is_dir() else entry.name for entry in entries]

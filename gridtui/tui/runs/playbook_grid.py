@@ -17,6 +17,9 @@ from ..kit.themes import palette, strip
 from .playbook_state import PlaybookRunState
 from .playbook_text import TaskGridLayout, format_row, format_titles, grid_layout, node_state
 
+_GUTTER_WIDTH = 2
+"""The cells at the start of each row that hold the cursor and the mark."""
+
 
 class TaskGridTitles(Widget):
     """The titles and the task ruler above the grid. Repainted only when they change."""
@@ -37,26 +40,32 @@ class TaskGridTitles(Widget):
 
 
 class TaskGrid(SingleNodeLines):
-    """The cursor selects a node and a task. It follows the newest task until the user selects another."""
+    """The list with one row per node of a playbook run, and one glyph per task.
+
+    The cursor selects a node and a task. It follows the newest task until the user selects another.
+    """
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._run_state = PlaybookRunState(())
-        self._longest = 8
+        self._longest_name = 8
         self._leftmost = 0
+        """The column of the first visible task."""
         self._chosen: int | None = None
+        """The column that the user has selected; None while the grid follows the newest task."""
         self._grid_layout: TaskGridLayout = grid_layout(80, 8, 0)
 
     def set_run(self, run_state: PlaybookRunState, names: Sequence[str]) -> None:
         """Show this run's nodes in this order."""
-        cursor = None if run_state is self._run_state else 0
+        cursor = None  # stays where it is
         if run_state is not self._run_state:
+            cursor = 0
             self._run_state = run_state
             self._chosen = None
             self._leftmost = 0
         if names != self._names:
             self._names = tuple(names)
-            self._longest = max(map(width, names), default=8)
+            self._longest_name = max(map(width, names), default=8)
         self._update_layout()
         self.reload_lines(len(names), cursor)
 
@@ -79,27 +88,32 @@ class TaskGrid(SingleNodeLines):
             self.post_message(self.Moved())
 
     def _update_layout(self) -> None:
+        """Fit the columns to the width, and scroll sideways so that the selected task is visible."""
         tasks = len(self._run_state.tasks)
-        layout = grid_layout(max(1, self.scrollable_content_region.width - 2), self._longest, tasks)
-        first = min(self._leftmost, max(0, tasks - layout.grid))
+        row_width = max(1, self.scrollable_content_region.width - _GUTTER_WIDTH)
+        layout = grid_layout(row_width, self._longest_name, tasks)
+
+        leftmost = min(self._leftmost, max(0, tasks - layout.grid))
         if self.column >= 0 and layout.grid:
-            first = max(min(first, self.column), self.column - layout.grid + 1)
+            if self.column < leftmost:
+                leftmost = self.column
+            elif self.column >= leftmost + layout.grid:
+                leftmost = self.column - layout.grid + 1
         self._grid_layout = layout
-        self._leftmost = first
+        self._leftmost = leftmost
 
     def parts(self, index: int) -> StyledText:
-        return format_row(self._run_state, self._names[index], self._grid_layout, self._leftmost, self._mark(index))
+        highlighted = self._highlighted_column(index)
+        return format_row(self._run_state, self._names[index], self._grid_layout, self._leftmost, highlighted)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """The untruncated row as (label, text), for the clipboard."""
         name = self._names[index]
+        _glyph, state, _role = node_state(self._run_state, name)
         outcome = self._run_state.outcomes.get(name)
-        return [
-            ("node", name),
-            ("state", node_state(self._run_state, name)[1]),
-            ("error", outcome.error if outcome else ""),
-        ]
+        return [("node", name), ("state", state), ("error", outcome.error if outcome else "")]
 
-    def _mark(self, index: int) -> int | None:
+    def _highlighted_column(self, index: int) -> int | None:
         """The task to highlight: only on the cursor's line, and only if the user has selected one."""
         return self._chosen if index == self.cursor else None
 
@@ -114,8 +128,10 @@ class TaskGrid(SingleNodeLines):
         super().on_resize(event)
 
     def clicked(self, event: Click) -> None:
+        """Select the clicked row, and also the task if the click is on its glyph."""
         layout = self._grid_layout
-        at = event.x - 2 - layout.state - layout.name - 1 - 15 - 1
-        if 0 <= at < layout.grid and self._leftmost + at < len(self._run_state.tasks):
-            self._chosen = self._leftmost + at
+        position = event.x - _GUTTER_WIDTH - layout.grid_start
+        column = self._leftmost + position
+        if 0 <= position < layout.grid and column < len(self._run_state.tasks):
+            self._chosen = column
         super().clicked(event)

@@ -1,11 +1,16 @@
-"""The screen for a live or stored playbook run: the node × task grid, the log, failures and changes."""
+"""The screen for a live or stored playbook run: the node × task grid, the log, failures and changes.
+
+A plan with `check` is a dry run. A playbook that `cuts` may cut SSH access, so each node gets a "guard": a timer that
+rolls the change back unless gridtui confirms it in time. A "stored" run was loaded from disk, without its variables.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import ClassVar
+from functools import partial
+from typing import ClassVar, NamedTuple
 
 from textual import events, on
 from textual.app import ComposeResult
@@ -32,16 +37,40 @@ from .run_screen import RunScreen
 
 REBUILD_BACKOFF = 20
 """Wait this many times a page's build time before rebuilding it: 10,000 different diffs take longer than a tick."""
+
+# The views of the lower pane.
 LOG = "log"
 FAILURES = "failures"
 CHANGES = "changes"
 NODE = "node"
 
 _MAX_LOSSES = 6
+"""The number of lines about losses in the confirmation."""
+
+
+class _PaneSubject(NamedTuple):
+    """What the lower pane shows. `node` is empty unless the view is `NODE`."""
+
+    run_state: PlaybookRunState
+    view: str
+    node: str
+
+
+def _may_cut_ssh(plan: PlaybookPlan) -> bool:
+    return any(playbook.cuts for playbook in plan.playbooks)
+
+
+def _can_be_undone(plan: PlaybookPlan) -> bool:
+    """Whether all playbooks have undo tasks, and the plan is not an undo itself."""
+    return not plan.undo and all(playbook.undoable for playbook in plan.playbooks)
+
+
+def _has_guards(operation: PlaybookOperation) -> bool:
+    return operation.guarded or _may_cut_ssh(operation.plan)
 
 
 class PlaybookScreen(RunScreen):
-    """Shows one run until the next one starts."""
+    """The grid of a playbook run, above a pane with one of four views. It shows a run until the next starts."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("playbook")]
     NOUN = "playbook"
@@ -54,9 +83,13 @@ class PlaybookScreen(RunScreen):
         self._view = LOG
         self._user_chose_view = False
         self._inspected = ""
-        self._shown: tuple[object, ...] = ()
-        self._built_at = self._build_seconds = 0.0
+        """The node that the view `NODE` shows."""
+        self._shown_subject: _PaneSubject | None = None
+        self._shown_version = 0
+        self._built_at = 0.0
+        self._build_seconds = 0.0
         self._dry_run_of: tuple[PlaybookPlan, tuple[str, ...]] | None = None
+        """The plan and the nodes of the last run, if it was a successful dry run."""
 
     @property
     def _playbook_operation(self) -> PlaybookOperation | None:
@@ -102,8 +135,16 @@ class PlaybookScreen(RunScreen):
         self.result_seen = True
         self._user_chose_view = False
         self._dry_run_of = None
-        run_state = self.run_state
-        self._set_view(FAILURES if run_state.failed() else CHANGES if run_state.changed() else LOG)
+        self._set_result_view(has_failed=bool(self.run_state.failed()))
+
+    def _set_result_view(self, has_failed: bool) -> None:
+        """Select the view that says most about a finished run."""
+        if has_failed:
+            self._set_view(FAILURES)
+        elif self.run_state.changed():
+            self._set_view(CHANGES)
+        else:
+            self._set_view(LOG)
 
     def on_screen_resume(self) -> None:
         if not self.running:
@@ -111,47 +152,31 @@ class PlaybookScreen(RunScreen):
         super().on_screen_resume()
 
     def _begin(self, plan: PlaybookPlan, names: Sequence[str], title: str = "Apply this playbook?") -> None:
+        """Start a run, after a confirmation with this title if one is needed."""
         stop = Stop()
         names = tuple(self._known(names))
         lines = [(playbook_text.plan_title(plan), "strong")]
         if plan.undo:
             lines.append(("undo: reverts the playbook's changes", "warning"))
-        if any(playbook.cuts for playbook in plan.playbooks):
-            lines.append(
-                (
-                    f"May cut SSH access: each node rolls back after {plan.window:g} s unless confirmed.",
-                    "warning",
-                )
-            )
-        # After a dry run, a plan that cannot cut SSH access needs confirmation only above `guard.confirm_above` nodes.
-        reviewed = self._dry_run_of == (replace(plan, check=True, diff=True), names)
-        cuts = any(playbook.cuts for playbook in plan.playbooks)
-        ask = False if plan.check else None if reviewed and not cuts else True
-        self.request_run(
-            title, names, lines, stop, lambda: self._execute(plan, names, stop), ask=ask, harmless=plan.check
-        )
+        if _may_cut_ssh(plan):
+            warning = f"May cut SSH access: each node rolls back after {plan.window:g} s unless confirmed."
+            lines.append((warning, "warning"))
+
+        had_dry_run = self._dry_run_of == (replace(plan, check=True, diff=True), names)
+        ask: bool | None
+        if plan.check:
+            ask = False
+        elif had_dry_run and not _may_cut_ssh(plan):
+            ask = None  # only above `guard.confirm_above` nodes
+        else:
+            ask = True
+        run = partial(self._execute, plan, names, stop)
+        self.request_run(title, names, lines, stop, run, ask=ask, harmless=plan.check)
 
     async def _execute(self, plan: PlaybookPlan, names: tuple[str, ...], stop: Stop) -> None:
-        run_state = PlaybookRunState(names, self.context.clock, plan.check)
-        self.track_operation(PlaybookOperation(plan, run_state, names, self.context.clock()))
-        self.result_seen = False
-        self.names = names
-        self._set_view(LOG)
-        self._user_chose_view = False
-        self._grid.move_cursor(0)
-        self.show()
+        """Run a confirmed plan to its end, and then show the result."""
+        run_state = self._show_new_run(plan, names)
         prompter = self.context.prompter
-
-        async def confirm_losses(losses: Sequence[PlaybookLoss]) -> bool:
-            lines = format_losses(losses, self.context.fleet.fold)
-            for line in lines:
-                run_state.on_progress(PlaybookNotice(line, alarm=True))
-            if len(lines) > _MAX_LOSSES:
-                lines[_MAX_LOSSES - 1 :] = [f"… and {len(lines) - _MAX_LOSSES + 1} more, which the log lists"]
-            return plan.check or await prompter.confirm(
-                "The nodes will lose this. Continue?", [(line, "text") for line in lines]
-            )
-
         try:
             result = await self.context.fleet.changes.playbook(
                 plan,
@@ -160,7 +185,7 @@ class PlaybookScreen(RunScreen):
                 on_result=run_state.on_result,
                 ask=self.context.ask_sudo,
                 stop=stop,
-                confirm_losses=confirm_losses,
+                confirm_losses=lambda losses: self._confirm_losses(run_state, losses),
                 confirm_pause=lambda prompt: prompter.confirm("Continue the playbook?", [(prompt, "strong")]),
             )
             run_state.finish(result)
@@ -169,14 +194,40 @@ class PlaybookScreen(RunScreen):
             raise
         finally:
             self.result_seen = self.is_active
+
         if not plan.check:
             self.context.posture.invalidate(names)
         self._dry_run_of = (plan, names) if plan.check and not run_state.failed() else None
         if not self._user_chose_view:
-            failed = run_state.failed() or (run_state.result is not None and run_state.result.error)
-            self._set_view(FAILURES if failed else CHANGES if run_state.changed() else LOG)
+            self._set_result_view(has_failed=bool(run_state.failed() or result.error))
             self.set_focus(self._pane)
         self.set_message("")
+
+    def _show_new_run(self, plan: PlaybookPlan, names: tuple[str, ...]) -> PlaybookRunState:
+        """Reset the screen for a run that starts, and return the run's empty state."""
+        run_state = PlaybookRunState(names, self.context.clock, plan.check)
+        self.track_operation(PlaybookOperation(plan, run_state, names, self.context.clock()))
+        self.result_seen = False
+        self.names = names
+        self._set_view(LOG)
+        self._user_chose_view = False
+        self._grid.move_cursor(0)
+        self.show()
+        return run_state
+
+    async def _confirm_losses(self, run_state: PlaybookRunState, losses: Sequence[PlaybookLoss]) -> bool:
+        """Log what the run would take away from the nodes, and ask whether to continue. A dry run does not ask."""
+        lines = format_losses(losses, self.context.fleet.fold)
+        for line in lines:
+            run_state.on_progress(PlaybookNotice(line, alarm=True))
+        if run_state.dry:
+            return True
+
+        if len(lines) > _MAX_LOSSES:
+            shown = lines[: _MAX_LOSSES - 1]
+            lines = [*shown, f"… and {len(lines) - len(shown)} more, which the log lists"]
+        question = "The nodes will lose this. Continue?"
+        return await self.context.prompter.confirm(question, [(line, "text") for line in lines])
 
     # ---- display ----
 
@@ -190,6 +241,7 @@ class PlaybookScreen(RunScreen):
         self.set_focus(self._grid)
 
     def applies(self, action: str) -> bool:
+        """Whether an action is available now."""
         operation = self._playbook_operation
         run_state = self.run_state
         if operation is None:
@@ -204,34 +256,46 @@ class PlaybookScreen(RunScreen):
             case "rerun":
                 return repeatable and (run_state.result is None or bool(run_state.failed()))
             case "failures":
-                return bool(run_state.failures or self.failed_nodes() or (run_state.result and run_state.result.error))
+                run_error = run_state.result.error if run_state.result else ""
+                return bool(run_state.failures or self.failed_nodes() or run_error)
             case "changes":
                 return bool(run_state.changed())
             case "next_part" | "previous_part":
                 return self._view != LOG
             case "roll_back":
-                guarded = operation.guarded or any(playbook.cuts for playbook in plan.playbooks)
-                undoable = repeatable and not plan.undo and all(playbook.undoable for playbook in plan.playbooks)
-                return not (self.running or plan.check or run_state.result is None) and (guarded or undoable)
+                if self.running or plan.check or run_state.result is None:
+                    return False
+                return _has_guards(operation) or (repeatable and _can_be_undone(plan))
         return super().applies(action)
 
     def show(self) -> None:
+        self._show_grid()
+
         run_state = self.run_state
-        grid = self._grid
+        counts = playbook_text.format_counts(run_state)
+        if run_state.batch is not None and run_state.batch.of > 1:
+            counts.append(((f"batch {run_state.batch.number} of {run_state.batch.of}", "accent"),))
+        after_title = playbook_text.format_guards(run_state)
+        if self.plan is not None:
+            after_title += playbook_text.format_options(self.plan)
+        self.show_lines(counts + self.elapsed_chunks(), after_title)
+
+        self._update_pane()
+
+    def _show_grid(self) -> None:
+        """Show all nodes in the grid, the failed ones first."""
+        run_state = self.run_state
+        names = run_state.names
         failed = run_state.failed()
-        bad = set(failed)
-        names = [*failed, *(name for name in run_state.names if name not in bad)] if failed else run_state.names
-        self.query_one("#results", TitledPane).fit_height(max(1, len(names)) + 1)
+        if failed:
+            failed_set = set(failed)
+            names = failed + [name for name in names if name not in failed_set]
+
+        title_lines = 1
+        self.query_one("#results", TitledPane).fit_height(max(1, len(names)) + title_lines)
+        grid = self._grid
         grid.set_run(run_state, names)
         self.query_one(TaskGridTitles).show(grid.titles())
-        second = playbook_text.format_counts(run_state)
-        more = playbook_text.format_guards(run_state)
-        if run_state.batch is not None and run_state.batch.of > 1:
-            second.append(((f"batch {run_state.batch.number} of {run_state.batch.of}", "accent"),))
-        if self.plan is not None:
-            more += playbook_text.format_options(self.plan)
-        self.show_lines(second + self.elapsed_chunks(), more)
-        self._update_pane()
 
     def default_detail(self) -> list[StyledText]:
         """The selected node's error and, after the run, the possible next step."""
@@ -245,40 +309,51 @@ class PlaybookScreen(RunScreen):
             chunks += [((f"{text.plain(name)} {outcome.status}", role),), ((outcome.error, "text"),)]
         if self.running or self.run_state.result is None or self._stored:
             return chunks
+
         key = self.context.key
-        if self.plan.check and not self.run_state.failed():
+        failed = self.run_state.failed()
+        if self.plan.check and not failed:
             chunks.insert(0, (("nothing was changed yet: ", "text"), (key("apply"), "key"), (" to apply", "text")))
-        elif self.run_state.failed():
-            chunks.append(((key("rerun"), "key"), (f" retry on {len(self.run_state.failed())}", "text")))
+        elif failed:
+            chunks.append(((key("rerun"), "key"), (f" retry on {len(failed)}", "text")))
         return chunks or [((self.headline(), "dim"),)]
 
     def _update_pane(self) -> None:
-        """Rebuild the lower pane if its content has changed. Throttled during a run."""
-        run_state = self.run_state
+        """Rebuild the lower pane if its content has changed. During a run, a slow page is rebuilt less often."""
         pane = self._pane
-        now = time.monotonic()
-        self._head()
-        state = run_state.log_count if self._view == LOG else run_state.version + len(run_state.outcomes)
-        if self._view == NODE:
-            state = run_state.node_version(self._inspected)
-        shown = (run_state, self._view, self._inspected, state)
-        if shown == self._shown:
-            if self._view == LOG and pane.cursor >= pane.count - 1:
-                pane.follow()
-            return
-        replaced = shown[:3] != self._shown[:3]
-        if not replaced and now < self._built_at + REBUILD_BACKOFF * self._build_seconds and self.running:
-            return
-        self._shown = shown
-        follow = self._view == LOG and (replaced or pane.cursor >= pane.count - 1)
-        page = self._page()
-        self._built_at = time.monotonic()
-        self._build_seconds = self._built_at - now
-        pane.set_output(page, replaced)
+        started = time.monotonic()
+        self._show_pane_title()
+
+        subject = _PaneSubject(self.run_state, self._view, self._inspected)
+        version = self._content_version()
+        is_new_subject = subject != self._shown_subject
+        is_at_end = pane.cursor >= pane.count - 1
+        follow = self._view == LOG and (is_new_subject or is_at_end)
+
+        if is_new_subject or version != self._shown_version:
+            is_too_soon = started < self._built_at + REBUILD_BACKOFF * self._build_seconds
+            if self.running and is_too_soon and not is_new_subject:
+                return
+            self._shown_subject = subject
+            self._shown_version = version
+            page = self._build_page()
+            self._built_at = time.monotonic()
+            self._build_seconds = self._built_at - started
+            pane.set_output(page, is_new_subject)
         if follow:
             pane.follow()
 
-    def _page(self) -> OutputText:
+    def _content_version(self) -> int:
+        """A number that changes whenever the current view has something new to show."""
+        run_state = self.run_state
+        if self._view == LOG:
+            return run_state.log_count
+        if self._view == NODE:
+            return run_state.node_version(self._inspected)
+        return run_state.version + len(run_state.outcomes)
+
+    def _build_page(self) -> OutputText:
+        """The text of the current view."""
         run_state = self.run_state
 
         def fold(names: Iterable[str]) -> str:
@@ -292,15 +367,20 @@ class PlaybookScreen(RunScreen):
             return playbook_text.node_page(run_state, self._inspected)
         return playbook_text.log_page(run_state)
 
-    def _head(self) -> None:
+    def _show_pane_title(self) -> None:
+        """Name the current view, followed by the number of its nodes or by the selected task."""
+        run_state = self.run_state
         title = text.plain(self._inspected) if self._view == NODE else self._view.capitalize()
-        chunks: list[StyledText] = []
-        if self._view in (LOG, NODE):
-            chunks += playbook_text.task_line(self.run_state, self._grid.column)
+        chunks: list[StyledText]
+        if self._view == FAILURES:
+            nodes = plural(len(run_state.failed()), "node")
+            chunks = [((f"{nodes} failed", "text"),)]
+        elif self._view == CHANGES:
+            nodes = plural(len(run_state.changed()), "node")
+            label = playbook_text.status_label("changed", run_state.dry)
+            chunks = [((f"{nodes} {label}", "text"),)]
         else:
-            count = len(self.run_state.failed()) if self._view == FAILURES else len(self.run_state.changed())
-            label = "failed" if self._view == FAILURES else playbook_text.status_label("changed", self.run_state.dry)
-            chunks.append(((f"{plural(count, 'node')} {label}", "text"),))
+            chunks = playbook_text.task_line(run_state, self._grid.column)
         self.query_one("#lower", TitledPane).set_title(title, chunks)
 
     def _set_view(self, view: str, name: str = "") -> None:
@@ -344,10 +424,15 @@ class PlaybookScreen(RunScreen):
         self._toggle_view(LOG)
 
     def action_inspect(self) -> None:
-        if self.focused is self._pane and self.plan is not None and self.plan.check and not self.running:
+        """In the grid, show the selected node's tasks. In the lower pane after a dry run, apply the plan."""
+        is_finished_dry_run = self.plan is not None and self.plan.check and not self.running
+        if self.focused is self._pane and is_finished_dry_run:
             if not self.context.refuses("apply"):
                 self.action_apply()  # the user has reviewed the dry run
-        elif self.focused is self._grid and (name := self._grid.node) is not None:
+            return
+
+        name = self._grid.node
+        if self.focused is self._grid and name is not None:
             self._user_chose_view = True
             self._set_view(NODE, name)
             self.set_focus(self._pane)
@@ -360,12 +445,13 @@ class PlaybookScreen(RunScreen):
         self._go_to_part(-1)
 
     def _go_to_part(self, step: int) -> None:
+        """Go to the next (`step` 1) or previous (-1) heading in the lower pane."""
         pane = self._pane
         self.set_focus(pane)
-        place = pane.page.heading(pane.cursor, step)
-        if place is not None:
-            pane.move_cursor(place)
-            pane.scroll_to(y=place, animate=False)  # heading at the top, so that its text is visible
+        heading_line = pane.page.heading(pane.cursor, step)
+        if heading_line is not None:
+            pane.move_cursor(heading_line)
+            pane.scroll_to(y=heading_line, animate=False)  # heading at the top, so that its text is visible
 
     def action_task_left(self) -> None:
         if self.focused is self._pane:
@@ -382,9 +468,8 @@ class PlaybookScreen(RunScreen):
     def _can_repeat(self) -> bool:
         """Whether the run can be repeated. If not, show the reason."""
         if self._stored and not self.running:
-            self.show_message(
-                f"cannot repeat a stored run: select the playbook with {self.context.key('playbooks')}", "text"
-            )
+            key = self.context.key("playbooks")
+            self.show_message(f"cannot repeat a stored run: select the playbook with {key}", "text")
         return not self._stored
 
     def repeat(self, plan: PlaybookPlan, names: Sequence[str]) -> None:
@@ -392,6 +477,7 @@ class PlaybookScreen(RunScreen):
         self._begin(plan, names, "Run this again?")
 
     def action_apply(self) -> None:
+        """Run the plan of the dry run for real."""
         if not self._can_repeat():
             return
         if self.plan is None or not self.plan.check:
@@ -400,55 +486,57 @@ class PlaybookScreen(RunScreen):
             self._begin(replace(self.plan, check=False), self.names)
 
     def action_rerun(self) -> None:
+        """Run the plan again on the failed nodes, or on all nodes if the run ended without a result."""
         if not self._can_repeat():
             return
-        failed = self.run_state.failed() or (self.names if self.run_state.result is None else ())
+        failed: Sequence[str] = self.run_state.failed()
+        if not failed and self.run_state.result is None:
+            failed = self.names
         if self.plan is None or not failed:
             self.show_message("no failed nodes", "text")
         else:
             self._begin(self.plan, failed, "Run this again?")
 
     def action_roll_back(self) -> None:
-        """Use the nodes' guards if the run had them, otherwise the playbook's undo tasks."""
-        plan = self.plan
+        """Revert the run: with the nodes' guards if it had them, otherwise with the playbooks' undo tasks."""
+        operation = self._playbook_operation
         result = self.run_state.result
-        if plan is None or result is None or self.running or plan.check:
+        if operation is None or result is None or self.running or operation.plan.check:
             self.set_message("nothing to roll back", "text")
-        elif any(playbook.cuts for playbook in plan.playbooks) or (
-            self._playbook_operation is not None and self._playbook_operation.guarded
-        ):
-            stop = Stop()
-            names = tuple(self._known(self.run_state.names))
-            lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
-            self.request_run(
-                "Roll back this run?", names, lines, stop, lambda: self._roll_back(result.run, names), ask=True
-            )
-        elif self._can_repeat() and all(playbook.undoable for playbook in plan.playbooks) and not plan.undo:
-            self._begin(replace(plan, undo=True), self.names, "Undo this playbook?")
-        elif not self._stored:
+        elif _has_guards(operation):
+            self._request_rollback(operation.plan, result.run)
+        elif self._can_repeat() and _can_be_undone(operation.plan):
+            self._begin(replace(operation.plan, undo=True), self.names, "Undo this playbook?")
+        elif not self._stored:  # for a stored run, `_can_repeat` has shown the reason
             self.set_message("this playbook cannot be undone")
         self.show()
 
-    async def _roll_back(self, run: str, names: tuple[str, ...]) -> None:
+    def _request_rollback(self, plan: PlaybookPlan, run_id: str) -> None:
+        names = tuple(self._known(self.run_state.names))
+        lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
+        roll_back = partial(self._roll_back, run_id, names)
+        self.request_run("Roll back this run?", names, lines, Stop(), roll_back, ask=True)
+
+    async def _roll_back(self, run_id: str, names: tuple[str, ...]) -> None:
+        """Let the guards of these nodes restore the state before a run, and record the outcomes."""
         context = self.context
         run_state = self.run_state
         if self.operation is not None:
             self.operation.duration = None  # running again
         self._set_view(LOG)
+
         password = None
         if self.plan is not None and self.plan.become_password:
             password = await context.ask_sudo(QUESTION)
-        where = context.fleet.fold(names)
-        settled = await context.fleet.changes.rollback_playbook(
-            run, where, password=password, on_progress=run_state.on_progress
+        node_set = context.fleet.fold(names)
+        results = await context.fleet.changes.rollback_playbook(
+            run_id, node_set, password=password, on_progress=run_state.on_progress
         )
-        for name, result in settled.items():
-            if result.status in playbook_text.ROLLBACK_STATUSES:
-                run_state.on_result(
-                    PlaybookOutcome(
-                        name, playbook_text.ROLLBACK_STATUSES[result.status], error=result.error, layer=result.layer
-                    )
-                )
+
+        for name, result in results.items():
+            status = playbook_text.ROLLBACK_STATUSES.get(result.status)
+            if status is not None:
+                run_state.on_result(PlaybookOutcome(name, status, error=result.error, layer=result.layer))
 
     def action_runs(self) -> None:
         self.context.navigator.open_runs()

@@ -1,7 +1,10 @@
 """The state of a playbook run: task results per node, the log, grouped failures and changes, and guards.
 
-Thousands of results arrive per second, so `on_progress` takes microseconds and draws nothing; the screen polls. Each cell is one byte and
-identical texts are shared: 1,000 nodes × 200 tasks take 200 kB.
+The results form a grid, with a row per node and a column per task. A "batch" is a set of nodes that run the tasks
+together. A "guard" is a timer on a node that rolls a risky change back unless gridtui confirms it in time.
+
+Thousands of results arrive per second, so `on_progress` takes microseconds and draws nothing; the screen polls. Each
+cell is one byte and identical texts are shared: 1,000 nodes × 200 tasks take 200 kB.
 """
 
 from __future__ import annotations
@@ -26,9 +29,11 @@ from ...playbooks.model import (
 )
 
 STATES: tuple[TaskState | None, ...] = (None, *TaskState)
+"""A cell of the grid holds an index into this tuple. 0 means that the task has no result for the node."""
 _CODES: Mapping[TaskState, int] = {state: code for code, state in enumerate(STATES) if state is not None}
 _FATAL_STATES = frozenset({TaskState.FAILED, TaskState.UNREACHABLE})
 MAX_LOG_LINES = 5000
+_MAX_LOGGED_NAMES = 6
 MAX_TEXT_CHARS = 64 << 20
 """The limit for messages and diffs in memory. The run's directory has the rest."""
 
@@ -67,13 +72,17 @@ class TaskResultGroup:
     """Nodes on which a task gave the same text or the same diff."""
 
     task: int
+    """The task's column."""
     state: TaskState
     text: str
     names: list[str] = field(default_factory=list)
 
 
 class PlaybookRunState:
-    """One run on `names`. `clock` returns the wall time, for the log and the guards' countdowns."""
+    """Everything that is known about one playbook run on the nodes `names`.
+
+    `clock` returns the wall time, for the log and the guards' countdowns.
+    """
 
     def __init__(self, names: Iterable[str], clock: Callable[[], float] = time.time, dry: bool = False) -> None:
         self.names = list(names)
@@ -93,42 +102,49 @@ class PlaybookRunState:
         self._clock = clock
         self._rows = {name: index for index, name in enumerate(self.names)}
         self._cells = [bytearray() for _ in self.names]
-        self._latest = [-1] * len(self.names)
-        self._counts: list[Counter[TaskState]] = [Counter() for _ in self.names]
-        self._columns: list[Counter[TaskState]] = []
-        self._number: dict[object, int] = {}
-        self._used: set[int] = set()
+        self._latest_columns = [-1] * len(self.names)
+        """For each row, the column of its latest result; -1 before the first."""
+        self._row_counts: list[Counter[TaskState]] = [Counter() for _ in self.names]
+        self._column_counts: list[Counter[TaskState]] = []
+        self._columns_by_number: dict[object, int] = {}
+        self._used_columns: set[int] = set()
         """The columns whose task has started in this batch."""
-        self._newest = -1
+        self._newest_column = -1
+        """The column of the task that started last; -1 before the first."""
         self._guards: dict[str, tuple[GuardState, float]] = {}
+        """For each node, the state of its guard and the time at which it would roll back."""
         self._texts: dict[str, str] = {}
         self._text_budget = MAX_TEXT_CHARS
-        self._begun: set[str] | None = None
-        self._results: dict[str, dict[int, tuple[str, str]]] = {}
+        self._started_nodes: set[str] | None = None
+        """The nodes whose batch has started; None until a batch is reported."""
+        self._outputs: dict[str, dict[int, tuple[str, str]]] = {}
+        """For each node, (text, diff) by column."""
 
     # ---- updates ----
 
     def on_progress(self, event: PlaybookEvent) -> None:
+        """Record an event of the run."""
         match event:
             case TaskResult():
-                self._result(event)
+                self._record_result(event)
             case TaskStarted():
-                self._newest = self._column(event.number, TaskColumn(event.task, event.role, event.play))
-                self._log(f"task {self._newest + 1}: {self.tasks[self._newest].title}", "dim")
+                column = self._assign_column(event.number, TaskColumn(event.task, event.role, event.play))
+                self._newest_column = column
+                self._log(f"task {column + 1}: {self.tasks[column].title}", "dim")
             case BatchStarted():
-                self._batch(event)
+                self._start_batch(event)
             case GuardChanged():
                 self._guards[event.node] = event.state, self._clock() + event.left
             case PlaybookNotice():
-                self._log(
-                    f"{event.node}: {event.text}" if event.node else event.text, "warning" if event.alarm else "text"
-                )
+                message = f"{event.node}: {event.text}" if event.node else event.text
+                self._log(message, "warning" if event.alarm else "text")
 
     def finish(self, result: PlaybookResult) -> None:
+        """Record the result of the whole run."""
         self.result = result
         self.outcomes.update(result.outcomes)
         for name in result.outcomes:
-            self._row(name)
+            self._assign_row(name)
         if result.error:
             self._log(result.error, "critical")
 
@@ -146,83 +162,100 @@ class PlaybookRunState:
             self.log.append((role, f"{stamp} {line}"))
             self.log_count += 1
 
-    def _batch(self, batch: BatchStarted) -> None:
+    def _start_batch(self, batch: BatchStarted) -> None:
         self.batch = batch
-        self._used = set()
+        self._used_columns = set()
         # Nodes wait until their batch starts.
-        self._begun = (self._begun or set()) | set(batch.nodes)
+        self._started_nodes = (self._started_nodes or set()) | set(batch.nodes)
         if batch.of > 1:
-            some = ", ".join(batch.nodes[:6]) + (", ..." if len(batch.nodes) > 6 else "")
-            self._log(f"batch {batch.number} of {batch.of}: {some}", "accent")
+            names = ", ".join(batch.nodes[:_MAX_LOGGED_NAMES])
+            if len(batch.nodes) > _MAX_LOGGED_NAMES:
+                names += ", ..."
+            self._log(f"batch {batch.number} of {batch.of}: {names}", "accent")
 
-    def _column(self, number: object, task: TaskColumn) -> int:
-        """The column of a task. Later batches repeat the tasks and reuse their columns."""
-        column = self._number.get(number)
+    def _assign_column(self, number: object, task: TaskColumn) -> int:
+        """Return the column of a task that starts. `number` identifies this start in the run's events."""
+        column = self._columns_by_number.get(number)
         if column is None:
-            free = (at for at, other in enumerate(self.tasks) if other == task and at not in self._used)
-            column = next(free, len(self.tasks))
-            if column == len(self.tasks):
-                self.tasks.append(task)
-                self._columns.append(Counter())
-            self._number[number] = column
-        self._used.add(column)
+            column = self._reuse_or_add_column(task)
+            self._columns_by_number[number] = column
+        self._used_columns.add(column)
         return column
 
-    def _row(self, name: str) -> int:
+    def _reuse_or_add_column(self, task: TaskColumn) -> int:
+        """Return the column that the task had in an earlier batch, otherwise a new one."""
+        for column, other in enumerate(self.tasks):
+            if other == task and column not in self._used_columns:
+                return column
+        self.tasks.append(task)
+        self._column_counts.append(Counter())
+        return len(self.tasks) - 1
+
+    def _assign_row(self, name: str) -> int:
+        """Return a node's row. A node that was not among the targets gets a new one."""
         row = self._rows.get(name)
         if row is None:  # e.g. a play over localhost
-            row = self._rows[name] = len(self.names)
+            row = len(self.names)
+            self._rows[name] = row
             self.names.append(name)
             self._cells.append(bytearray())
-            self._latest.append(-1)
-            self._counts.append(Counter())
+            self._latest_columns.append(-1)
+            self._row_counts.append(Counter())
         return row
 
-    def _result(self, result: TaskResult) -> None:
-        row = self._row(result.node)
+    def _record_result(self, result: TaskResult) -> None:
+        """Record the result of one task on one node: its cell, the counts, and its output."""
+        row = self._assign_row(result.node)
         # A result has no task number if the task's start was not reported.
         number = result.number or (result.role, result.task)
-        column = self._number.get(number)
+        column = self._columns_by_number.get(number)
         if column is None:
-            column = self._column(number, TaskColumn(result.task, result.role))
+            column = self._assign_column(number, TaskColumn(result.task, result.role))
+
         cells = self._cells[row]
         if len(cells) <= column:
-            cells.extend(bytes(column + 1 - len(cells)))
+            cells.extend(bytes(column + 1 - len(cells)))  # zeros: no result
         before = STATES[cells[column]]
         if before is not result.state:
             if before is not None:
-                self._counts[row][before] -= 1
-                self._columns[column][before] -= 1
-            self._counts[row][result.state] += 1
-            self._columns[column][result.state] += 1
+                self._row_counts[row][before] -= 1
+                self._column_counts[column][before] -= 1
+            self._row_counts[row][result.state] += 1
+            self._column_counts[column][result.state] += 1
             cells[column] = _CODES[result.state]
-        self._latest[row] = column
-        if self._begun is not None:
-            self._begun.add(result.node)
+
+        self._latest_columns[row] = column
+        if self._started_nodes is not None:
+            self._started_nodes.add(result.node)
         if result.text or result.diff:
             self._store_output(result, column)
         elif result.state in _FATAL_STATES:
             self._add_to_group(self.failures, (column, result.state, ""), result, column, "")
 
     def _store_output(self, result: TaskResult, column: int) -> None:
+        """Keep a result's text and diff, and add the node to the groups of failures and changes."""
         text = self._intern(result.text)
         diff = self._intern(result.diff)
-        self._results.setdefault(result.node, {})[column] = text, diff
+        self._outputs.setdefault(result.node, {})[column] = text, diff
         if result.state in _FATAL_STATES or result.state is TaskState.IGNORED:
             self._add_to_group(self.failures, (column, result.state, text), result, column, text)
         if diff:
             self._add_to_group(self.changes, (column, diff), result, column, diff)
         if result.state in _FATAL_STATES:
-            first = text.partition("\n")[0]
-            self._log(f"{result.node}: {result.state} at {self.tasks[column].title}: {first}".rstrip(": "), "critical")
+            first_line = text.partition("\n")[0]
+            message = f"{result.node}: {result.state} at {self.tasks[column].title}: {first_line}"
+            self._log(message.rstrip(": "), "critical")
 
     def _add_to_group(
         self, groups: dict[Key, TaskResultGroup], key: Key, result: TaskResult, column: int, text: str
     ) -> None:
+        """Add a result's node to the group `key`, which is created if it is new."""
         group = groups.get(key)
         if group is None:
-            group = groups[key] = TaskResultGroup(column, result.state, text)
-        if result.node not in group.names[-1:]:
+            group = TaskResultGroup(column, result.state, text)
+            groups[key] = group
+        is_repeated = group.names and group.names[-1] == result.node
+        if not is_repeated:
             group.names.append(result.node)
         self.version += 1
 
@@ -231,12 +264,13 @@ class PlaybookRunState:
         if not text:
             return ""
         shared = self._texts.get(text)
-        if shared is None:
-            if len(text) > self._text_budget:
-                return "(too much output: see the run's directory)"
-            self._text_budget -= len(text)
-            shared = self._texts[text] = text
-        return shared
+        if shared is not None:
+            return shared
+        if len(text) > self._text_budget:
+            return "(too much output: see the run's directory)"
+        self._text_budget -= len(text)
+        self._texts[text] = text
+        return text
 
     # ---- queries ----
 
@@ -249,44 +283,61 @@ class PlaybookRunState:
         return self._rows[name]
 
     def current_column(self, row: int) -> int:
-        """A node's current or last column; -1 before the first. The nodes of a batch advance together."""
-        if self._newest >= 0 and self.result is None and not self.is_waiting(name := self.names[row]):
+        """The column of the task that a node runs now, or ran last; -1 before the first.
+
+        The nodes of a batch advance together. So an active node without a result for the newest task is running it.
+        """
+        name = self.names[row]
+        newest = self._newest_column
+        is_run_in_progress = newest >= 0 and self.result is None
+        if is_run_in_progress and not self.is_waiting(name):
             cells = self._cells[row]
-            if (len(cells) <= self._newest or not cells[self._newest]) and self.status(name) is None:
-                return self._newest
-        return self._latest[row]
+            has_result = newest < len(cells) and cells[newest] != 0
+            if not has_result and self.status(name) is None:
+                return newest
+        return self._latest_columns[row]
 
     def node_counts(self, row: int) -> Mapping[TaskState, int]:
         """The number of a node's tasks in each state."""
-        return self._counts[row]
+        return self._row_counts[row]
 
     def task_counts(self, column: int) -> Mapping[TaskState, int]:
         """The number of a task's nodes in each state."""
-        return self._columns[column]
+        return self._column_counts[column]
 
     def node_output(self, name: str) -> Mapping[int, tuple[str, str]]:
         """A node's (text, diff) by column."""
-        return self._results.get(name, {})
+        return self._outputs.get(name, {})
 
     def node_version(self, name: str) -> int:
-        """Increases with every update of a node."""
+        """A number that increases with every update of a node."""
         row = self._rows.get(name)
-        return 0 if row is None else sum(self._counts[row].values()) + len(self._cells[row]) + (name in self.outcomes)
+        if row is None:
+            return 0
+        version = sum(self._row_counts[row].values()) + len(self._cells[row])
+        if name in self.outcomes:
+            version += 1
+        return version
 
     def is_waiting(self, name: str) -> bool:
-        if self._latest[self._rows[name]] >= 0:
+        """Whether a node still waits for its batch, or for the first task if there are no batches."""
+        has_results = self._latest_columns[self._rows[name]] >= 0
+        if has_results:
             return False
-        return self._newest < 0 if self._begun is None else name not in self._begun
+        if self._started_nodes is None:
+            return self._newest_column < 0
+        return name not in self._started_nodes
 
     def status(self, name: str) -> PlaybookStatus | None:
         """A node's status; None while it runs. Failures are known before the run ends."""
         outcome = self.outcomes.get(name)
         if outcome is not None:
             return outcome.status
-        guard = self._guards.get(name)
-        if guard is not None and guard[0] in _GUARD_FAILURES:
-            return _GUARD_FAILURES[guard[0]]
-        counts = self._counts[self._rows[name]]
+        if name in self._guards:
+            guard_state, _deadline = self._guards[name]
+            if guard_state in _GUARD_FAILURES:
+                return _GUARD_FAILURES[guard_state]
+        counts = self._row_counts[self._rows[name]]
         if counts[TaskState.UNREACHABLE]:
             return PlaybookStatus.UNREACHABLE
         return PlaybookStatus.FAILED if counts[TaskState.FAILED] else None
@@ -301,13 +352,17 @@ class PlaybookRunState:
 
     def seconds_to_rollback(self) -> float | None:
         """Seconds until the first armed guard rolls back; None if none is armed."""
-        until = [end for state, end in self._guards.values() if state is GuardState.ARMED]
-        return max(0.0, min(until) - self._clock()) if until else None
+        deadlines = [deadline for state, deadline in self._guards.values() if state is GuardState.ARMED]
+        if not deadlines:
+            return None
+        return max(0.0, min(deadlines) - self._clock())
 
     def guard(self, name: str) -> tuple[GuardState, float] | None:
         """A node's guard state and, if armed, its remaining seconds."""
-        found = self._guards.get(name)
-        return None if found is None else (found[0], max(0.0, found[1] - self._clock()))
+        if name not in self._guards:
+            return None
+        state, deadline = self._guards[name]
+        return state, max(0.0, deadline - self._clock())
 
     def failed(self) -> list[str]:
         """The nodes that need a retry, in order."""
@@ -315,7 +370,7 @@ class PlaybookRunState:
 
     def changed(self) -> list[str]:
         """Nodes on which something changed, or would have."""
-        return [name for row, name in enumerate(self.names) if self._counts[row][TaskState.CHANGED]]
+        return [name for row, name in enumerate(self.names) if self._row_counts[row][TaskState.CHANGED]]
 
 
 def sort_groups(

@@ -1,10 +1,17 @@
 """Format a playbook run: grid rows, totals, and the pages for the log, failures and changes.
 
-Every state has its own glyph, so that colour is never the only cue. `playbooks.model` has already sanitised text from nodes.
+The grid has a row per node and a column per task. A "role" is the name of a style in the theme, a "span" is a text with
+its role, and a "chunk" is a tuple of spans that stay together in a line. A "guard" is a timer on a node that rolls a
+risky change back unless gridtui confirms it in time.
+
+Every state has its own glyph, so that colour is never the only cue. `playbooks.model` has already sanitised text from
+nodes.
 """
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -67,18 +74,25 @@ ROLLBACK_STATUSES: Mapping[str, PlaybookStatus] = {
     "failed": PlaybookStatus.FAILED,
 }
 """The node status for each rollback result. Other results leave the status unchanged."""
-_GUARDS: Mapping[GuardState, tuple[str, str]] = {
+_GUARD_STYLES: Mapping[GuardState, tuple[str, str]] = {
     GuardState.ARMED: ("◔", "warning"),
     GuardState.CONFIRMED: ("✔", "ok"),
     GuardState.ROLLED_BACK: ("↶", "critical"),
     GuardState.LOCKED_OUT: ("◆", "critical"),
 }
-_SHAPES = [TASK_GLYPHS[state] for state in STATES]
-_COLOURS = [TASK_ROLES[state] for state in STATES]
+# A cell of the grid holds a code, which is an index into `STATES`. The code 0 means "no result".
+_GLYPHS_BY_CODE = [TASK_GLYPHS[state] for state in STATES]
+_ROLES_BY_CODE = [TASK_ROLES[state] for state in STATES]
 _RUNNING_CODE = STATES.index(TaskState.RUNNING)
+_CHANGED_CODE = STATES.index(TaskState.CHANGED)
 
+_COUNT_TITLES = ("OK", "CHG", "FAIL")
 _COUNT_WIDTH = 5
-_COUNTS = ((TaskState.OK, "OK"), (TaskState.CHANGED, "CHG"), (TaskState.FAILED, "FAIL"))
+_ALL_COUNTS_WIDTH = _COUNT_WIDTH * len(_COUNT_TITLES)
+_STATE_GLYPH_WIDTH = 2
+_STATE_LABEL_WIDTH = 15
+_MIN_TASK_WIDTH = 10
+"""A task's name cannot be read in fewer cells."""
 
 
 # ---- grid ----
@@ -91,109 +105,154 @@ class TaskGridLayout:
     state: int
     name: int
     task: int
+    """The name of the node's current task."""
     grid: int
+    """The task glyphs."""
+
+    @property
+    def grid_start(self) -> int:
+        """The position of the first task glyph in a row."""
+        return self.state + self.name + 1 + _ALL_COUNTS_WIDTH + 1
 
 
 def grid_layout(width: int, longest: int, tasks: int) -> TaskGridLayout:
-    """Divide a row's width. The task glyphs have priority over the current task's name."""
-    state = 15 if width >= 90 else 2
-    name = max(6, min(longest, 12 if width < 70 else 16 if width < 110 else 28))
-    space = width - state - name - 1 - _COUNT_WIDTH * len(_COUNTS) - 1
-    preferred = max(10, tasks)
-    task = max(0, space - (preferred + 9) // 10 * 10 - 1)
-    if task < 10:
-        # Too narrow to read: hide the name, or take up to a third from a wide grid.
-        task = 0 if space < 36 else min(24, space // 3)
-    return TaskGridLayout(state, name, task, max(0, space - task - (1 if task else 0)))
+    """Divide a row's width among its columns. The task glyphs have priority over the current task's name.
+
+    `longest` is the width of the longest node name, and `tasks` is the number of tasks.
+    """
+    state_width = _STATE_LABEL_WIDTH if width >= 90 else _STATE_GLYPH_WIDTH
+    name_width = max(6, min(longest, _max_name_width(width)))
+    space = width - state_width - (name_width + 1) - (_ALL_COUNTS_WIDTH + 1)
+
+    # The grid grows in steps of ten, so that the layout does not change with every task.
+    wanted_grid_width = math.ceil(max(10, tasks) / 10) * 10
+    task_width = space - wanted_grid_width - 1
+    if task_width < _MIN_TASK_WIDTH:
+        # Hide the name, or take up to a third from a wide grid.
+        task_width = 0 if space < 36 else min(24, space // 3)
+
+    grid_width = space - task_width - 1 if task_width else space
+    return TaskGridLayout(state_width, name_width, task_width, max(0, grid_width))
+
+
+def _max_name_width(row_width: int) -> int:
+    if row_width < 70:
+        return 12
+    return 16 if row_width < 110 else 28
 
 
 def format_titles(layout: TaskGridLayout, first: int, count: int, chosen: int) -> StyledText:
-    """The titles; above the glyphs a ruler that marks every tenth task, and the chosen one."""
-    counts = "".join(f"{title:>{_COUNT_WIDTH - 1}} " for _, title in _COUNTS)
-    head = (
-        text.fit("STATE" if layout.state > 2 else "", layout.state) + text.fit("NODE", layout.name + 1) + counts + " "
-    )
-    ruler = [" "] * layout.grid
-    for column in range(first, min(count, first + layout.grid)):
-        number = column + 1
-        ruler[column - first] = "·" if number % 5 == 0 else " "
-        if number % 10 == 0:
-            for at, char in enumerate(str(number)):
-                place = column - first - len(str(number)) + 1 + at
-                if place >= 0:
-                    ruler[place] = char
-    at = chosen - first
-    task = text.fit(" TASK", layout.task + 1) if layout.task else ""
-    if not 0 <= at < len(ruler):
-        return (head, "header"), ("".join(ruler), "header"), (task, "header")
+    """The titles of the columns, with a ruler above the task glyphs.
+
+    `first` is the leftmost visible task, `count` is the number of tasks, and an arrow points at the task `chosen`.
+    """
+    state_title = "STATE" if layout.state > _STATE_GLYPH_WIDTH else ""
+    count_titles = "".join(_format_count_cell(title) for title in _COUNT_TITLES)
+    head = text.fit(state_title, layout.state) + text.fit("NODE", layout.name + 1) + count_titles + " "
+    ruler = _format_ruler(first, count, layout.grid)
+    task_title = text.fit(" TASK", layout.task + 1) if layout.task else ""
+
+    arrow_position = chosen - first
+    if not 0 <= arrow_position < len(ruler):
+        return (head, "header"), (ruler, "header"), (task_title, "header")
     return (
         (head, "header"),
-        ("".join(ruler[:at]), "header"),
+        (ruler[:arrow_position], "header"),
         ("▾", "header-sort"),
-        ("".join(ruler[at + 1 :]), "header"),
-        (task, "header"),
+        (ruler[arrow_position + 1 :], "header"),
+        (task_title, "header"),
     )
+
+
+def _format_count_cell(value: str | int) -> str:
+    return f"{value} ".rjust(_COUNT_WIDTH)
+
+
+def _format_ruler(first: int, count: int, width: int) -> str:
+    """A ruler such as `    ·   10    ·   20`, which starts at the column `first` and ends after `count` tasks."""
+    ruler = [" "] * width
+    for position in range(min(count - first, width)):
+        task_number = first + position + 1
+        if task_number % 10 == 0:
+            # The number ends at this position. At the left edge, it loses its first digits.
+            digits = str(task_number)[-(position + 1) :]
+            ruler[position + 1 - len(digits) : position + 1] = digits
+        elif task_number % 5 == 0:
+            ruler[position] = "·"
+    return "".join(ruler)
 
 
 def format_row(
     run_state: PlaybookRunState, name: str, layout: TaskGridLayout, first: int, chosen: int | None
 ) -> StyledText:
     """A node's state, counts, task glyphs from column `first`, and current task. Column `chosen` is highlighted."""
-    number = run_state.row(name)
     glyph, label, role = node_state(run_state, name)
-    counts = run_state.node_counts(number)
-    bad = counts[TaskState.FAILED] + counts[TaskState.UNREACHABLE]
-    figures = (counts[TaskState.OK], counts[TaskState.CHANGED], bad)
-    parts: list[Span] = [
-        (text.fit(f"{glyph} {label}" if layout.state > 2 else glyph, layout.state), role),
-        (text.fit(name, layout.name) + " ", "strong"),
-    ]
-    for figure, style in zip(figures, ("text", "warning", "critical"), strict=True):
-        parts.append((f"{figure:>{_COUNT_WIDTH - 1}} ", style if figure else "faint"))
+    state = f"{glyph} {label}" if layout.state > _STATE_GLYPH_WIDTH else glyph
+    parts: list[Span] = [(text.fit(state, layout.state), role), (text.fit(name, layout.name) + " ", "strong")]
+
+    row = run_state.row(name)
+    counts = run_state.node_counts(row)
+    failed = counts[TaskState.FAILED] + counts[TaskState.UNREACHABLE]
+    styled_counts = ((counts[TaskState.OK], "text"), (counts[TaskState.CHANGED], "warning"), (failed, "critical"))
+    for count, count_role in styled_counts:
+        parts.append((_format_count_cell(count), count_role if count else "faint"))
     parts.append((" ", "text"))
-    parts += task_glyphs(run_state.cells(number), first, layout.grid, chosen, run_state.current_column(number))
+
+    parts += task_glyphs(run_state.cells(row), first, layout.grid, chosen, run_state.current_column(row))
     if layout.task:
-        content, style = _describe_node(run_state, name)
-        parts.append((text.fit(" " + content, layout.task + 1), style))
+        description, description_role = _describe_node(run_state, name)
+        parts.append((text.fit(" " + description, layout.task + 1), description_role))
     return tuple(parts)
 
 
 def task_glyphs(cells: bytearray, first: int, space: int, chosen: int | None = None, at: int = -1) -> list[Span]:
-    """One glyph per task from column `first`, in exactly `space` cells. `at` is the node's current column."""
-    seen = cells[first : first + space]
-    if first <= at < first + space and (at >= len(cells) or not cells[at]):
-        seen = seen + bytes(at - first - len(seen) + 1) if at - first >= len(seen) else seen[:]
-        seen[at - first] = _RUNNING_CODE
+    """One glyph per task from column `first`, in exactly `space` cells.
+
+    `cells` holds the codes of one node. `at` is the node's current column, and the column `chosen` is highlighted.
+    """
+    visible = cells[first : first + space]  # a copy
+    is_current_visible = first <= at < first + space
+    if is_current_visible and (at >= len(cells) or cells[at] == 0):
+        # The current task has no result yet.
+        position = at - first
+        visible = visible.ljust(position + 1, b"\0")
+        visible[position] = _RUNNING_CODE
+
+    # Neighbours with the same state share one span.
     parts: list[Span] = []
-    used = 0
-    for code, run in groupby(seen):
-        count = sum(1 for _ in run)
-        parts.append((_SHAPES[code] * count, _COLOURS[code]))
-        used += count
-    if used < space:
-        parts.append((" " * (space - used), "faint"))
-    if chosen is not None and 0 <= chosen - first < space:
+    for code, neighbours in groupby(visible):
+        count = len(list(neighbours))
+        parts.append((_GLYPHS_BY_CODE[code] * count, _ROLES_BY_CODE[code]))
+    if len(visible) < space:
+        parts.append((" " * (space - len(visible)), "faint"))
+
+    if chosen is not None and first <= chosen < first + space:
         return _highlight(parts, chosen - first)
     return parts
 
 
-def _highlight(parts: list[Span], place: int) -> list[Span]:
-    out: list[Span] = []
-    at = 0
+def _highlight(parts: list[Span], position: int) -> list[Span]:
+    """Give the character at `position` a highlighted span of its own."""
+    result: list[Span] = []
+    span_start = 0
     for content, role in parts:
-        if at <= place < at + len(content):
-            cut = place - at
-            for piece, style in ((content[:cut], role), (content[cut], "match"), (content[cut + 1 :], role)):
-                if piece:
-                    out.append((piece, style))
+        offset = position - span_start
+        if 0 <= offset < len(content):
+            before = content[:offset]
+            after = content[offset + 1 :]
+            if before:
+                result.append((before, role))
+            result.append((content[offset], "match"))
+            if after:
+                result.append((after, role))
         else:
-            out.append((content, role))
-        at += len(content)
-    return out
+            result.append((content, role))
+        span_start += len(content)
+    return result
 
 
 def status_label(status: str, dry: bool) -> str:
-    """The status of a node or a task. A dry run changes nothing."""
+    """The label for the status of a node or a task. In a dry run, "changed" becomes "would change"."""
     return WOULD_CHANGE if dry and status == PlaybookStatus.CHANGED else str(status)
 
 
@@ -204,8 +263,10 @@ def node_state(run_state: PlaybookRunState, name: str) -> tuple[str, str, str]:
         return GLYPHS[status], status_label(status, run_state.dry), ROLES[status]
     guard = run_state.guard(name)
     if guard is not None:
-        glyph, role = _GUARDS[guard[0]]
-        return glyph, f"armed {guard[1]:.0f} s" if guard[0] is GuardState.ARMED else str(guard[0]), role
+        guard_state, seconds_left = guard
+        glyph, role = _GUARD_STYLES[guard_state]
+        label = f"armed {seconds_left:.0f} s" if guard_state is GuardState.ARMED else str(guard_state)
+        return glyph, label, role
     if run_state.is_waiting(name):
         return WAITING, "waiting", "dim"
     return RUNNING, "running", "accent"
@@ -217,19 +278,27 @@ def _describe_node(run_state: PlaybookRunState, name: str) -> Span:
     if outcome is not None:
         if outcome.error:
             return outcome.error, ROLES[outcome.status]
-        return (f"{outcome.seconds:.1f} s" if outcome.seconds else ""), "dim"
+        duration = f"{outcome.seconds:.1f} s" if outcome.seconds else ""
+        return duration, "dim"
     column = run_state.current_column(run_state.row(name))
-    return (run_state.tasks[column].title if column >= 0 else ""), "dim"
+    task_title = run_state.tasks[column].title if column >= 0 else ""
+    return task_title, "dim"
 
 
 # ---- plan ----
 
 
 def plan_title(plan: PlaybookPlan) -> str:
-    """`firewall, ssh (dry run)`."""
-    kind = "dry run" if plan.check else ""
-    content = ", ".join(word for word in (kind, "undo" if plan.undo else "") if word)
-    return ", ".join(playbook.name for playbook in plan.playbooks) + (f" ({content})" if content else "")
+    """The title of a run, such as `firewall, ssh (dry run)`."""
+    title = ", ".join(playbook.name for playbook in plan.playbooks)
+    modes = []
+    if plan.check:
+        modes.append("dry run")
+    if plan.undo:
+        modes.append("undo")
+    if modes:
+        title += " (" + ", ".join(modes) + ")"
+    return title
 
 
 def format_options(plan: PlaybookPlan) -> list[StyledText]:
@@ -252,9 +321,10 @@ def format_options(plan: PlaybookPlan) -> list[StyledText]:
 
 
 def format_counts(run_state: PlaybookRunState) -> list[StyledText]:
-    """`▸ 3 running  ■ 5 changed  ✖ 1 failed`, as chunks."""
+    """The number of nodes in each status, such as `▸ 3 running  ■ 5 changed  ✖ 1 failed`. Zeros are omitted."""
     counts = dict.fromkeys(PlaybookStatus, 0)
-    running = waiting = 0
+    running = 0
+    waiting = 0
     for name in run_state.names:
         status = run_state.status(name)
         if status is not None:
@@ -263,135 +333,153 @@ def format_counts(run_state: PlaybookRunState) -> list[StyledText]:
             waiting += 1
         else:
             running += 1
-    chunks: list[StyledText] = [((f"{RUNNING} {running} running", "accent"),)] if running else []
-    chunks += [
-        ((f"{GLYPHS[status]} {count} {status_label(status, run_state.dry)}", ROLES[status]),)
-        for status, count in counts.items()
-        if count
-    ]
-    return chunks + ([((f"{WAITING} {waiting} waiting", "dim"),)] if waiting else [])
+
+    chunks: list[StyledText] = []
+    if running:
+        chunks.append(((f"{RUNNING} {running} running", "accent"),))
+    for status, count in counts.items():
+        if count:
+            label = status_label(status, run_state.dry)
+            chunks.append(((f"{GLYPHS[status]} {count} {label}", ROLES[status]),))
+    if waiting:
+        chunks.append(((f"{WAITING} {waiting} waiting", "dim"),))
+    return chunks
 
 
 def format_guards(run_state: PlaybookRunState) -> list[StyledText]:
-    """`guards  ◔ 2 armed, 41 s left  ✔ 3 confirmed`; empty without guards."""
+    """The number of guards in each state, such as `guards  ◔ 2 armed, 41 s left  ✔ 3 confirmed`.
+
+    The list is empty if the run has no guards.
+    """
     counts = run_state.guards()
     chunks: list[StyledText] = []
-    for state, (glyph, role) in _GUARDS.items():
+    for state, (glyph, role) in _GUARD_STYLES.items():
         count = counts.get(state, 0)
-        if count:
-            left = run_state.seconds_to_rollback() if state is GuardState.ARMED else None
-            more = f", {left:.0f} s left" if left is not None else ""
-            chunks.append(((f"{glyph} {count} {state}{more}", role),))
+        if not count:
+            continue
+        label = f"{glyph} {count} {state}"
+        seconds_left = run_state.seconds_to_rollback() if state is GuardState.ARMED else None
+        if seconds_left is not None:
+            label += f", {seconds_left:.0f} s left"
+        chunks.append(((label, role),))
     return [(("guards", "dim"),), *chunks] if chunks else []
 
 
 def task_line(run_state: PlaybookRunState, column: int) -> list[StyledText]:
-    """A task's title and its result counts."""
+    """A task's title and its result counts. Empty if there is no such column."""
     if not 0 <= column < len(run_state.tasks):
         return []
-    chunks: list[StyledText] = [
-        (
-            (f"task {column + 1} of {len(run_state.tasks)} ", "dim"),
-            (text.plain(run_state.tasks[column].title), "strong"),
-        )
-    ]
-    return chunks + [
-        (
-            (
-                f"{TASK_GLYPHS[state]} {count} {status_label(state, run_state.dry)}",
-                TASK_ROLES[state] if state is not TaskState.SKIPPED else "dim",
-            ),
-        )
-        for state, count in run_state.task_counts(column).items()
-        if count
-    ]
+
+    position = f"task {column + 1} of {len(run_state.tasks)} "
+    title = text.plain(run_state.tasks[column].title)
+    chunks: list[StyledText] = [((position, "dim"), (title, "strong"))]
+    for state, count in run_state.task_counts(column).items():
+        if count:
+            label = status_label(state, run_state.dry)
+            role = "dim" if state is TaskState.SKIPPED else TASK_ROLES[state]
+            chunks.append(((f"{TASK_GLYPHS[state]} {count} {label}", role),))
+    return chunks
 
 
 def format_headline(run_state: PlaybookRunState, seconds: float) -> str:
-    """`12 nodes in 31.0 s: 10 ok, 2 failed`."""
-    counts: dict[PlaybookStatus, int] = {}
-    for name in run_state.names:
-        status = run_state.status(name)
-        if status is not None:
-            counts[status] = counts.get(status, 0) + 1
-    elapsed = format_elapsed(seconds)
-    count = len(run_state.names)
+    """A summary of the run, such as `12 nodes in 31.0 s: 10 ok, 2 failed`."""
+    counts = Counter(run_state.status(name) for name in run_state.names)
     parts = [f"{counts[status]} {status_label(status, run_state.dry)}" for status in PlaybookStatus if status in counts]
-    return f"{plural(count, 'node')} in {elapsed}: {', '.join(parts) or 'nothing was run'}"
+    outcome = ", ".join(parts) or "nothing was run"
+    nodes = plural(len(run_state.names), "node")
+    return f"{nodes} in {format_elapsed(seconds)}: {outcome}"
 
 
 # ---- pages ----
 
 Fold = Callable[[Iterable[str]], str]
+"""Turns names into a node set, such as `web[01-03]`."""
 Section = tuple[str, Sequence[Line]]
+"""A role, and the lines that are shown in it."""
 
 
 def log_page(run_state: PlaybookRunState) -> OutputText:
-    sections = [(role, [line for _, line in lines]) for role, lines in groupby(run_state.log, key=lambda item: item[0])]
+    """The log of the run. Consecutive lines with the same role form one section."""
+    sections: list[Section] = []
+    for role, entries in groupby(run_state.log, key=lambda role_and_line: role_and_line[0]):
+        sections.append((role, [line for _role, line in entries]))
     return OutputText(sections or [("faint", ["starting Ansible…"])])
 
 
 def failures_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
-    """Failed tasks grouped by message, then the nodes that failed for another reason."""
+    """The run's error, the failed tasks grouped by message, and then the nodes that failed for another reason."""
     sections: list[Section] = []
+    if run_state.result is not None and run_state.result.error:
+        sections.append(("critical", [*run_state.result.error.splitlines(), ""]))
+
     listed: set[str] = set()
     for group, node_set in sort_groups(run_state.failures.values(), fold):
-        listed |= set(group.names)
-        sections += [
-            (
-                TASK_ROLES[group.state],
-                [f"{TASK_GLYPHS[group.state]} {group.state}: {run_state.tasks[group.task].title}"],
-            ),
-            ("accent", [f"  {len(group.names)} on {node_set}"]),
-            ("text", [*(f"  {line}" for line in group.text.splitlines()), ""]),
-        ]
-    rest: dict[tuple[PlaybookStatus, str, str], list[str]] = {}
+        listed.update(group.names)
+        heading = f"{TASK_GLYPHS[group.state]} {group.state}: {run_state.tasks[group.task].title}"
+        message = [f"  {line}" for line in group.text.splitlines()]
+        sections.append((TASK_ROLES[group.state], [heading]))
+        sections.append(_nodes_section(len(group.names), node_set))
+        sections.append(("text", [*message, ""]))
+
+    sections += _other_failure_sections(run_state, listed, fold)
+    return OutputText(sections or [("faint", ["nothing failed"])])
+
+
+def _other_failure_sections(run_state: PlaybookRunState, listed: set[str], fold: Fold) -> list[Section]:
+    """The errors of the nodes that are not `listed` yet. Nodes with the same error are shown together."""
+    names_by_error: dict[tuple[PlaybookStatus, str, str], list[str]] = {}
     for name, outcome in run_state.outcomes.items():
         if name not in listed and (outcome.error or outcome.evidence):
-            rest.setdefault((outcome.status, outcome.error, outcome.evidence), []).append(name)
-    for (status, error, evidence), names in rest.items():
-        sections += [
-            (ROLES[status], [f"{GLYPHS[status]} {status}"]),
-            ("accent", [f"  {len(names)} on {fold(names)}"]),
-            ("text", [*(f"  {line}" for line in (error, *evidence.splitlines()) if line), ""]),
-        ]
-    if run_state.result is not None and run_state.result.error:
-        sections.insert(0, ("critical", [*run_state.result.error.splitlines(), ""]))
-    return OutputText(sections or [("faint", ["nothing failed"])])
+            names_by_error.setdefault((outcome.status, outcome.error, outcome.evidence), []).append(name)
+
+    sections: list[Section] = []
+    for (status, error, evidence), names in names_by_error.items():
+        message = [f"  {line}" for line in (error, *evidence.splitlines()) if line]
+        sections.append((ROLES[status], [f"{GLYPHS[status]} {status}"]))
+        sections.append(_nodes_section(len(names), fold(names)))
+        sections.append(("text", [*message, ""]))
+    return sections
+
+
+def _nodes_section(count: int, node_set: str) -> Section:
+    return "accent", [f"  {count} on {node_set}"]
 
 
 def changes_page(run_state: PlaybookRunState, fold: Fold) -> OutputText:
     """Changed tasks, with each distinct diff shown once under its nodes. Includes tasks without a diff."""
+    # Both are keyed by the task's column.
+    diff_sections: dict[int, list[Section]] = {}
+    names_with_diff: dict[int, set[str]] = {}
+    for group, node_set in sort_groups(run_state.changes.values(), fold):
+        names_with_diff.setdefault(group.task, set()).update(group.names)
+        task_sections = diff_sections.setdefault(group.task, [])
+        task_sections.append(_nodes_section(len(group.names), node_set))
+        task_sections.append(("diff", [*group.text.splitlines(), ""]))
+
+    changed_label = status_label(TaskState.CHANGED, run_state.dry)
     sections: list[Section] = []
-    groups = sort_groups(run_state.changes.values(), fold)
-    with_diff: dict[int, set[str]] = {}
-    for group, _ in groups:
-        with_diff.setdefault(group.task, set()).update(group.names)
-    by_task: dict[int, list[Section]] = {}
-    for group, node_set in groups:
-        by_task.setdefault(group.task, []).extend(
-            [("accent", [f"  {len(group.names)} on {node_set}"]), ("diff", [*group.text.splitlines(), ""])]
-        )
     for column, task in enumerate(run_state.tasks):
-        without_diff = []
-        if run_state.task_counts(column)[TaskState.CHANGED]:
-            code = STATES.index(TaskState.CHANGED)
-            shown = with_diff.get(column, set())
-            without_diff = [
-                name
-                for row, name in enumerate(run_state.names)
-                if len(cells := run_state.cells(row)) > column and cells[column] == code and name not in shown
-            ]
-        if column not in by_task and not without_diff:
+        without_diff = _find_changed_nodes(run_state, column, exclude=names_with_diff.get(column, set()))
+        if column not in diff_sections and not without_diff:
             continue
         sections.append(("warning", [f"{TASK_GLYPHS[TaskState.CHANGED]} {task.title}"]))
-        sections += by_task.get(column, [])
+        sections += diff_sections.get(column, [])
         if without_diff:
-            sections += [
-                ("accent", [f"  {len(without_diff)} on {fold(without_diff)}"]),
-                ("dim", [f"  {status_label(TaskState.CHANGED, run_state.dry)}; no diff reported", ""]),
-            ]
-    return OutputText(sections or [("faint", [f"nothing {status_label(TaskState.CHANGED, run_state.dry)}"])])
+            sections.append(_nodes_section(len(without_diff), fold(without_diff)))
+            sections.append(("dim", [f"  {changed_label}; no diff reported", ""]))
+    return OutputText(sections or [("faint", [f"nothing {changed_label}"])])
+
+
+def _find_changed_nodes(run_state: PlaybookRunState, column: int, exclude: set[str]) -> list[str]:
+    """The nodes on which the task in `column` has changed something."""
+    if not run_state.task_counts(column)[TaskState.CHANGED]:
+        return []
+    names = []
+    for row, name in enumerate(run_state.names):
+        cells = run_state.cells(row)
+        if column < len(cells) and cells[column] == _CHANGED_CODE and name not in exclude:
+            names.append(name)
+    return names
 
 
 def node_page(run_state: PlaybookRunState, name: str) -> OutputText:

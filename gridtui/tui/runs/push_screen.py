@@ -35,11 +35,32 @@ from .paths import PathPrompt, list_local
 from .run_screen import THIS_MACHINE, RunScreen
 from .transfers import TransferLines, changes_page, format_titles, format_total
 
-_SORT_RANKS = {TransferStatus.OK: 2, TransferStatus.SKIPPED: 1}
+
+def _rank_result(result: TransferResult | None) -> tuple[int, bool]:
+    """The sort key of a node: failures, then nodes that did not run, then the rest. Nodes with changes go first."""
+    if result is None:
+        return 1, True
+    unchanged = not result.changes
+    if result.status == TransferStatus.OK:
+        return 2, unchanged
+    if result.status == TransferStatus.SKIPPED:
+        return 1, unchanged
+    return 0, unchanged
+
+
+def _parse_sources(line: str) -> tuple[str, ...]:
+    """Split the typed sources like a shell, and expand `~`. Raises UsageError."""
+    try:
+        return tuple(os.path.expanduser(word) for word in shlex.split(line))
+    except ValueError as error:
+        raise UsageError(f"invalid sources: {str(error).lower()}") from None
 
 
 class PushScreen(RunScreen):
-    """`--delete` is available only on the command line, where it needs an extra confirmation."""
+    """The screen that copies local files to nodes, or shows what that would change (a dry run).
+
+    `--delete` is available only on the command line, where it needs an extra confirmation.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("push")]
     NOUN = "push"
@@ -47,7 +68,9 @@ class PushScreen(RunScreen):
     def __init__(self) -> None:
         super().__init__()
         self._peers = False
+        """Whether nodes pass the files on to each other in the next push."""
         self._shown: object = None
+        """What the lower pane shows: a prompt's matches, or a node's result."""
 
     def compose(self) -> ComposeResult:
         yield TextLine("raised", cut=True, id="summary")
@@ -83,10 +106,12 @@ class PushScreen(RunScreen):
 
     @property
     def _pushed(self) -> PushOperation | None:
+        """The push that is shown, if there is one."""
         return self.operation if isinstance(self.operation, PushOperation) else None
 
     @property
     def _done(self) -> Mapping[str, TransferResult]:
+        """The result of each node that has finished."""
         return self._pushed.done if self._pushed is not None else {}
 
     # ---- display ----
@@ -96,9 +121,8 @@ class PushScreen(RunScreen):
 
     def headline(self) -> str:
         if self._pushed is not None and self._pushed.dry:
-            return "dry run: " + ", ".join(
-                f"{count} {status}" for status, count in self._pushed.to_activity().status_counts
-            )
+            counts = self._pushed.to_activity().status_counts
+            return "dry run: " + ", ".join(f"{count} {status}" for status, count in counts)
         return summary.format_headline(list(self._done.values()), self.elapsed)
 
     def focus_results(self) -> None:
@@ -114,78 +138,116 @@ class PushScreen(RunScreen):
         self._peers = False
 
     def options(self) -> list[str]:
-        return ["via peers"] * self._peers
+        return ["via peers"] if self._peers else []
 
     def applies(self, action: str) -> bool:
         if action == "apply":
             return self._table.dry and not self.running and any(done.changes for done in self._done.values())
         if action in ("via", "preview_push"):
             return isinstance(self.focused, Prompt) and not self.running
-        return not (action == "edit_paths" and self.running) and super().applies(action)
+        if action == "edit_paths" and self.running:
+            return False
+        return super().applies(action)
 
     def show(self) -> None:
         pushed = self._pushed
-        done = self._done
         table = self._table
-        names = self.operation_nodes() if pushed is not None else ()
-        if not self.running:
-            # Failures first, then changes; the sort is stable.
-            ranks = {name: (_SORT_RANKS.get(result.status, 0), not result.changes) for name, result in done.items()}
-            names = sorted(names, key=lambda name: ranks.get(name, (1, True)))
         titles = self.query_one(ColumnTitles)
         titles.set_class(pushed is None, "-hidden")
-        if pushed is not None and table.dry != pushed.dry:
-            table.dry = pushed.dry
-            titles.refresh()
-        table.set_transfers(names, pushed.progress if pushed is not None else {}, done)
+
         counts: list[StyledText] = []
-        if pushed is not None:
-            counts = results.format_counts((), self.unfinished_count() if self.running else 0)
-            for status, count in count_statuses(pushed.statuses().values()):
-                glyph, role = STATUS_STYLES[status]
-                counts.append(((f"{glyph} {count} {status}", role),))
-            if self.running and not pushed.dry:
-                counts.append(format_total(summary.sum_progress(pushed.progress, len(names))))
-            elif done and not pushed.dry:
-                counts.append((("sent ", "dim"), (size(sum(result.size for result in done.values())), "text")))
+        if pushed is None:
+            table.set_transfers([], {}, {})
+        else:
+            if table.dry != pushed.dry:
+                table.dry = pushed.dry
+                titles.refresh()
+            names = self.operation_nodes()
+            if not self.running:
+                names = sorted(names, key=lambda name: _rank_result(pushed.done.get(name)))
+            table.set_transfers(names, pushed.progress, pushed.done)
+            counts = self._format_counts(pushed)
+
         self.show_lines(counts + self.elapsed_chunks())
         self._show_lower()
 
+    def _format_counts(self, pushed: PushOperation) -> list[StyledText]:
+        """The number of nodes in each status, followed by the total progress or the bytes that were sent."""
+        running = self.unfinished_count() if self.running else 0
+        counts = results.format_counts((), running)
+        for status, count in count_statuses(pushed.statuses().values()):
+            glyph, role = STATUS_STYLES[status]
+            counts.append(((f"{glyph} {count} {status}", role),))
+        if pushed.dry:
+            return counts
+
+        if self.running:
+            total = summary.sum_progress(pushed.progress, len(self.operation_nodes()))
+            counts.append(format_total(total))
+        elif pushed.done:
+            sent = sum(result.size for result in pushed.done.values())
+            counts.append((("sent ", "dim"), (size(sent), "text")))
+        return counts
+
     def _show_lower(self) -> None:
         """Show the matching paths while the user types, otherwise the changes of a dry run on the selected node."""
-        pane = self.query_one("#lower", TitledPane)
         table = self._table
-        prompt = self.focused
-        lines = self.query_one(OutputLines)
-        lines.can_focus, table.can_focus = table.dry, bool(self._pushed or self.running)
-        pane.display = split = table.dry or self._pushed is None or isinstance(prompt, PathPrompt)
-        self.set_class(split, "-split")
-        if split:
+        focused = self.focused
+        self.query_one(OutputLines).can_focus = table.dry
+        table.can_focus = self._pushed is not None or self.running
+
+        # The table of a real push gets the whole height.
+        needs_lower_pane = table.dry or self._pushed is None or isinstance(focused, PathPrompt)
+        self.query_one("#lower", TitledPane).display = needs_lower_pane
+        self.set_class(needs_lower_pane, "-split")
+        if needs_lower_pane:
             self.query_one("#results", TitledPane).fit_height(table.count + 1)
         else:
             self.query_one("#results").styles.height = "1fr"
-        if isinstance(prompt, PathPrompt):
-            where = THIS_MACHINE if prompt.id == "sources" else self._sample_node() or "the nodes"
-            pane.set_title(f"Paths on {where}", [(("Tab completes", "dim"),)])
-            matches = prompt.matches()
-            self._shown = prompt
-            lines.set_output(OutputText([("text", matches) if matches else ("dim", [prompt.problem])]), True)
-        elif (done := self._done.get(table.node or "")) is not self._shown:
-            self._shown = done
-            pane.set_title(f"Changes on {done.node}" if done else "Changes")
-            lines.set_output(changes_page(done) if done and table.dry else OutputText([]), True)
+
+        if isinstance(focused, PathPrompt):
+            self._show_matches(focused)
+        else:
+            self._show_changes()
+
+    def _show_matches(self, prompt: PathPrompt) -> None:
+        """List the names that complete the typed path."""
+        where = THIS_MACHINE
+        if prompt.id == "destination":
+            where = self._sample_node() or "the nodes"
+        self.query_one("#lower", TitledPane).set_title(f"Paths on {where}", [(("Tab completes", "dim"),)])
+
+        matches = prompt.matches()
+        section = ("text", matches) if matches else ("dim", [prompt.problem])
+        self._shown = prompt
+        self.query_one(OutputLines).set_output(OutputText([section]), True)
+
+    def _show_changes(self) -> None:
+        """List what a dry run would change on the selected node."""
+        table = self._table
+        result = self._done.get(table.node or "")
+        if result is self._shown:
+            return
+        self._shown = result
+        self.query_one("#lower", TitledPane).set_title(f"Changes on {result.node}" if result else "Changes")
+        page = changes_page(result) if result and table.dry else OutputText([])
+        self.query_one(OutputLines).set_output(page, True)
 
     def _sample_node(self) -> str | None:
-        """The target whose paths are completed."""
-        return next((name for name in self._known(self.names) if self.context.feed.status(name).reach.up), None)
+        """The first reachable target. Remote paths are completed from its directories."""
+        for name in self._known(self.names):
+            if self.context.feed.status(name).reach.up:
+                return name
+        return None
 
     async def _list_remote(self, directory: str) -> list[str]:
+        """List a directory on one of the targets, with `/` after subdirectories."""
         name = self._sample_node()
         if name is None:
             raise UsageError("no target is reachable")
         opened = await self.context.fleet.files.open(name, directory)
         entries = opened.entries if isinstance(opened, DirectoryListing) else ()
-        return [entry.name + "/" * entry.is_directory for entry in entries]
+        return [f"{entry.name}/" if entry.is_directory else entry.name for entry in entries]
 
     def default_detail(self) -> list[StyledText]:
         """The selected node's error, otherwise all errors grouped by node set."""
@@ -219,14 +281,12 @@ class PushScreen(RunScreen):
         self._submit(dry=False)
 
     def _submit(self, dry: bool) -> None:
+        """Check the typed paths, and request a push or a dry run."""
         sources = self.query_one("#sources", Prompt)
         destination = self.query_one("#destination", Prompt)
         try:
-            try:
-                paths = [os.path.expanduser(word) for word in shlex.split(sources.value)]
-            except ValueError as error:
-                raise UsageError(f"invalid sources: {str(error).lower()}") from None
-            plan = TransferPlan(tuple(paths), destination.value.strip(), options=TransferOptions(dry_run=dry))
+            paths = _parse_sources(sources.value)
+            plan = TransferPlan(paths, destination.value.strip(), options=TransferOptions(dry_run=dry))
             guard.check_sources(plan)
         except UsageError as error:
             self.show_message(str(error))
@@ -236,13 +296,15 @@ class PushScreen(RunScreen):
     def _request(
         self, title: str, plan: TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
     ) -> None:
+        """Start a push. `ask` forces or skips the confirmation; by default the number of nodes decides."""
         stop = Stop()
         names = self._known(names)
         dry = plan.options.dry_run
+        if dry:
+            ask = False
         run = partial(self._execute, plan, names, peers, stop)
-        self.request_run(
-            title, names, [(describe_transfer(plan), "strong")], stop, run, ask=not dry and ask, harmless=dry
-        )
+        lines = [(describe_transfer(plan), "strong")]
+        self.request_run(title, names, lines, stop, run, ask=ask, harmless=dry)
 
     def push_typed(self, sources: str, destination: str) -> None:
         """Start a push from the `:` line to the current targets."""
@@ -251,28 +313,30 @@ class PushScreen(RunScreen):
         self._typed()
 
     async def _execute(self, plan: TransferPlan, names: Sequence[str], peers: bool, stop: Stop) -> None:
+        """Run a confirmed push to its end."""
         for prompt in self.query(Prompt):
             prompt.reset_text()
         operation = PushOperation(plan, peers, names, self.context.clock())
         self.track_operation(operation)
         self._table.move_cursor(0)
         self.show()
-        operation.done = dict(
-            await self.context.fleet.changes.push(
-                plan,
-                names=names,
-                via_peers=peers and not operation.dry,
-                on_notice=lambda notice: self.set_message(notice, "dim"),
-                on_progress=operation.on_progress,
-                on_result=operation.on_result,
-                stop=stop,
-            )
+
+        outcomes = await self.context.fleet.changes.push(
+            plan,
+            names=names,
+            via_peers=peers and not operation.dry,
+            on_notice=lambda notice: self.set_message(notice, "dim"),
+            on_progress=operation.on_progress,
+            on_result=operation.on_result,
+            stop=stop,
         )
+        operation.done = dict(outcomes)
         self.set_message("")
 
     # ---- keys ----
 
     def action_edit_paths(self) -> None:
+        """Begin a new push. After a dry run, the prompts start with its paths."""
         self.target_marked()
         self.show()
         self.focus_input()
@@ -285,28 +349,33 @@ class PushScreen(RunScreen):
         self._submit(dry=True)
 
     def action_apply(self) -> None:
+        """Push what the dry run has shown."""
         pushed = self._pushed
         if pushed is None or not pushed.dry:
             self.show_message("not a dry run", "text")
-        else:
-            plan = replace(pushed.plan, options=replace(pushed.plan.options, dry_run=False))
-            unseen = bool(pushed.failed()) or len(pushed.done) < len(pushed.names)
-            self._request("Push this?", plan, pushed.names, pushed.peers, unseen or None)
+            return
+
+        plan = replace(pushed.plan, options=replace(pushed.plan.options, dry_run=False))
+        # Always ask if the user has not seen the changes of every node. Otherwise the number of nodes decides.
+        has_unseen_nodes = bool(pushed.failed()) or len(pushed.done) < len(pushed.names)
+        ask = True if has_unseen_nodes else None
+        self._request("Push this?", plan, pushed.names, pushed.peers, ask)
 
     def action_via(self) -> None:
         self._peers = not self._peers
         self.show()
 
     def action_rerun(self) -> None:
+        """Push again to the nodes that have failed."""
         pushed = self._pushed
         if pushed is None:
-            self.set_message("nothing was pushed yet", "text")
-        elif not self.running and not pushed.failed():
-            self.set_message("no failed nodes", "text")
+            self.show_message("nothing was pushed yet", "text")
+        elif self.running:
+            self._push_again(pushed, ())  # refuses, and says that a push is still running
+        elif pushed.failed():
+            self._push_again(pushed, pushed.failed())
         else:
-            self._push_again(pushed, () if self.running else pushed.failed())
-            return
-        self.show()
+            self.show_message("no failed nodes", "text")
 
     def repeat(self, pushed: PushOperation, names: Sequence[str]) -> None:
         """Run an earlier push again, after confirmation."""

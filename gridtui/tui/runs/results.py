@@ -1,12 +1,14 @@
 """Group and list a command's results by identical output, and format the statuses that exec and push share.
 
-Each group holds one copy of its output, however many nodes it has.
+Each group holds one copy of its output, however many nodes it has. A "node set" is the short form of a list of names,
+such as `web[01-03]`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from ...exec import ExecResult, ExecStatus, OutputGroup, sanitise_line, summary
 from ..kit.lines import NodeLines
@@ -55,21 +57,35 @@ class ExecResultGroup:
     def ran(self) -> bool:
         """Whether there is output to compare: the command started or printed something."""
         sample = self.sample
-        return sample.status not in (ExecStatus.UNREACHABLE, ExecStatus.SKIPPED) or bool(sample.stdout or sample.stderr)
+        started = sample.status not in (ExecStatus.UNREACHABLE, ExecStatus.SKIPPED)
+        return started or bool(sample.stdout or sample.stderr)
 
     def preview(self, common: ExecResultGroup) -> str:
-        """The first line that the `common` group lacks, otherwise the first one. After a failure, the error comes first."""
+        """One line of output that stands for this group.
+
+        It is the first line that the `common` group lacks, otherwise the first line. After a failure, the line comes
+        from the error if there is one.
+        """
         sample = self.sample
-        error = sample.stderr or (summary.describe_failure(sample) if sample.error else "").encode(errors="replace")
-        output = (sample.stdout or error) if sample.ok else (error or sample.stdout)
-        lines = output[:PREVIEW_BYTES].strip().split(b"\n")
-        usual = set(common.sample.stdout[:PREVIEW_BYTES].strip().split(b"\n"))
-        return sanitise_line(next((line for line in lines if line not in usual), lines[0])).expandtabs()
+        error = sample.stderr
+        if not error and sample.error:
+            error = summary.describe_failure(sample).encode(errors="replace")
+        shows_error = not sample.stdout or (bool(error) and not sample.ok)
+        lines = _split_preview(error if shows_error else sample.stdout)
+
+        common_lines = set(_split_preview(common.sample.stdout))
+        chosen = next((line for line in lines if line not in common_lines), lines[0])
+        return sanitise_line(chosen).expandtabs()
 
     @property
     def comparable(self) -> OutputGroup:
         """The group in the form that the diff functions take."""
         return OutputGroup(tuple(self.names), self.sample)
+
+
+def _split_preview(output: bytes) -> list[bytes]:
+    """The lines at the start of an output. There is always at least one."""
+    return output[:PREVIEW_BYTES].strip().split(b"\n")
 
 
 class ExecResults:
@@ -100,17 +116,20 @@ class ExecResults:
         self._remove(name)
         self.running.pop(name, None)
         self.outcomes[name] = replace(outcome, stdout=b"", stderr=b"")
+
         reason = summary.describe_failure(outcome)
         key = outcome.status, outcome.exit, reason, outcome.truncated, outcome.stdout, outcome.stderr
         group = self._groups.get(key)
         if group is None:
             # The key shares the sample's output instead of copying it.
-            group = self._groups[key] = ExecResultGroup(key, outcome)
+            group = ExecResultGroup(key, outcome)
+            self._groups[key] = group
         group.names.add(name)
         group.version += 1
         self._node_keys[name] = group.key
 
     def _remove(self, name: str) -> None:
+        """Take a node out of its group, and delete the group if it becomes empty."""
         key = self._node_keys.pop(name, None)
         if key is not None:
             group = self._groups[key]
@@ -139,7 +158,10 @@ class ExecResults:
     def most_common(self) -> ExecResultGroup | None:
         """The largest successful group, otherwise the largest that ran."""
         ran = [group for group in self.groups() if group.ran]
-        return next((group for group in ran if group.sample.ok), ran[0] if ran else None)
+        for group in ran:
+            if group.sample.ok:
+                return group
+        return ran[0] if ran else None
 
     def outliers(self) -> list[str]:
         """The nodes that differ from the most common outcome, or failed."""
@@ -152,7 +174,7 @@ class ExecResults:
 
 
 def status_label(outcome: ExecResult) -> str:
-    """`exit 3`, `timeout`, `unreachable: tcp`; empty on success."""
+    """A short label for a failure, such as `exit 3`, `timeout` or `unreachable: tcp`. Empty on success."""
     if outcome.ok:
         return ""
     if outcome.status is ExecStatus.FAILED and outcome.exit is not None:
@@ -161,44 +183,74 @@ def status_label(outcome: ExecResult) -> str:
 
 
 def format_counts(statuses: Iterable[str], running: int) -> list[StyledText]:
-    """`▸ 12 running  ● 40 ok  ✖ 2 failed`, as chunks."""
-    counts = dict.fromkeys(map(str, ExecStatus), 0)
+    """The number of nodes in each status, such as `▸ 12 running  ● 40 ok  ✖ 2 failed`. Zeros are omitted."""
+    counts = {str(status): 0 for status in ExecStatus}
     for status in statuses:
         counts[str(status)] += 1
-    chunks: list[StyledText] = [((f"{RUNNING} {running} running", "accent"),)] if running else []
-    return chunks + [((f"{GLYPHS[value]} {count} {value}", ROLES[value]),) for value, count in counts.items() if count]
+
+    chunks: list[StyledText] = []
+    if running:
+        chunks.append(((f"{RUNNING} {running} running", "accent"),))
+    for status, count in counts.items():
+        if count:
+            chunks.append(((f"{GLYPHS[status]} {count} {status}", ROLES[status]),))
+    return chunks
+
+
+class _Row(NamedTuple):
+    """A row of the list: a group's heading if `node` is None, otherwise one node of an expanded group."""
+
+    group_key: GroupKey
+    node: str | None = None
+
+
+class _FoldedNames(NamedTuple):
+    """A group's node set, and the version of the group from which it was made."""
+
+    version: int
+    node_set: str
 
 
 class ResultGroupLines(NodeLines):
-    """`fold` turns names into a node set."""
+    """The list with one row per group of identical results. A group can be expanded to list its nodes.
+
+    The nodes that still run form the first group. `fold` turns names into a node set.
+    """
 
     def __init__(self, fold: Callable[[Iterable[str]], str], *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._fold = fold
-        self._folded: dict[GroupKey, tuple[int, str]] = {}
-        self._open: set[GroupKey] = set()
+        self._folded: dict[GroupKey, _FoldedNames] = {}
+        self._expanded: set[GroupKey] = set()
         self._groups: Mapping[GroupKey, ExecResultGroup] = {}
         self._unfinished: Sequence[str] = ()
-        self._rows: list[tuple[GroupKey, str | None]] = []
+        self._rows: list[_Row] = []
         self._name_width = 0
 
     def set_groups(self, groups: Sequence[ExecResultGroup], running: Iterable[str]) -> None:
+        """Show these groups, and the names of the nodes that still run."""
         before = self._groups
         self._groups = {group.key: group for group in groups}
         self._unfinished = tuple(running)
+
+        # Forget what belongs to groups that are gone or replaced.
         self._folded = {key: cached for key, cached in self._folded.items() if before[key] is self._groups.get(key)}
-        self._open &= {*self._groups, RUNNING_KEY}
-        self._name_width = max((width(self._set(group)) for group in groups[:MEASURED_GROUPS]), default=0)
+        self._expanded &= {*self._groups, RUNNING_KEY}
+
+        node_sets = [self._cached_node_set(group) for group in groups[:MEASURED_GROUPS]]
+        self._name_width = max(map(width, node_sets), default=0)
         self._rebuild_rows()
 
     def _rebuild_rows(self) -> None:
-        keys = [*([RUNNING_KEY] if self._unfinished else []), *self._groups]
+        keys = list(self._groups)
+        if self._unfinished:
+            keys.insert(0, RUNNING_KEY)
         self._rows = []
         for key in keys:
-            self._rows.append((key, None))
-            if key in self._open:
+            self._rows.append(_Row(key))
+            if key in self._expanded:
                 names = self._unfinished if key == RUNNING_KEY else self._groups[key].names
-                self._rows += [(key, name) for name in sorted(names)]
+                self._rows += [_Row(key, name) for name in sorted(names)]
         self.reload_lines(len(self._rows))
 
     def line_key(self, index: int) -> Hashable:
@@ -207,7 +259,7 @@ class ResultGroupLines(NodeLines):
     @property
     def key(self) -> GroupKey | None:
         """The key of the group under the cursor."""
-        return self._rows[self.cursor][0] if self.cursor < len(self._rows) else None
+        return self._rows[self.cursor].group_key if self.cursor < len(self._rows) else None
 
     @property
     def group(self) -> ExecResultGroup | None:
@@ -226,32 +278,38 @@ class ResultGroupLines(NodeLines):
         key = self.key
         if key is None:
             return
-        self._open ^= {key}
-        if key not in self._open:
-            self.move_cursor(next(at for at, row in enumerate(self._rows) if row[0] == key))
+        if key in self._expanded:
+            self._expanded.remove(key)
+            self.seek(key)  # the cursor may be on a node that disappears
+        else:
+            self._expanded.add(key)
         self._rebuild_rows()
 
     def seek(self, key: GroupKey) -> None:
         """Put the cursor on a group."""
-        for at, row in enumerate(self._rows):
-            if row[0] == key:
-                self.move_cursor(at)
+        for index, row in enumerate(self._rows):
+            if row.group_key == key:
+                self.move_cursor(index)
                 return
 
     def parts(self, index: int) -> StyledText:
+        """Format a row: a node of an expanded group, the heading of the running nodes, or another heading."""
         key, name = self._rows[index]
-        cells = max(1, self.scrollable_content_region.width - 2)
-        group = self._groups.get(key)
+        cells = max(1, self.scrollable_content_region.width - 2)  # without the cursor and the mark
         if name is not None:
-            return self._node(name, cells)
-        fold = "▾" if key in self._open else " "
+            return ((fit(f"        {plain(name)}", cells), "dim"),)
+
+        arrow = "▾" if key in self._expanded else " "
+        group = self._groups.get(key)
         if group is None:
-            head = f"{RUNNING}{fold}{len(self._unfinished):>4} "
+            head = f"{RUNNING}{arrow}{len(self._unfinished):>4} "
             return ((head, "accent"), (fit("running", cells - width(head)), "accent"))
+
         role = ROLES[group.sample.status]
-        head = f"{GLYPHS[group.sample.status]}{fold}{len(group.names):>4} "
+        head = f"{GLYPHS[group.sample.status]}{arrow}{len(group.names):>4} "
         label = status_label(group.sample)
-        names = fit(self._set(group), min(max(12, self._name_width), cells * 2 // 5))
+        name_width = min(max(12, self._name_width), cells * 2 // 5)
+        names = fit(self._cached_node_set(group), name_width)
         return (
             (head, role),
             (f"{names}  ", "strong"),
@@ -260,25 +318,27 @@ class ResultGroupLines(NodeLines):
         )
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """The untruncated row as (label, text), for the clipboard."""
         nodes = ("nodes", self._fold(self.nodes(index)))
-        group = self._groups.get(self._rows[index][0])
+        group = self._groups.get(self._rows[index].group_key)
         if group is None:
             return [nodes, ("status", "running")]
         return [nodes, ("status", status_label(group.sample) or "ok"), ("line", self._preview(group))]
 
     def _preview(self, group: ExecResultGroup) -> str:
-        return group.preview(next(iter(self._groups.values())))
+        largest_group = next(iter(self._groups.values()))
+        return group.preview(largest_group)
 
-    def _node(self, name: str, width: int) -> StyledText:
-        return ((fit(f"        {plain(name)}", width), "dim"),)
-
-    def _set(self, group: ExecResultGroup) -> str:
+    def _cached_node_set(self, group: ExecResultGroup) -> str:
         cached = self._folded.get(group.key)
-        if cached is None or cached[0] != group.version:
-            cached = self._folded[group.key] = group.version, self._fold(group.names)
-        return cached[1]
+        if cached is None or cached.version != group.version:
+            cached = _FoldedNames(group.version, self._fold(group.names))
+            self._folded[group.key] = cached
+        return cached.node_set
 
     def node_set(self) -> str:
         """The group under the cursor as a sanitised node set."""
         group = self.group
-        return plain(self._set(group) if group is not None else self._fold(self._unfinished))
+        if group is None:
+            return plain(self._fold(self._unfinished))
+        return plain(self._cached_node_set(group))

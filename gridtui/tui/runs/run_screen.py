@@ -1,4 +1,8 @@
-"""Base classes for pages that list nodes, and for the exec, push and playbook screens."""
+"""Base classes for pages that list nodes, and for the exec, push and playbook screens.
+
+An "operation" is one run of a command, push or playbook. The "targets" are the nodes of the next run. The user "marks"
+nodes to select them, and all screens share these marks.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +43,9 @@ class NodeListPage(DetailPage):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        under = set(self.rows.selected_nodes)
-        return [name for name in self.context.fleet.nodes if name in under]
+        """The nodes of the cursor's line, in the order of the inventory."""
+        under_cursor = set(self.rows.selected_nodes)
+        return [name for name in self.context.fleet.nodes if name in under_cursor]
 
     @property
     def rows(self) -> NodeLines:
@@ -50,6 +55,7 @@ class NodeListPage(DetailPage):
         raise NotImplementedError
 
     def applies(self, action: str) -> bool:
+        """Whether an action is available for the cursor's line."""
         nodes = self.rows.selected_nodes
         known = self.context.fleet.nodes
         match action:
@@ -58,7 +64,7 @@ class NodeListPage(DetailPage):
             case "mark":
                 return any(name in known for name in nodes)
             case "exec" | "push" | "playbooks":
-                return bool(len(self.context.marks)) or self.applies("mark")
+                return len(self.context.marks) > 0 or self.applies("mark")
             case "mark_failed" | "rerun":
                 return any(name in known for name in self.failed_nodes())
         return True
@@ -66,6 +72,7 @@ class NodeListPage(DetailPage):
     # ---- marks ----
 
     def _known(self, names: Sequence[str]) -> list[str]:
+        """The names that are in the inventory."""
         return [name for name in names if name in self.context.fleet.nodes]
 
     def action_mark(self) -> None:
@@ -74,7 +81,7 @@ class NodeListPage(DetailPage):
         if names:
             self.context.marks.toggle_all(names)
             rows.action_down()
-            self._marked()
+            self._show_marks()
         elif rows.count:
             self.show_message("this entry has no node in this inventory", "text")
 
@@ -84,18 +91,18 @@ class NodeListPage(DetailPage):
             self.set_message("no failed nodes", "text")
         else:
             self.context.marks.set(names)
-            self.set_message(
-                f"{plural(len(self.context.marks), 'node')} marked: {self.context.fleet.fold(names)}", "text"
-            )
-        self._marked()
+            count = plural(len(self.context.marks), "node")
+            node_set = self.context.fleet.fold(names)
+            self.set_message(f"{count} marked: {node_set}", "text")
+        self._show_marks()
 
-    def _marked(self) -> None:
+    def _show_marks(self) -> None:
         self.rows.refresh()
         self.show()
 
     # ---- one node ----
 
-    def _node(self) -> str | None:
+    def _require_single_node(self) -> str | None:
         """The single node under the cursor. If there is none, show the reason."""
         names = list(self.rows.selected_nodes)
         if len(names) == 1 and names[0] in self.context.fleet.nodes:
@@ -110,18 +117,21 @@ class NodeListPage(DetailPage):
         return None
 
     def action_show_node(self) -> None:
-        name = self._node()
+        name = self._require_single_node()
         if name is not None:
             self.context.navigator.open_node(name)
 
     def action_shell(self) -> None:
-        name = self._node()
+        name = self._require_single_node()
         if name is not None:
             self.context.shells.open([name])
 
 
 class RunScreen(NodeListPage):
-    """Handles the targets, confirmation and stopping of an operation. The operation continues while the screen is closed."""
+    """A screen that runs an operation. It handles the targets, the confirmation and stopping.
+
+    The operation continues while the screen is closed.
+    """
 
     NOUN: ClassVar[str]
     """The operation's name in titles and messages."""
@@ -164,7 +174,7 @@ class RunScreen(NodeListPage):
         raise NotImplementedError
 
     def focus_first_result(self) -> None:
-        """Focus the first result."""
+        """Focus the results, and put the cursor on the first one."""
         self.focus_results()
         self.rows.move_cursor(0)
         self.show()
@@ -183,9 +193,12 @@ class RunScreen(NodeListPage):
     def applies(self, action: str) -> bool:
         if action == "close":  # otherwise `background` does the same
             return self.running or isinstance(self.focused, Input)
-        return not (action == "rerun" and self.running) and super().applies(action)
+        if action == "rerun" and self.running:
+            return False
+        return super().applies(action)
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        """What the user can copy: each label with its text, or with a function that returns the text."""
         if self.operation is None:
             return []
         page = self.query_one(OutputLines).page
@@ -245,7 +258,10 @@ class RunScreen(NodeListPage):
 
     @on(events.DescendantFocus)
     def _show_prompts(self) -> None:
-        """Show the prompts only while they take the keys. Text at a prompt without the focus would be shortcuts."""
+        """Show the prompts only while one has the focus.
+
+        A prompt without the focus would invite the user to type, and the keys would act as shortcuts.
+        """
         self.set_class(isinstance(self.focused, Prompt), "-typing")
 
     def _tick(self) -> None:
@@ -253,30 +269,49 @@ class RunScreen(NodeListPage):
             self.show()
 
     def describe_nodes(self, names: Sequence[str]) -> str:
-        """`3 marked nodes: web[01-03]`, or one name."""
-        count = self.context.marks.describe(names)
-        return text.plain(f"{count}: {self._folded(tuple(names))}" if len(names) > 1 else count)
+        """Describe some nodes, such as `3 marked nodes: web[01-03]`. A single node is only named."""
+        description = self.context.marks.describe(names)
+        if len(names) > 1:
+            node_set = self._folded(tuple(names))
+            description = f"{description}: {node_set}"
+        return text.plain(description)
 
     def show_lines(self, counts: Sequence[StyledText], more: Sequence[StyledText] = ()) -> None:
-        """Update everything but the lists. `counts` follow the operation's name, and `more` the title of the results."""
-        describe = self.context.marks.describe
-        operation = self.operation
-        title = text.plain(operation.describe() if operation else f"{self.NOUN} on {describe(self.names)}")
-        space = max(24, self.app.size.width - 2 - sum(text.total_width(chunk) + GAP for chunk in counts))
-        first: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
-        self.query_one("#summary", TextLine).show(([first, *counts], self.status_chunks()))
+        """Update everything but the lists.
+
+        `counts` follow the operation's name in the top line. `more` follows the title of the results.
+        """
+        targets = self.context.marks.describe(self.names)
+        title = self.operation.describe() if self.operation else f"{self.NOUN} on {targets}"
+        self._show_top_line(text.plain(title), counts)
+
         self.query_one("#results", TitledPane).set_title(self.results_title(), more)
-        self.rows.placeholder = ((text.plain(self._folded(tuple(self.names))), "accent"),)
-        options = "  ".join(self.options())
-        for selector, content in (("#prompt-target", f"{describe(self.names)} ❯"), ("#options", options)):
-            for label in self.query(selector).results(Static):
-                if label.content != content:
-                    label.update(content)
+        node_set = text.plain(self._folded(tuple(self.names)))
+        self.rows.placeholder = ((node_set, "accent"),)
+
+        self._update_label("#prompt-target", f"{targets} ❯")
+        self._update_label("#options", "  ".join(self.options()))
         self.show_detail()
         self.show_keys()
 
+    def _show_top_line(self, title: str, counts: Sequence[StyledText]) -> None:
+        """Show the title and the counts. A long title is truncated to leave room for the counts."""
+        counts_width = sum(text.total_width(chunk) + GAP for chunk in counts)
+        space = max(24, self.app.size.width - 2 - counts_width)
+        fitted_title: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
+        self.query_one("#summary", TextLine).show(([fitted_title, *counts], self.status_chunks()))
+
+    def _update_label(self, selector: str, content: str) -> None:
+        """Set the text of a label, if this screen has that label and its text differs."""
+        for label in self.query(selector).results(Static):
+            if label.content != content:
+                label.update(content)
+
     def results_title(self) -> str:
-        return f"Results on {self.context.marks.describe(self.operation_nodes())}" if self.operation else "Nodes"
+        if self.operation is None:
+            return "Nodes"
+        nodes = self.context.marks.describe(self.operation_nodes())
+        return f"Results on {nodes}"
 
     @property
     def elapsed(self) -> float:
@@ -309,46 +344,55 @@ class RunScreen(NodeListPage):
     ) -> None:
         """Start `run()` on `names` if that is allowed. A `harmless` run is allowed in read-only mode too.
 
-        `ask` forces or skips the confirmation; by default it is needed above `guard.confirm_above` nodes.
+        `title` and `lines` are the text of the confirmation. `ask` forces or skips it; by default it is needed above
+        `guard.confirm_above` nodes. `local` says that the run takes place on this machine.
         """
         fleet = self.context.fleet
         known = self._known(names)
 
-        def confirmed() -> None:
+        def on_confirmed() -> None:
             gone = [name for name in known if name not in fleet.nodes]
             if gone:
                 self.show_message(f"nothing was run: {fleet.fold(gone)} left the inventory")
             else:
                 self._start(stop, run())
 
+        def on_declined() -> None:
+            self.show_message("nothing was run", "text")
+
+        if not self._may_start(names, harmless):
+            self.show()
+            return
+
+        if ask is None:
+            ask = len(names) > fleet.settings.guard.confirm_above
+        if ask:
+            where = THIS_MACHINE if local else self.describe_nodes(names)
+            confirm(self.context.app, title, [*lines, (f"on {where}", "strong")], on_confirmed, on_declined)
+        else:
+            self._start(stop, run())
+            self.show()
+
+    def _may_start(self, names: Sequence[str], harmless: bool) -> bool:
+        """Whether a run may start now. If not, set a message with the reason."""
         if self.running:
             self.set_message(f"another {self.NOUN} is still running: stop it or wait")
-        elif not names:
+            return False
+        if not names:
             self.set_message("no node is selected")
-        elif self._allows("dry_run" if harmless else "run_now"):
-            if ask if ask is not None else len(names) > fleet.settings.guard.confirm_above:
-                question = [*lines, (f"on {THIS_MACHINE if local else self.describe_nodes(names)}", "strong")]
-                confirm(
-                    self.context.app,
-                    title,
-                    question,
-                    confirmed,
-                    lambda: self.show_message("nothing was run", "text"),
-                )
-                return
-            self._start(stop, run())
-        self.show()
+            return False
 
-    def _allows(self, action: str) -> bool:
-        """Check a run as if this action had started it: Enter in a prompt and a double click are no actions."""
+        # Permissions belong to actions, but Enter in a prompt and a double click start a run without one.
+        # So check the action that has the same effect.
         try:
-            self.context.require_allowed(action)
+            self.context.require_allowed("dry_run" if harmless else "run_now")
         except GridtuiError as error:
             self.set_message(str(error))
             return False
         return True
 
     def _start(self, stop: Stop, run: Coroutine[Any, Any, None]) -> None:
+        """Start a run in the background, unless one is in progress."""
         if self.running:  # another confirmation came first
             run.close()
             return
@@ -358,6 +402,7 @@ class RunScreen(NodeListPage):
         self.run_worker(self._follow(run), group="run")
 
     async def _follow(self, run: Coroutine[Any, Any, None]) -> None:
+        """Wait for a run and record its end. If the screen is closed by then, send a notification."""
         try:
             await run
         except GridtuiError as error:
@@ -392,8 +437,11 @@ class RunScreen(NodeListPage):
         elif self.stop_requests:
             self.stop()
         else:
-            aside = self.context.key("background")
-            lines = [*self.stop_effects(), (f"To leave it running in the background, use {aside} instead.", "dim")]
+            background_key = self.context.key("background")
+            lines = [
+                *self.stop_effects(),
+                (f"To leave it running in the background, use {background_key} instead.", "dim"),
+            ]
             confirm(self.context.app, f"Stop the {self.NOUN}?", lines, self.stop)
 
     def stop_effects(self) -> Sequence[Span]:

@@ -255,10 +255,13 @@ async def test_inspecting_a_task_and_a_node() -> None:
 
 STORED_EVENTS = """
 {"time": 1790000001.0, "event": "TaskStarted", "number": 1, "task": "Greet", "role": "", "play": "all"}
-{"time": 1790000002.0, "event": "TaskResult", "node": "web06", "number": 1, "task": "Greet", "state": "changed", "role": "", "seconds": 0.4,
+{"time": 1790000002.0, "event": "TaskResult", "node": "web06", "number": 1, "task": "Greet", \
+"state": "changed", "role": "", "seconds": 0.4,
  cut off
-{"time": 1790000002.0, "event": "TaskResult", "node": "web06", "number": 1, "task": "Greet\\u001b[2J", "state": "changed", "role": "", "seconds": 0.4, "text": "", "diff": "-a\\n+b"}
-{"time": 1790000003.0, "event": "TaskResult", "node": "db01", "number": 1, "task": "Greet", "state": "exploded", "role": "", "seconds": 0, "text": "", "diff": ""}
+{"time": 1790000002.0, "event": "TaskResult", "node": "web06", "number": 1, "task": "Greet\\u001b[2J", \
+"state": "changed", "role": "", "seconds": 0.4, "text": "", "diff": "-a\\n+b"}
+{"time": 1790000003.0, "event": "TaskResult", "node": "db01", "number": 1, "task": "Greet", \
+"state": "exploded", "role": "", "seconds": 0, "text": "", "diff": ""}
 {"time": 1790000003.0, "event": "Guarded", "node": "web06", "state": "armed", "left": 60.0}
 {"time": 1790000003.0, "event": "Said", "node": "", "text": "a warning", "alarm": false}
 []
@@ -356,7 +359,8 @@ async def test_a_real_run_on_this_machine(tmp_path: Path) -> None:
     folder.mkdir()
     (folder / "greet.yml").write_text(
         "# Greet\n- name: Greet [b]you[/]\n  hosts: all\n  gather_facts: false\n  tasks:\n"
-        f"    - name: Write it\n      ansible.builtin.copy:\n        dest: {target}\n        content: hello\n        mode: '0600'\n"
+        f"    - name: Write it\n      ansible.builtin.copy:\n"
+        f"        dest: {target}\n        content: hello\n        mode: '0600'\n"
     )
     inventory = tmp_path / "inventory.yaml"
     inventory.write_text(
