@@ -1,4 +1,7 @@
-"""The directories of one node."""
+"""The file browser, which lists the directories of one node.
+
+Network mounts are not examined. Their entries have no attributes, and their number of `links` is 0.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import posixpath
 import stat
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from textual import on
 from textual.binding import BindingType
@@ -28,10 +31,26 @@ from .viewer import FileActions, FileScreen
 
 PARENT = FileEntry("..", stat.S_IFDIR)
 _SPECIAL = {stat.S_IFIFO: "pipe", stat.S_IFSOCK: "socket", stat.S_IFCHR: "device", stat.S_IFBLK: "device"}
-_ORDERS: Sequence[tuple[str, Callable[[FileEntry], Any]]] = (
-    ("", lambda entry: ("d" if entry.is_directory else "f") + entry.name.casefold()),
-    ("newest first", lambda entry: -entry.modified),
-    ("largest first", lambda entry: 1 if entry.is_directory else -entry.size),
+_EXECUTABLE_BITS = 0o111
+
+
+class _Order(NamedTuple):
+    """A way to sort a directory. The summary line shows the label."""
+
+    label: str
+    key: Callable[[FileEntry], Any]
+
+
+def _name_key(entry: FileEntry) -> str:
+    """Sort directories before files, and each by name."""
+    prefix = "d" if entry.is_directory else "f"
+    return prefix + entry.name.casefold()
+
+
+_ORDERS = (
+    _Order("", _name_key),
+    _Order("newest first", lambda entry: -entry.modified),
+    _Order("largest first", lambda entry: 1 if entry.is_directory else -entry.size),  # directories last
 )
 
 
@@ -41,19 +60,30 @@ def _name_cell(entry: FileEntry) -> Span:
         return f"{name}/", "primary"
     if stat.S_ISLNK(entry.mode):
         return name, "accent"
-    return name, "warning" if not stat.S_ISREG(entry.mode) else "ok" if entry.mode & 0o111 else "text"
+    if not stat.S_ISREG(entry.mode):
+        return name, "warning"
+    if entry.mode & _EXECUTABLE_BITS:
+        return name, "ok"
+    return name, "text"
 
 
 def _target_cell(entry: FileEntry) -> Span:
-    return f"→ {format_name(entry.target)}" if entry.target else "", "dim"
+    """Where a symbolic link points. Empty for other entries."""
+    target = f"→ {format_name(entry.target)}" if entry.target else ""
+    return target, "dim"
 
 
 def _size_cell(entry: FileEntry) -> Span:
+    """The size of a regular file, or the kind of another entry. Empty for an ordinary directory."""
     if stat.S_ISREG(entry.mode):
         return text.amount(entry.size), "text"
     if stat.S_ISLNK(entry.mode):
         return "link", "dim"
-    return _SPECIAL.get(stat.S_IFMT(entry.mode), "" if entry.links or entry is PARENT else "mount"), "dim"
+    file_type = stat.S_IFMT(entry.mode)
+    if file_type in _SPECIAL:
+        return _SPECIAL[file_type], "dim"
+    is_network_mount = not entry.links and entry is not PARENT
+    return ("mount" if is_network_mount else ""), "dim"
 
 
 def _format_time(entry: FileEntry) -> str:
@@ -64,7 +94,13 @@ def _format_time(entry: FileEntry) -> str:
 
 
 def _attribute_column(title: str, value: Callable[[FileEntry], str]) -> TableColumn[FileEntry]:
-    return TableColumn(title, lambda entry: (value(entry) if entry.links else "", "dim"), optional=True)
+    """A column that stays empty for entries without attributes: network mounts and `..`."""
+
+    def format_cell(entry: FileEntry) -> Span:
+        content = value(entry) if entry.links else ""
+        return content, "dim"
+
+    return TableColumn(title, format_cell, optional=True)
 
 
 _COLUMNS = (
@@ -78,6 +114,8 @@ _COLUMNS = (
 
 
 class FilesScreen(TablePage[FileEntry]):
+    """A table with the entries of one directory on a node."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("files")]
 
     def __init__(self, node: str, path: str) -> None:
@@ -104,25 +142,33 @@ class FilesScreen(TablePage[FileEntry]):
 
     def summary(self) -> list[StyledText]:
         listing = self._listing
-        count = len(self._listing.entries)
-        matches = f"{len(self.table.rows):,} of " if self.filter else ""
-        notes = [
-            (
-                f"{matches}{count:,} {'entry' if count == 1 else 'entries'}" if count else listing.path and "empty",
-                "text",
-            ),
-            (listing.warning, "warning"),
-            (_ORDERS[self._order][0], "dim"),
-        ]
         location = format_location(self._node, listing.path or self._wanted, self.size.width)
-        return [location, *self._sudo.chunks(), *((note,) for note in notes if note[0])]
+        chunks = [location, *self._sudo.chunks()]
+        notes = ((self._describe_count(), "text"), (listing.warning, "warning"), (_ORDERS[self._order].label, "dim"))
+        chunks += [((note, role),) for note, role in notes if note]
+        return chunks
+
+    def _describe_count(self) -> str:
+        """For example `12 entries`, or `3 of 12 entries` with a filter. Empty until a directory is listed."""
+        count = len(self._listing.entries)
+        if not count:
+            return "empty" if self._listing.path else ""
+        noun = "entry" if count == 1 else "entries"
+        total = f"{count:,} {noun}"
+        return f"{len(self.table.rows):,} of {total}" if self.filter else total
 
     def default_detail(self) -> list[StyledText]:
+        """The selected entry's name, with the exact size of a file or the target of a link."""
         entry = self.table.selected
         if entry is None or entry is PARENT:
             return []
-        exact = f"{entry.size:,} bytes" + f", {entry.links} hard links" * (entry.links > 1)
-        return [(_name_cell(entry),), ((exact, "dim") if stat.S_ISREG(entry.mode) else _target_cell(entry),)]
+        if not stat.S_ISREG(entry.mode):
+            return [(_name_cell(entry),), (_target_cell(entry),)]
+
+        exact_size = f"{entry.size:,} bytes"
+        if entry.links > 1:
+            exact_size += f", {entry.links} hard links"
+        return [(_name_cell(entry),), ((exact_size, "dim"),)]
 
     def search_text(self, row: FileEntry) -> str:
         return "" if row is PARENT else row.name
@@ -137,24 +183,29 @@ class FilesScreen(TablePage[FileEntry]):
         return [("path", format_name(self._selected_path("download_file") or self._listing.path))]
 
     def _selected_path(self, action: str) -> str:
+        """The path of the selected entry, or "" if the action does not apply to it."""
         entry = self.table.selected
         if entry is None or entry is PARENT or stat.S_IFMT(entry.mode) in _SPECIAL:
             return ""
-        return (
-            "" if entry.is_directory and action != "download_file" else posixpath.join(self._listing.path, entry.name)
-        )
+        if entry.is_directory and action != "download_file":
+            return ""
+        return posixpath.join(self._listing.path, entry.name)
 
     def applies(self, action: str) -> bool:
         if action in ("open_file", "sort_files", "filter_lines"):
             return bool(self.rows)
-        if action == "undo_edit" and (entry := self.table.selected):
+        if action == "parent_directory":
+            return self._listing.path != "/"
+        entry = self.table.selected
+        if action == "undo_edit" and entry is not None:
             return self._actions.can_undo(posixpath.join(self._listing.path, entry.target or entry.name))
-        return self._listing.path != "/" if action == "parent_directory" else self._actions.applies(action)
+        return self._actions.applies(action)
 
     def on_mount(self) -> None:
         self._open(self._wanted)
 
     def on_screen_resume(self) -> None:
+        """List the directory again if a file was edited while another screen was shown."""
         edits = self.context.feed.fleet.files.edits
         before = self._last_edit
         self._last_edit = edits[-1] if edits else None
@@ -162,43 +213,52 @@ class FilesScreen(TablePage[FileEntry]):
             self._open(self._listing.path)
 
     def _open(self, path: str, select: str = "") -> None:
-        async def run() -> None:
-            files = self.context.fleet.files
-            sudo = self._sudo
-            try:
-                opened = await files.open(self._node, path, sudo.session)
-            except GridtuiError as error:
-                if not self._listing.path:
-                    self.set_rows((), explain_error(self.context, error, sudo))
-                raise
-            if isinstance(opened, DirectoryListing):
-                await self._show_listing(opened, select)
-                return
-            name = path if path.startswith("/") else opened.path
-            if self.is_active:
-                self.app.push_screen(FileScreen(opened, name, sudo))
-            directory, selected = posixpath.split(name)
-            self._wanted = directory
-            if directory != self._listing.path:
-                with contextlib.suppress(GridtuiError):
-                    parent = await files.open(self._node, directory, sudo.session)
-                    if not isinstance(parent, FileContent):
-                        await self._show_listing(parent, selected)
-
+        """Start to open a path: list a directory with the cursor on the name `select`, or view a file."""
         self._wanted = path
-        start_request(self, self._sudo, f"open {format_name(posixpath.basename(path) or path)}", run)
+        name = format_name(posixpath.basename(path) or path)
+        start_request(self, self._sudo, f"open {name}", lambda: self._fetch_and_show(path, select))
+
+    async def _fetch_and_show(self, path: str, select: str) -> None:
+        files = self.context.fleet.files
+        sudo = self._sudo
+        try:
+            opened = await files.open(self._node, path, sudo.session)
+        except GridtuiError as error:
+            if not self._listing.path:  # the table is still empty, so the error can fill it
+                self.set_rows((), explain_error(self.context, error, sudo))
+            raise
+        if isinstance(opened, DirectoryListing):
+            await self._show_listing(opened, select)
+            return
+
+        file_path = path if path.startswith("/") else opened.path
+        if self.is_active:
+            self.app.push_screen(FileScreen(opened, file_path, sudo))
+
+        # List the file's directory behind the viewer, for when the user comes back.
+        directory, file_name = posixpath.split(file_path)
+        self._wanted = directory
+        if directory != self._listing.path:
+            with contextlib.suppress(GridtuiError):
+                parent = await files.open(self._node, directory, sudo.session)
+                if not isinstance(parent, FileContent):
+                    await self._show_listing(parent, file_name)
 
     async def _show_listing(self, listing: DirectoryListing, select: str = "") -> None:
-        rows = await asyncio.to_thread(lambda: sorted(listing.entries, key=_ORDERS[self._order][1]))
-        first = int(listing.path != "/")
-        rows = [PARENT] * first + rows
-        cursor = None
+        """Sort and show a directory. If it is a new one, put the cursor on `select` or on its first entry."""
+        rows = await asyncio.to_thread(lambda: sorted(listing.entries, key=_ORDERS[self._order].key))
+        first_entry = 0
+        if listing.path != "/":
+            rows.insert(0, PARENT)
+            first_entry = 1
+
+        cursor = None  # stays where it is
         if listing.path != self._listing.path:
             self.filter = ""
             self.context.navigator.forward.clear()
             self.table.set_columns(_COLUMNS)
             self.table.scroll_to(y=0, animate=False)
-            cursor = next((at for at, entry in enumerate(rows) if entry.name == select), first)
+            cursor = next((index for index, entry in enumerate(rows) if entry.name == select), first_entry)
         self._listing = listing
         self._wanted = listing.path
         self.set_rows(rows, "empty directory", cursor)
@@ -207,6 +267,7 @@ class FilesScreen(TablePage[FileEntry]):
 
     @on(Lines.Moved)
     def _forget_failure(self) -> None:
+        """Make a reload open the listed directory again, instead of a path that has failed."""
         self._wanted = self._listing.path or self._wanted
 
     @on(Lines.Chosen)
@@ -218,24 +279,31 @@ class FilesScreen(TablePage[FileEntry]):
             self._open(posixpath.join(self._listing.path, entry.name))
 
     def action_parent_directory(self) -> None:
-        self._open(*posixpath.split(self._listing.path or self._wanted.rstrip("/")))
+        current = self._listing.path or self._wanted.rstrip("/")
+        parent, name = posixpath.split(current)
+        self._open(parent, select=name)
 
     def command_files(self, path: str) -> None:
+        """Open the path of `:files PATH`. A relative path starts at the listed directory."""
         self._open(path if path.startswith("~") else posixpath.join(self._listing.path, path))
 
     def action_open_path(self) -> None:
+        """Ask for a path, and open it."""
+
         def complete(typed: str) -> list[Completion]:
             entries = [entry for entry in self._listing.entries if typed and entry.name.startswith(typed)]
             return [Completion(entry.name, entry.name) for entry in entries if entry.name.isprintable()]
 
-        def answered(values: FormValues | None) -> None:
+        def on_answer(values: FormValues | None) -> None:
             if values:
                 self.command_files(values["path"])
 
         field = FormField("path", hint="/etc/hosts, ~, or a relative path", complete=complete)
-        self.app.push_screen(FormScreen(f"Go to a path on {self._node}", [field]), answered)
+        self.app.push_screen(FormScreen(f"Go to a path on {self._node}", [field]), on_answer)
 
     def action_sort_files(self) -> None:
+        """Switch to the next sort order."""
+
         async def run() -> None:
             await self._show_listing(self._listing)
             self.table.move_cursor(0)

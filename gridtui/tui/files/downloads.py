@@ -25,7 +25,10 @@ from .pages import SudoSwitch, format_location, format_name
 
 
 def ask_destination(context: DashboardContext, node: str, marked: Sequence[str], path: str, sudo: SudoSwitch) -> None:
-    """`marked` includes `node`."""
+    """Ask for a local directory, and then download `path` into it.
+
+    `marked` are the marked nodes, including `node`. If there are several, the form also asks from which to download.
+    """
 
     def create_run(values: FormValues) -> DownloadRun:
         nodes = marked if values.get("from") == "marked" else [node]
@@ -41,14 +44,16 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
         target = os.path.join(run.destination, nodes, posixpath.basename(path))
         return [(format_name(target), "text"), ("Nothing is overwritten: a name that exists gets a number.", "dim")]
 
-    def answered(values: FormValues | None) -> None:
+    def on_answer(values: FormValues | None) -> None:
         if values is not None:
             context.app.push_screen(DownloadScreen(create_run(values)))
 
     fields = [FormField("to", hint="local directory (default: the current one)", complete=complete_path)]
     if len(marked) > 1:
         fields.append(FormField("from", "marked", choices=("marked", "this node")))
-    context.app.push_screen(FormScreen(f"Download {format_name(path)}", fields, preview, preview), answered)
+    # `preview` also checks the values when the form is submitted.
+    form = FormScreen(f"Download {format_name(path)}", fields, preview, preview)
+    context.app.push_screen(form, on_answer)
 
 
 def _state_cell(download: NodeDownload) -> Span:
@@ -58,9 +63,11 @@ def _state_cell(download: NodeDownload) -> Span:
 
 
 def _result_cell(download: NodeDownload) -> Span:
+    """The error, or the last two parts of the local path. Empty while the download runs."""
     if download.error:
         return text.strip_address(download.error), "critical"
-    return format_name("/".join(download.saved.parts[-2:]) if download.saved else ""), "text"
+    short_path = "/".join(download.saved.parts[-2:]) if download.saved else ""
+    return format_name(short_path), "text"
 
 
 _COLUMNS: Sequence[TableColumn[NodeDownload]] = (
@@ -72,7 +79,10 @@ _COLUMNS: Sequence[TableColumn[NodeDownload]] = (
 
 
 class DownloadScreen(TablePage[NodeDownload]):
-    """Leaving the screen stops the download, so that none runs unseen."""
+    """A table with the progress of a download from each node.
+
+    Leaving the screen stops the download, so that none runs unseen.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("download")]
 
@@ -86,16 +96,19 @@ class DownloadScreen(TablePage[NodeDownload]):
         return "download"
 
     def summary(self) -> list[StyledText]:
-        saved = sum(bool(download.saved and not download.error) for download in self.rows)
-        total = len(self.rows)
-        result = f"saved from {saved} of {text.plural(total, 'node')}", "ok" if saved == total else "text"
+        complete = [download for download in self.rows if download.saved and not download.error]
+        all_nodes = text.plural(len(self.rows), "node")
+        role = "ok" if len(complete) == len(self.rows) else "text"
+        result = (f"saved from {len(complete)} of {all_nodes}", role)
         return [format_location("", self._run.path, self.size.width), (result,)]
 
     def default_detail(self) -> list[StyledText]:
         row = self.table.selected
         if row is None:
             return []
-        return [((format_name(str(row.saved)), "text") if row.saved else _result_cell(row),)]
+        if row.saved:
+            return [((format_name(str(row.saved)), "text"),)]
+        return [(_result_cell(row),)]
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
         row = self.table.selected
@@ -116,6 +129,7 @@ class DownloadScreen(TablePage[NodeDownload]):
         self.set_rows(self._run.downloads)
 
     def on_screen_suspend(self) -> None:
+        """Stop the download if the screen was closed. It continues if another screen only covers this one."""
         if self not in self.app.screen_stack and not self._finished:
             self.workers.cancel_node(self)
             self.context.app.warn("download stopped")

@@ -1,4 +1,10 @@
-"""Edit a file in the user's editor, review the diff and write it back. An undo takes the same path, without the editor."""
+"""Edit a file in the user's editor, review the diff and write it back.
+
+The editor works on a "draft": a local copy that is kept until the edit is saved or discarded. A draft's `base` is the
+hash of the content from which it started. Releasing a draft keeps it on disk, so that the edit can be resumed.
+
+An undo has the same review and the same write, but takes the new content from an earlier edit instead of the editor.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +32,7 @@ DETACHED_WITHIN = 2.0
 
 
 async def run_editor(context: DashboardContext, draft: Draft) -> bytes:
-    """Return the edited content."""
+    """Open a draft in the user's editor, and return the edited content."""
     await open_editor(context.shells, draft.path)
     return await asyncio.to_thread(draft.read)
 
@@ -46,24 +52,26 @@ async def edit_file(
         else:
             draft.base = short_hash(data)
             data = await run_editor(context, draft)
-        if data == content.data and editor_may_detach() and time.monotonic() - started < DETACHED_WITHIN:
-            context.app.notify(
-                f"no changes; if the editor is still open, save there and press {context.key('edit_file')}"
-            )
-        elif data == content.data:
+
+        if data != content.data:
+            screen = FileReviewScreen(content, data, draft, sudo, on_saved)
+            context.app.push_screen(screen)
+        elif editor_may_detach() and time.monotonic() - started < DETACHED_WITHIN:
+            key = context.key("edit_file")
+            context.app.notify(f"no changes; if the editor is still open, save there and press {key}")
+        else:
             await asyncio.to_thread(draft.discard)
             context.app.notify("no changes")
-        else:
-            context.app.push_screen(screen := FileReviewScreen(content, data, draft, sudo, on_saved))
     finally:
-        if screen is None:
+        if screen is None:  # otherwise the review releases it
             draft.release()
 
 
 def undo_edit(context: DashboardContext, content: FileContent, sudo: SudoSwitch, on_saved: Callable[[], None]) -> None:
     """Open the review of the content before the file's latest edit."""
     for edit in reversed(context.fleet.files.edits):
-        if (edit.before.node, edit.before.path) == (content.node, content.path) and edit.before.data != content.data:
+        is_same_file = edit.before.node == content.node and edit.before.path == content.path
+        if is_same_file and edit.before.data != content.data:
             content.require_editable()
             context.app.push_screen(FileReviewScreen(content, edit.before.data, edit, sudo, on_saved))
             return
@@ -71,7 +79,11 @@ def undo_edit(context: DashboardContext, content: FileContent, sudo: SudoSwitch,
 
 
 class FileReviewScreen(TextPage):
-    """Shows exactly what saving would change. `source` is where the new content comes from."""
+    """A diff that shows exactly what saving would change on the node.
+
+    `content` is the file as it is now, and `data` is its new content. `source` is where that comes from: a draft, or
+    the earlier edit that is being undone.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_review")]
 
@@ -91,7 +103,11 @@ class FileReviewScreen(TextPage):
         self._on_saved = on_saved
         self._draft = source if isinstance(source, Draft) else None
         self._counts: StyledText = ()
-        self._conflict = self._busy = self._ended = False
+        self._conflict = False
+        """Whether the file has changed on the node since the edit began."""
+        self._busy = False
+        self._ended = False
+        """Whether the edit was saved or discarded, or the user has left the screen."""
 
     @property
     def breadcrumb(self) -> str:
@@ -99,7 +115,8 @@ class FileReviewScreen(TextPage):
 
     def summary(self) -> list[StyledText]:
         location = format_location(self._current.node, self._current.path, self.size.width)
-        return [location, *self._sudo.chunks(), self._counts, (("" if self._ended else "not saved yet", "warning"),)]
+        reminder = "" if self._ended else "not saved yet"
+        return [location, *self._sudo.chunks(), self._counts, ((reminder, "warning"),)]
 
     def default_detail(self) -> list[StyledText]:
         if self._ended:
@@ -109,26 +126,34 @@ class FileReviewScreen(TextPage):
         return [(("keeps ", "dim"), (plain(self._current.entry.permissions), "text"))]
 
     def applies(self, action: str) -> bool:
-        if action in ("save_file", "edit_file", "discard_edit", "sudo"):
-            return not (self._busy or self._ended) and (self._draft is not None or action in ("save_file", "sudo"))
+        is_ready = not self._busy and not self._ended
+        if action in ("save_file", "sudo"):
+            return is_ready
+        if action in ("edit_file", "discard_edit"):
+            return is_ready and self._draft is not None
         return super().applies(action)
 
     def on_mount(self) -> None:
         self._start("compare", self._show_diff)
 
     def on_screen_suspend(self) -> None:
+        """End the review if the screen was closed. An unsaved draft is kept for later."""
         if self not in self.app.screen_stack and not self._ended:
             self._ended = True
             if self._draft and not self._busy:
                 self._draft.release()
-                self.notify(f"not saved: {self.context.key('edit_file')} on the file resumes your edit")
+                key = self.context.key("edit_file")
+                self.notify(f"not saved: {key} on the file resumes your edit")
 
     def on_unmount(self) -> None:
         if self._draft:
             self._draft.release()
 
     def _start(self, verb: str, work: Callable[[], Awaitable[None]]) -> None:
-        """The app owns the worker, so that leaving the screen does not interrupt a write."""
+        """Run `work` in the background. If it fails, show `cannot VERB: reason`.
+
+        The app owns the worker, so that leaving the screen does not interrupt a write.
+        """
         context = self.context
 
         async def run() -> None:
@@ -136,8 +161,12 @@ class FileReviewScreen(TextPage):
                 await work()
                 self.set_message("")
             except GridtuiError as error:
-                self.set_message(message := f"cannot {verb}: {explain_error(context, error, self._sudo)}")
-                context.app.warn(message + (f"\nyour edit is kept in {self._draft.path}" if self._draft else ""))
+                reason = explain_error(context, error, self._sudo)
+                message = f"cannot {verb}: {reason}"
+                self.set_message(message)
+                if self._draft:
+                    message += f"\nyour edit is kept in {self._draft.path}"
+                context.app.warn(message)
             self._busy = False
             if not self._ended:
                 self.show()
@@ -150,7 +179,8 @@ class FileReviewScreen(TextPage):
 
     async def _show_diff(self) -> None:
         diff = await asyncio.to_thread(diff_contents, self._current.data, self._data)
-        self._conflict, self._counts = short_hash(self._current.data) != self._source.base, count_changes(diff)
+        self._conflict = short_hash(self._current.data) != self._source.base
+        self._counts = count_changes(diff)
         if not self._ended:
             self.set_lines(diff, "diff", "no changes")
 
@@ -164,22 +194,25 @@ class FileReviewScreen(TextPage):
             self._start("save", self._save)
 
     async def _save(self) -> None:
+        """Write the new content to the node, record the change, and close the review. Raises GridtuiError."""
         context = self.context
         before = self._current
         sudo = self._sudo.session
         files = context.fleet.files
+        await self._require_reviewed_draft()
+
         path = format_name(before.path)
-        if self._draft and (data := await asyncio.to_thread(self._draft.read)) != self._data:
-            self._data = data  # an editor in another window is still open
-            await self._show_diff()
-            raise UsageError("the editor has saved more changes", hint="review the new diff")
-        description = f"{'edit' if self._draft else 'undo edit of'} {path}{' with sudo' if sudo else ''}"
+        description = f"edit {path}" if self._draft else f"undo edit of {path}"
+        if sudo:
+            description += " with sudo"
+
         try:
-            how = "" if await files.write(before, self._data, sudo) else " in place"
+            was_atomic = await files.write(before, self._data, sudo)
         except FileError as error:
             context.activity.record_change(description, [before.node], str(error), audited=True)
             if error.code != "changed":
                 raise
+            # The file has changed on the node since it was read.
             self._current = await files.read(before.node, before.path, sudo)
             if self._current.data != self._data:
                 await self._show_diff()
@@ -187,14 +220,28 @@ class FileReviewScreen(TextPage):
             context.app.notify("the node already has this content")
         else:
             if isinstance(self._source, SavedEdit) and not self._conflict and self._source in files.edits:
-                files.edits.pop()  # the next undo goes further back
+                # Forget both this undo and the edit that it reverts, so that the next undo goes further back.
+                files.edits.pop()
                 files.edits.remove(self._source)
             context.activity.record_change(description, [before.node], audited=True)
+            how = "" if was_atomic else " in place"
             context.app.notify(plain(f"saved {before.node}:{path}{how}"))
+
         self._on_saved()
         await self._finish()
 
+    async def _require_reviewed_draft(self) -> None:
+        """Show the new diff and raise UsageError if an editor in another window has changed the draft again."""
+        if self._draft is None:
+            return
+        data = await asyncio.to_thread(self._draft.read)
+        if data != self._data:
+            self._data = data
+            await self._show_diff()
+            raise UsageError("the editor has saved more changes", hint="review the new diff")
+
     async def _finish(self) -> None:
+        """Delete the draft and close the review."""
         if self._draft:
             await asyncio.to_thread(self._draft.discard)
         self._ended = True

@@ -24,7 +24,7 @@ from ..page import DetailPage, OutputSearch
 
 
 class SudoSwitch:
-    """Shared by a browser and the screens that it opens."""
+    """Whether files are accessed with sudo. A browser shares one switch with the screens that it opens."""
 
     session: SudoSession | None = None
 
@@ -32,10 +32,12 @@ class SudoSwitch:
         self.session = None if self.session else SudoSession(context.ask_sudo)
 
     def chunks(self) -> list[StyledText]:
+        """The label for a summary line. Empty while sudo is off."""
         return [(("sudo", "warning"),)] if self.session else []
 
 
 def format_name(name: str) -> str:
+    """Make a name or path safe to show in the terminal."""
     return text.plain(escape_text(name))
 
 
@@ -46,12 +48,18 @@ def format_location(node: str, path: str, width: int) -> StyledText:
     excess = text.width(shown) - space
     if excess > 0:
         shown = "…" + text.window(shown, excess + 1, space)
-    return ((f"{text.plain(node)}:" if node else "", "accent"), (shown, "strong"))
+    prefix = f"{text.plain(node)}:" if node else ""
+    return ((prefix, "accent"), (shown, "strong"))
 
 
 def explain_error(context: DashboardContext, error: GridtuiError, sudo: SudoSwitch) -> str:
-    denied = isinstance(error, FileError) and error.code == "denied" and not sudo.session
-    return text.strip_address(str(error)) + (f"; press {context.key('sudo')} for sudo" if denied else "")
+    """The message of an error. If access was denied without sudo, it also names the key for sudo."""
+    message = text.strip_address(str(error))
+    is_denied = isinstance(error, FileError) and error.code == "denied"
+    if is_denied and not sudo.session:
+        key = context.key("sudo")
+        message += f"; press {key} for sudo"
+    return message
 
 
 def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[[], Awaitable[object]]) -> None:
@@ -77,23 +85,36 @@ class FileLines(OutputLines):
     lines: Sequence[bytes | str] = ()
 
     def parts(self, index: int) -> StyledText:
-        number = ((f"{index + 1:{len(str(self.count))}}  ", "faint"),) if self.numbered else ()
-        dimmed = {"text": "dim"} if self.lines[index][:80].lstrip()[:1] in (b"#", b";") else {}
-        return (*number, *((span, dimmed.get(role, role)) for span, role in super().parts(index)))
+        """Format a line: its number, and its text."""
+        spans = super().parts(index)
+        line_start = self.lines[index][:80].lstrip()  # a line may be very long
+        is_comment = line_start[:1] in (b"#", b";")
+        if is_comment:
+            spans = tuple((content, "dim" if role == "text" else role) for content, role in spans)
+        if not self.numbered:
+            return spans
+
+        digits = len(str(self.count))
+        number = str(index + 1).rjust(digits)
+        return ((f"{number}  ", "faint"), *spans)
 
     def set_lines(self, lines: Sequence[bytes | str], role: str, empty: str, rewind: bool = True) -> None:
-        self.lines, self.placeholder = lines, ((text.plain(empty), "dim"),)
+        """Show lines in the style `role`, or the text `empty` if there are none. `rewind` goes to the top."""
+        self.lines = lines
+        self.placeholder = ((text.plain(empty), "dim"),)
         self.set_output(OutputText([(role, lines)]), rewind)
         self.refresh()
 
     def show_match(self, index: int) -> None:
         """Go to a line, and scroll sideways to its first match."""
-        before = self.page.line(index).expandtabs().lower().partition(self.needle.lower())[0]
-        column = text.width(before)
-        space = self.size.width - 12
-        self._start = 0 if column + len(self.needle) < space else column - space // 2
+        line = self.page.line(index).expandtabs().lower()
+        before_match, _, _ = line.partition(self.needle.lower())
+        column = text.width(before_match)
+        space = self.size.width - 12  # leaves room for the cursor, the line number and the scrollbar
+        is_visible_unscrolled = column + len(self.needle) < space
+        self._start = 0 if is_visible_unscrolled else column - space // 2  # the first visible column
         self.move_cursor(index)
-        self.shift(0)
+        self.shift(0)  # redraws from `_start`
 
 
 class TextPage(DetailPage):
@@ -140,14 +161,19 @@ class TextPage(DetailPage):
         self.show_message("")
 
     def _find(self, step: int, including: bool) -> None:
+        """Go to the next (`step` 1) or previous (-1) match. With `including`, the cursor's line may be the match."""
         view = self.view
         if not view.needle:
             return
         line = view.page.find(view.needle, view.cursor, step, including)
         if line is None:
-            line = view.page.find(view.needle, 0 if step > 0 else view.count - 1, step, including=True)
-        self.show_message(f"no match for `{view.needle}`" if line is None else "", "warning")
-        if line is not None:
+            other_end = 0 if step > 0 else view.count - 1
+            line = view.page.find(view.needle, other_end, step, including=True)
+
+        if line is None:
+            self.show_message(f"no match for `{view.needle}`", "warning")
+        else:
+            self.show_message("", "warning")
             view.show_match(line)
 
     def action_back(self) -> None:
@@ -156,7 +182,7 @@ class TextPage(DetailPage):
 
 
 class FileDiffScreen(TextPage):
-    """The difference between one file on two nodes."""
+    """The difference between two versions of a file. `common` and `other` name the nodes that have them."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_diff")]
 
@@ -183,5 +209,8 @@ class FileDiffScreen(TextPage):
 
 
 def count_changes(diff: Sequence[str]) -> StyledText:
+    """The numbers of added and removed lines, such as `+3 -1`."""
     signs = [line[0] for line in diff]
-    return ((f"+{signs.count('+')} ", "ok"), (f"-{signs.count('-')}", "critical"))
+    added = signs.count("+")
+    removed = signs.count("-")
+    return ((f"+{added} ", "ok"), (f"-{removed}", "critical"))

@@ -1,9 +1,13 @@
-"""One file on many nodes, grouped by content."""
+"""Compare one file on many nodes, grouped by content.
+
+A version's `digest` is the hash of its content. It is empty if the file could not be read on that node.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import ClassVar, NamedTuple
 
 from textual import on
@@ -28,16 +32,38 @@ _STATES = {
     "unreachable": ("✖ unreachable", "dim"),
     "waiting": ("○ waiting", "dim"),
 }
+"""The label and style for each state in which a node has no content to compare."""
 _BATCH_SECONDS = 0.1
 _PREVIEW_BYTES = 16 << 10
 
 
 class VersionRow(NamedTuple):
+    """A row of the table: the nodes that have the same content, or the same reason for having none."""
+
     state: Span
     first: FileVersion
+    """The version on the first of these nodes."""
     names: Sequence[str]
     folded: str
+    """The names as a node set, such as `web[01-03]`."""
     detail: Span
+
+
+def _describe_reference(groups: Sequence[Sequence[FileVersion]]) -> str:
+    """The label of the first and largest group, against which the others are compared."""
+    sizes = [len(group) for group in groups if group[0].digest]
+    if len(sizes) < 2:
+        return "identical"
+    return "most common" if sizes[0] > sizes[1] else "reference"
+
+
+def _format_detail(group: Sequence[FileVersion]) -> Span:
+    """The distinct permissions or errors in a group. It is a warning if equal files differ in their permissions."""
+    details = dict.fromkeys(
+        version.entry.permissions if version.entry else text.strip_address(version.reason) for version in group
+    )
+    role = "warning" if len(details) > 1 and group[0].digest else "dim"
+    return text.plain(", ".join(details)), role
 
 
 _COLUMNS: Sequence[TableColumn[VersionRow]] = (
@@ -51,13 +77,18 @@ _COLUMNS: Sequence[TableColumn[VersionRow]] = (
 
 
 class FileVersionsScreen(TablePage[VersionRow]):
-    """`view` opens the viewer."""
+    """A table with the versions of one file, above a preview. `view` opens a version in the viewer."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("file_versions")]
     DEFAULT_CSS = """
     FileVersionsScreen {
         #list { max-height: 45%; }
-        #preview { height: 1fr; border-top: solid $primary 50%; border-title-color: $primary; border-title-style: bold; }
+        #preview {
+            height: 1fr;
+            border-top: solid $primary 50%;
+            border-title-color: $primary;
+            border-title-style: bold;
+        }
     }
     """
 
@@ -74,7 +105,9 @@ class FileVersionsScreen(TablePage[VersionRow]):
 
     def compose(self) -> ComposeResult:
         for widget in super().compose():
-            yield from (widget, self._preview) if widget is self.table else (widget,)
+            yield widget
+            if widget is self.table:
+                yield self._preview
 
     def show(self) -> None:
         super().show()
@@ -90,9 +123,12 @@ class FileVersionsScreen(TablePage[VersionRow]):
         return row.names if row else ()
 
     def summary(self) -> list[StyledText]:
-        counts = [len(row.names) for row in self.rows if row.first.digest]
-        result = f"{text.plural(len(counts), 'version')} on {sum(counts)} of {text.plural(len(self._names), 'node')}"
-        role = "ok" if counts == [len(self._names)] else "text"
+        node_counts = [len(row.names) for row in self.rows if row.first.digest]
+        versions = text.plural(len(node_counts), "version")
+        all_nodes = text.plural(len(self._names), "node")
+        result = f"{versions} on {sum(node_counts)} of {all_nodes}"
+        is_identical_everywhere = node_counts == [len(self._names)]
+        role = "ok" if is_identical_everywhere else "text"
         return [format_location("", self._path, self.size.width), *self._sudo.chunks(), ((result, role),)]
 
     def default_detail(self) -> list[StyledText]:
@@ -104,8 +140,11 @@ class FileVersionsScreen(TablePage[VersionRow]):
 
     def applies(self, action: str) -> bool:
         row = self.table.selected
-        if action in ("open_file", "diff_file"):
-            return row is not None and bool(row.first.digest) and (action == "open_file" or row is not self.rows[0])
+        has_content = row is not None and bool(row.first.digest)
+        if action == "open_file":
+            return has_content
+        if action == "diff_file":
+            return has_content and row is not self.rows[0]
         return True
 
     def on_mount(self) -> None:
@@ -122,26 +161,28 @@ class FileVersionsScreen(TablePage[VersionRow]):
         self.run_worker(run, group="compare", exclusive=True)  # type: ignore[arg-type]
 
     def _add(self, version: FileVersion) -> None:
+        """Record a node's version. The table is updated a moment later, once for all nodes that answer by then."""
         self._versions[version.node] = version
         if not self._stale:
             self._stale = True
             self.set_timer(_BATCH_SECONDS, self._show_groups)
 
     def _show_groups(self) -> None:
+        """Rebuild the table from the versions that are known so far."""
         self._stale = False
         groups = group_versions(self._versions.values())
-        counts = [len(group) for group in groups if group[0].digest]
-        common = "identical" if len(counts) < 2 else "most common" if counts[0] > counts[1] else "reference"
         rows: list[VersionRow] = []
-        for group in groups:
+        for index, group in enumerate(groups):
+            first = group[0]
+            if first.state in _STATES:
+                state = _STATES[first.state]
+            elif index == 0:
+                state = (f"● {_describe_reference(groups)}", "ok")
+            else:
+                state = ("▲ differs", "warning")
             names = [version.node for version in group]
-            state = _STATES.get(group[0].state) or (("▲ differs", "warning") if rows else (f"● {common}", "ok"))
-            details = dict.fromkeys(
-                version.entry.permissions if version.entry else text.strip_address(version.reason) for version in group
-            )
-            role = "warning" if len(details) > 1 and group[0].digest else "dim"
-            detail = text.plain(", ".join(details)), role
-            rows.append(VersionRow(state, group[0], names, self.context.fleet.fold(names), detail))
+            rows.append(VersionRow(state, first, names, self.context.fleet.fold(names), _format_detail(group)))
+
         self.table.set_columns(_COLUMNS)
         self.table.styles.height = len(rows) + 1
         self.set_rows(rows, "no nodes")
@@ -160,48 +201,57 @@ class FileVersionsScreen(TablePage[VersionRow]):
         if row and self.applies("open_file"):
             start_request(self, self._sudo, "open", lambda: run(row))
 
-    async def _diff(self, row: VersionRow) -> tuple[str, str, list[str]]:
-        """The nodes of both sides, and the diff against the first row."""
-        rows = self.rows[0], row
-        common, other = contents = await asyncio.gather(*map(self._read, rows))
-        if common.more or other.more:
+    async def _diff(self, reference: VersionRow, row: VersionRow) -> list[str]:
+        """Read two versions and return their diff. Raises FileError if one is too large or has changed."""
+        old, new = await asyncio.gather(self._read(reference), self._read(row))
+        if old.more or new.more:
             raise FileError("large", f"larger than {size(PART_SIZE)}")
-        if [hash_content(content.data) for content in contents] != [row.first.digest for row in rows]:
-            raise FileError(
-                "changed", f"the file has changed; press {self.context.key('reload_file')} to compare again"
-            )
-        return rows[0].folded, row.folded, await asyncio.to_thread(diff_contents, common.data, other.data)
+        if hash_content(old.data) != reference.first.digest or hash_content(new.data) != row.first.digest:
+            key = self.context.key("reload_file")
+            raise FileError("changed", f"the file has changed; press {key} to compare again")
+        return await asyncio.to_thread(diff_contents, old.data, new.data)
 
     def _show_preview(self) -> None:
         """Show the first row's content, or another row's diff, below the table."""
-
-        async def run() -> None:
-            if row is None or not row.first.digest:
-                preview.set_lines((), "text", row.detail[0] if row else "")
-                return
-            preview.set_lines((), "text", "waiting for the node…")
-            await asyncio.sleep(_BATCH_SECONDS)  # the cursor may be passing through
-            try:
-                if differs:
-                    preview.set_lines((await self._diff(row))[2], "diff", "")
-                else:
-                    data = (await self._read(row)).data[:_PREVIEW_BYTES]
-                    preview.set_lines(decode_lines(data, detect_encoding(data)), "text", "empty file")
-            except GridtuiError as error:
-                preview.set_lines((), "text", f"no preview: {error}")
-
         row = self.table.selected
+        subject = None if row is None else (row.first, self.rows[0].first.digest)
+        if subject == self._previewed:
+            return
+        self._previewed = subject
+
+        as_diff = self.applies("diff_file")
+        self._preview.border_title = "diff against the first row" if as_diff else "preview"
+        load = partial(self._load_preview, row, as_diff)
+        self.run_worker(load, group="preview", exclusive=True)  # type: ignore[arg-type]
+
+    async def _load_preview(self, row: VersionRow | None, as_diff: bool) -> None:
         preview = self._preview
-        differs = self.applies("diff_file")
-        shown = row and (row.first, self.rows[0].first.digest)
-        if shown != self._previewed:
-            self._previewed = shown
-            preview.border_title = "diff against the first row" if differs else "preview"
-            self.run_worker(run, group="preview", exclusive=True)  # type: ignore[arg-type]
+        if row is None:
+            preview.set_lines((), "text", "")
+            return
+        if not row.first.digest:
+            reason, _role = row.detail
+            preview.set_lines((), "text", reason)
+            return
+
+        preview.set_lines((), "text", "waiting for the node…")
+        await asyncio.sleep(_BATCH_SECONDS)  # the cursor may be passing through
+        try:
+            if as_diff:
+                diff = await self._diff(self.rows[0], row)
+                preview.set_lines(diff, "diff", "")
+            else:
+                content = await self._read(row)
+                data = content.data[:_PREVIEW_BYTES]
+                preview.set_lines(decode_lines(data, detect_encoding(data)), "text", "empty file")
+        except GridtuiError as error:
+            preview.set_lines((), "text", f"no preview: {error}")
 
     def action_diff_file(self) -> None:
         async def run(row: VersionRow) -> None:
-            screen = FileDiffScreen(self._path, *await self._diff(row))
+            reference = self.rows[0]
+            diff = await self._diff(reference, row)
+            screen = FileDiffScreen(self._path, reference.folded, row.folded, diff)
             if self.is_active:
                 self.app.push_screen(screen)
 

@@ -1,4 +1,7 @@
-"""The viewer, and the actions on a file that it shares with the browser."""
+"""The file viewer, and the actions on a file that it shares with the browser.
+
+A large file is read in "parts" of `PART_SIZE` bytes, which are numbered from 0.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ from .versions import FileVersionsScreen
 
 
 class FileActions:
-    """`path(action)` is the file that an action applies to, or empty."""
+    """The key actions on one file: edit, undo, follow, download, compare and reload.
+
+    `path(action)` returns the file that an action applies to, or "" if there is none.
+    """
 
     def __init__(
         self, page: DetailPage, node: str, sudo: SudoSwitch, path: Callable[[str], str], reload: Callable[[], None]
@@ -39,8 +45,10 @@ class FileActions:
         return not needs_file or bool(self._path(action))
 
     def can_undo(self, path: str) -> bool:
-        wanted = self._node, posixpath.normpath(path)
-        return any((edit.before.node, edit.before.path) == wanted for edit in self._page.context.feed.fleet.files.edits)
+        """Whether this dashboard has saved an edit of the file."""
+        path = posixpath.normpath(path)
+        edits = self._page.context.feed.fleet.files.edits
+        return any(edit.before.node == self._node and edit.before.path == path for edit in edits)
 
     def _with_marked(self) -> list[str]:
         """This node and the marked ones."""
@@ -53,15 +61,18 @@ class FileActions:
             self._reload()
 
     def _change(self, action: str, verb: str) -> None:
+        """Read the file, and start an edit or an undo. `verb` names the action in an error message."""
         page = self._page
         context = self._page.context
         path = self._path(action)
 
         async def run() -> None:
             content = await context.fleet.files.read(self._node, path, self._sudo.session)
-            if page.is_active and action == "edit_file":
+            if not page.is_active:
+                return
+            if action == "edit_file":
                 await edit_file(context, content, self._sudo, self._on_saved)
-            elif page.is_active:
+            else:
                 undo_edit(context, content, self._sudo, self._on_saved)
 
         if path:
@@ -84,15 +95,19 @@ class FileActions:
             ask_destination(self._page.context, self._node, self._with_marked(), path, self._sudo)
 
     def action_compare_file(self) -> None:
+        """Compare the file with that on the marked nodes, or on all nodes if no other one is marked."""
+        path = self._path("compare_file")
+        if not path:
+            return
+        app = self._page.app
+
         def view(content: FileContent) -> None:
             app.push_screen(FileScreen(content, path, self._sudo))
 
-        app = self._page.app
         nodes = self._with_marked()
-        path = self._path("compare_file")
-        if path:
-            nodes = nodes if len(nodes) > 1 else list(self._page.context.fleet.nodes)
-            app.push_screen(FileVersionsScreen(nodes, path, self._sudo, view))
+        if len(nodes) == 1:
+            nodes = list(self._page.context.fleet.nodes)
+        app.push_screen(FileVersionsScreen(nodes, path, self._sudo, view))
 
     def action_reload_file(self) -> None:
         self._reload()
@@ -127,46 +142,63 @@ class FileScreen(TextPage):
         return (self._file.node,)
 
     @property
-    def _parts(self) -> int:
-        file = self._file  # sizes in /proc are wrong
-        return max(-(-file.entry.size // model.PART_SIZE), file.part + 2) if file.more else file.part + 1
+    def _part_count(self) -> int:
+        """The number of parts in the file."""
+        file = self._file
+        parts_so_far = file.part + 1
+        if not file.more:
+            return parts_so_far
+        parts_by_size = (file.entry.size + model.PART_SIZE - 1) // model.PART_SIZE  # rounded up
+        # Sizes in /proc are wrong, but at least one more part follows.
+        return max(parts_by_size, parts_so_far + 1)
 
     def summary(self) -> list[StyledText]:
         file = self._file
-        part: list[StyledText] = [((f"part {file.part + 1} of {self._parts:,}", "warning"),)] if self._parts > 1 else []
-        return [
-            format_location(file.node, file.path, self.size.width),
-            *self._sudo.chunks(),
-            *part,
-            ((size(file.entry.size if part else len(file.data)), "text"),),
-            ((self._encoding, "dim"),),
-        ]
+        chunks = [format_location(file.node, file.path, self.size.width), *self._sudo.chunks()]
+        if self._part_count > 1:
+            chunks.append(((f"part {file.part + 1} of {self._part_count:,}", "warning"),))
+            file_size = file.entry.size
+        else:
+            file_size = len(file.data)
+        chunks.append(((size(file_size), "text"),))
+        chunks.append(((self._encoding, "dim"),))
+        return chunks
 
     def default_detail(self) -> list[StyledText]:
-        line = f"line {min(self.view.cursor + 1, self.view.count):,} of {self.view.count:,}"
-        return [
-            ((line + " in this part" * (self._parts > 1), "text"),),
-            ((plain(self._file.entry.permissions), "dim"),),
-        ]
+        line_number = min(self.view.cursor + 1, self.view.count)
+        position = f"line {line_number:,} of {self.view.count:,}"
+        if self._part_count > 1:
+            position += " in this part"
+        return [((position, "text"),), ((plain(self._file.entry.permissions), "dim"),)]
 
     def applies(self, action: str) -> bool:
-        if action in ("next_file_part", "previous_file_part", "edit_file"):
-            return (self._parts == 1) == (action == "edit_file")
-        return self._actions.can_undo(self._file.path) if action == "undo_edit" else super().applies(action)
+        if action in ("next_file_part", "previous_file_part"):
+            return self._part_count > 1
+        if action == "edit_file":
+            return self._part_count == 1
+        if action == "undo_edit":
+            return self._actions.can_undo(self._file.path)
+        return super().applies(action)
 
     def on_mount(self) -> None:
         self._decode(rewind=True)
 
     def _decode(self, rewind: bool) -> None:
+        """Decode the loaded part in the background, and show it. `rewind` goes to the top."""
+
         async def run() -> None:
             file = self._file
             lines = await asyncio.to_thread(decode_lines, file.data, self._encoding, file.part * model.PART_SIZE)
-            self.view.numbered = self._encoding != HEX and not file.part
-            self.set_lines(lines, "text", "past the end of the file" if file.part else "empty file", rewind)
+            is_first_part = file.part == 0  # line numbers are unknown in later parts
+            self.view.numbered = is_first_part and self._encoding != HEX
+            placeholder = "empty file" if is_first_part else "past the end of the file"
+            self.set_lines(lines, "text", placeholder, rewind)
 
         self.run_worker(run, group="decode", exclusive=True)  # type: ignore[arg-type]
 
     def _load(self, part: int) -> None:
+        """Read a part of the file from the node, and show it."""
+
         async def run() -> None:
             rewind = part != self._file.part
             self._file = await self.context.fleet.files.read(self._file.node, self._path, self._sudo.session, part)
@@ -175,10 +207,10 @@ class FileScreen(TextPage):
         start_request(self, self._sudo, "read", run)
 
     def action_next_file_part(self) -> None:
-        self._load((self._file.part + 1) % self._parts)
+        self._load((self._file.part + 1) % self._part_count)
 
     def action_previous_file_part(self) -> None:
-        self._load((self._file.part - 1) % self._parts)
+        self._load((self._file.part - 1) % self._part_count)
 
     def action_encoding(self) -> None:
         self._encoding = ENCODINGS[(ENCODINGS.index(self._encoding) + 1) % len(ENCODINGS)]

@@ -1,4 +1,7 @@
-"""The bounded lines of the logs screen, their filter, and saving."""
+"""The lines of the logs screen: a buffer of limited size, its filter, and saving to a file.
+
+The "backlog" is the lines that a node had logged before the screen began to follow it.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,11 @@ from ..kit.text import width
 
 MAX_ROWS = 20_000
 MAX_CHARACTERS = 8 << 20
+_TRIM_ABOVE = 1.1
+"""The buffer may grow to this multiple of its limits, so that it is not trimmed for every new line."""
 _TIME = attrgetter("line.time")
 _TERM = re.compile(r'(!?)(?:"([^"]*)"?|(\S*))')
+"""Matches a term of a filter. The groups are an optional `!`, and then either a "quoted phrase" or `one|other`."""
 
 
 class LogRow:
@@ -28,13 +34,16 @@ class LogRow:
         self.line = line
         self.text = line.text.expandtabs(4)
         self.searched = f"{line.node} {line.source} {self.text}".lower()
+        """The text in which filters search."""
         self.extra_cells = max(0, width(self.text) - len(self.text))
+        """The additional cells that wide characters take."""
 
 
 class LogFilter:
-    """Words that must all occur, ignoring case: `timeout|refused !health "GET /"`.
+    """A filter for log lines: terms that must all match, ignoring case.
 
-    Not regular expressions: a half-typed one can take minutes and cannot be interrupted.
+    For example, `timeout|refused !health "GET /"` selects lines with one of the first two words, without the third, and
+    with the phrase. Terms are not regular expressions: a half-typed one can take minutes and cannot be interrupted.
     """
 
     def __init__(self, text: str = "") -> None:
@@ -44,18 +53,25 @@ class LogFilter:
         """The words to highlight."""
         for negated, phrase, choices in _TERM.findall(text.lower()):
             words = [word for word in (phrase, *choices.split("|")) if word]
-            if words:
-                self._terms.append((bool(negated), re.compile("|".join(map(re.escape, words)))))
-                self.words += [] if negated else words
+            if not words:
+                continue
+            any_word = re.compile("|".join(map(re.escape, words)))
+            self._terms.append((bool(negated), any_word))
+            if not negated:
+                self.words += words
 
     def select(self, rows: Iterable[LogRow]) -> list[LogRow]:
+        """The rows that pass the filter, as a new list."""
         for negated, pattern in self._terms:
-            rows = [row for row in rows if (pattern.search(row.searched) is None) == negated]
+            if negated:
+                rows = [row for row in rows if not pattern.search(row.searched)]
+            else:
+                rows = [row for row in rows if pattern.search(row.searched)]
         return list(rows)
 
 
 class LogBuffer:
-    """New rows wait until `flush`, so a paused screen does not change."""
+    """The newest log lines, up to a limit. New rows wait until `flush`, so a paused screen does not change."""
 
     def __init__(self) -> None:
         self.filter = LogFilter()
@@ -67,7 +83,9 @@ class LogBuffer:
         """The rows that pass the filter. The list is replaced, unless rows were only appended."""
         self.waiting: list[LogRow] = []
         self.dropped = 0
-        self._size = self._waiting_size = 0
+        self._size = 0
+        """The number of characters in `rows`."""
+        self._waiting_size = 0
 
     @property
     def is_full(self) -> bool:
@@ -83,44 +101,68 @@ class LogBuffer:
         self.shown = self.filter.select(self.rows)
 
     def flush(self) -> None:
-        """Append the waiting rows. Only a backlog goes between older rows: new lines stay visible even if a node's clock is slow."""
+        """Move the waiting rows into `rows` and `shown`.
+
+        Only the backlog is sorted in by time. Other lines go to the end, so that they stay visible even if a node's
+        clock is slow.
+        """
         fresh = self.waiting
         self.waiting = []
-        self._size = self._size + self._waiting_size
+        self._size += self._waiting_size
         self._waiting_size = 0
+
         backlog = sorted((row for row in fresh if row.line.backlog), key=_TIME)
         if backlog:
             self.rows = list(heapq.merge(self.rows, backlog, key=_TIME))
             fresh = [row for row in fresh if not row.line.backlog]
         self.rows += fresh
-        if self._trim() or backlog:
+
+        is_too_large = len(self.rows) > MAX_ROWS * _TRIM_ABOVE or self._size > MAX_CHARACTERS * _TRIM_ABOVE
+        if is_too_large:
+            self._trim()
+        if is_too_large or backlog:
             self.shown = self.filter.select(self.rows)
         else:
             self.shown += self.filter.select(fresh)
 
-    def _trim(self) -> bool:
-        """Drop the oldest rows, but keep rare matches of the filter, which a flood would push out."""
-        if len(self.rows) <= MAX_ROWS * 1.1 and self._size <= MAX_CHARACTERS * 1.1:
-            return False
-        matches = self.shown[-MAX_ROWS // 4 :] if self.filter.text else []
-        spared = set(matches) if sum(len(row.text) for row in matches) < MAX_CHARACTERS // 2 else set()
+    def _trim(self) -> None:
+        """Drop the oldest rows until the buffer is within its limits."""
+        spared = self._rows_to_spare()
         kept: list[LogRow] = []
-        at = 0
-        while len(kept) + len(self.rows) - at > MAX_ROWS or self._size > MAX_CHARACTERS:
-            row = self.rows[at]
+        remaining = len(self.rows)
+        examined = 0
+        while remaining > MAX_ROWS or self._size > MAX_CHARACTERS:
+            row = self.rows[examined]
+            examined += 1
             if row in spared:
                 kept.append(row)
             else:
+                remaining -= 1
                 self._size -= len(row.line.text)
                 self.dropped += 1
-            at += 1
-        self.rows[:at] = kept
-        return True
+        self.rows[:examined] = kept
+
+    def _rows_to_spare(self) -> set[LogRow]:
+        """The newest matches of the filter, which a flood of other lines must not push out.
+
+        Empty if they would take half of the buffer or more.
+        """
+        if not self.filter.text:
+            return set()
+        matches = self.shown[-MAX_ROWS // 4 :]
+        characters = sum(len(row.text) for row in matches)
+        return set(matches) if characters < MAX_CHARACTERS // 2 else set()
 
 
 def format_rows(rows: Iterable[LogRow]) -> str:
+    """The rows as plain text, for a file or the clipboard."""
     lines = (row.line for row in rows)
     return "".join(f"{format_time(line.time)} {clean(line.node)} {line.source}: {line.text}\n" for line in lines)
+
+
+def _open_private(path: str, flags: int) -> int:
+    """An opener for `open` that creates the file so that only its owner can read it."""
+    return os.open(path, flags, 0o600)
 
 
 def save_rows(rows: Iterable[LogRow], path: str) -> str:
@@ -130,7 +172,7 @@ def save_rows(rows: Iterable[LogRow], path: str) -> str:
     created = False
     try:
         path = os.path.abspath(os.path.expanduser(path))
-        with open(path, "x", encoding="utf-8", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        with open(path, "x", encoding="utf-8", opener=_open_private) as file:
             created = True
             file.write(format_rows(rows))
     except OSError as error:

@@ -1,4 +1,9 @@
-"""The logs of many nodes in one stream. Nodes are read only while the page is open."""
+"""The logs of many nodes in one stream. Nodes are read only while the page is open.
+
+Besides lines, each source of each node reports notices: that it is ready, has failed or is unreachable. The screen has
+two text boxes: "search" filters the lines, and "highlight" only marks words. The filter is the page's "subview", which
+the breadcrumbs show and Escape closes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ from ..kit.forms import FormField, FormScreen, FormValues, MenuEntry, MenuScreen
 from ..kit.inputs import CompletingInput
 from ..kit.lines import Lines
 from ..kit.storage import InputHistory
-from ..kit.text import StyledText, fit, plain, plural, strip_address
+from ..kit.text import Span, StyledText, fit, plain, plural, strip_address
 from ..page import DetailPage
 from . import sources
 from .buffer import MAX_ROWS, LogBuffer, LogFilter, format_rows, save_rows
@@ -33,10 +38,18 @@ from .view import LogLines
 REDRAW_INTERVAL = 0.25
 BACKLOG_LINES = 300
 PROBLEM_LINES = 3
+_MAX_NODE_SET_LENGTH = 30
+"""A problem with a longer node set shows the number of its nodes instead."""
+_WARNING_PRIORITY = 4
+# Parts of a time such as `2026-11-22 14:30:05.123`.
+_MONTH_TO_MINUTE = slice(5, 16)
+_MONTH_TO_SECOND = slice(5, 19)
 _HINTS = {"search": 'filter: word  one|other  !excluded  "a phrase"', "highlight": 'highlight: word  "a phrase"'}
 
 
 class LogsScreen(DetailPage):
+    """The log lines of some nodes, below a summary and the nodes' problems."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("logs")]
     DEFAULT_CSS = """
     LogsScreen {
@@ -52,12 +65,16 @@ class LogsScreen(DetailPage):
         super().__init__()
         self.names = list(nodes)
         self.log_query = query
-        self.buffer, self.lines = LogBuffer(), LogLines(lambda: self.context.clock())
+        self.buffer = LogBuffer()
+        self.lines = LogLines(lambda: self.context.clock())
         self._highlight = LogFilter()
         self._states: dict[tuple[str, str], LogNotice] = {}
+        """The latest notice for each node and source."""
         self._problems: list[tuple[str, str]] = []
         """Node and message."""
-        self._reading = self._stale = False
+        self._reading = False
+        self._stale = False
+        """Whether something has arrived since the last redraw."""
         self._node_set = ""
 
     def compose(self) -> ComposeResult:
@@ -82,7 +99,11 @@ class LogsScreen(DetailPage):
 
     @property
     def selected_time(self) -> float | None:
-        return row.line.time if self.lines.paused and (row := self.lines.selected) else None
+        """The time of the selected line while the log is paused, otherwise None."""
+        if not self.lines.paused:
+            return None
+        row = self.lines.selected
+        return row.line.time if row else None
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
         return [("all listed lines", lambda: format_rows(self.buffer.shown))] if self.buffer.shown else []
@@ -107,11 +128,13 @@ class LogsScreen(DetailPage):
             self._start()
 
     def on_screen_suspend(self) -> None:
+        """Stop reading if the screen was closed. Reading continues if another screen only covers this one."""
         if self not in self.app.screen_stack:
             self._reading = False
             self.workers.cancel_group(self, "logs")
 
     def _start(self) -> None:
+        """Clear the screen, and start to read the current query."""
         if self.context.refuses("logs"):
             return
         self._reading = True
@@ -124,31 +147,35 @@ class LogsScreen(DetailPage):
         self.show_message("")
 
     async def _read(self) -> None:
+        """Read lines from the nodes into the buffer, until the query ends or the worker is cancelled."""
         fleet = self.context.fleet
         query = replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         try:
-            if query.files and (reason := self.context.browser_refusal("follow_file")):
-                raise UsageError(reason)
+            refusal = self.context.browser_refusal("follow_file") if query.files else None
+            if refusal:
+                raise UsageError(refusal)
             async with aclosing(fleet.queries.logs(query, names=self.names, on_notice=self._on_notice)) as batches:
                 async for batch in batches:
                     self.buffer.add(batch)
                     self._stale = True
-                    while self.buffer.is_full:  # noqa: ASYNC110 - until `_redraw`; further lines wait on the nodes
+                    # Wait until `_redraw` flushes the buffer. Meanwhile, further lines wait on the nodes.
+                    while self.buffer.is_full:  # noqa: ASYNC110
                         await asyncio.sleep(REDRAW_INTERVAL)
         except GridtuiError as error:
             for name in self.names:
                 self._on_notice(LogNotice(name, "", "failed", str(error)))
 
     def _on_notice(self, notice: LogNotice) -> None:
+        """Record the state of a source. A notice that only informs becomes a line of the log instead."""
         self._stale = True
         if notice.kind != "info":
             self._states[notice.node, notice.source] = notice
             return
         self.buffer.dropped += notice.dropped
         if not self.buffer.is_full:
-            self.buffer.add([LogLine(self.context.clock(), notice.node, "gridtui", notice.text, 4)])
+            self.buffer.add([LogLine(self.context.clock(), notice.node, "gridtui", notice.text, _WARNING_PRIORITY)])
 
     # ---- drawing ----
 
@@ -160,79 +187,132 @@ class LogsScreen(DetailPage):
         self._stale = False
         if not self.lines.paused:
             self.buffer.flush()
+
+        fleet = self.context.fleet
         ready = {notice.node for notice in self._states.values() if notice.kind == "ready"}
-        connecting = self._show_problems()
-        if self.buffer.rows:
-            empty = f"nothing matches `{self.subview}`"
-        elif connecting:
-            empty = "connecting…"
-        else:
-            empty = f"{'no lines' + ' yet' * (self.log_query.until is None) if ready else 'cannot read this log'}; {self.context.key('log_source')} changes the source"
-        self.lines.placeholder = ((plain(empty), "dim"),)
+        silent = set(self.names) - {node for node, _source in self._states}
+        down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
+        connecting = len(silent - down)
+        self._problems = self._list_problems(down)
+        self._show_problems(self._group_problems(down))
+
+        placeholder = self._explain_empty_list(len(ready), connecting)
+        self.lines.placeholder = ((plain(placeholder), "dim"),)
         self.lines.set_rows(self.buffer.shown)
         self.query_one("#summary", TextLine).show((self._summary(len(ready), connecting), self.status_chunks()))
         self.show_detail()
         self.show_keys()
 
-    def _show_problems(self) -> int:
-        """Return the number of nodes that are still connecting."""
-        fleet = self.context.fleet
-        reported = {
-            (notice.node, f"unreachable: {strip_address(notice.text)}" if notice.kind == "unreachable" else notice.text)
-            for notice in self._states.values()
-            if notice.text
-        }
-        silent = set(self.names) - {node for node, _ in self._states}
-        down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
-        problems: dict[str, set[str]] = {}
-        self._problems = sorted(reported | {(name, "unreachable") for name in down})
+    def _explain_empty_list(self, ready: int, connecting: int) -> str:
+        """The text to show if no line is listed. The arguments are numbers of nodes."""
+        if self.buffer.rows:
+            return f"nothing matches `{self.subview}`"
+        if connecting:
+            return "connecting…"
+
+        if not ready:
+            reason = "cannot read this log"
+        elif self.log_query.until is None:
+            reason = "no lines yet"
+        else:
+            reason = "no lines"
+        key = self.context.key("log_source")
+        return f"{reason}; {key} changes the source"
+
+    def _list_problems(self, down: set[str]) -> list[tuple[str, str]]:
+        """Each problem as (node, message), sorted. `down` are unreachable nodes that have sent no notice."""
+        problems = {(name, "unreachable") for name in down}
+        for notice in self._states.values():
+            if not notice.text:
+                continue
+            if notice.kind == "unreachable":
+                problems.add((notice.node, f"unreachable: {strip_address(notice.text)}"))
+            else:
+                problems.add((notice.node, notice.text))
+        return sorted(problems)
+
+    def _group_problems(self, down: set[str]) -> dict[str, set[str]]:
+        """Map each message to its nodes. All unreachable nodes, including those in `down`, share the last message."""
+        nodes_by_message: dict[str, set[str]] = {}
         unreachable = set(down)
         for notice in sorted(self._states.values(), key=lambda notice: (notice.node, notice.text)):
-            if notice.text and notice.kind == "unreachable":
+            if not notice.text:
+                continue
+            if notice.kind == "unreachable":
                 unreachable.add(notice.node)
-            elif notice.text:
-                problems.setdefault(notice.text, set()).add(notice.node)
+            else:
+                nodes_by_message.setdefault(notice.text, set()).add(notice.node)
         if unreachable:
-            problems["unreachable"] = unreachable
+            nodes_by_message["unreachable"] = unreachable
+        return nodes_by_message
+
+    def _show_problems(self, nodes_by_message: dict[str, set[str]]) -> None:
+        """Show one line per problem above the log. If there are too many, the last line counts the rest."""
         rows: list[list[StyledText]] = []
-        for text, names in list(problems.items())[:PROBLEM_LINES]:
-            label = plain(fleet.fold(names))
-            rows.append(
-                [((f"▲ {label if len(label) <= 30 else plural(len(names), 'node')}", "warning"),), ((text, "text"),)]
-            )
-        if len(problems) > PROBLEM_LINES:
-            more = len(problems) - PROBLEM_LINES + 1
-            rows[-1] = [((f"▲ {more} more problems; {self.context.key('log_problems')} lists them", "warning"),)]
+        for message, names in list(nodes_by_message.items())[:PROBLEM_LINES]:
+            label = plain(self.context.fleet.fold(names))
+            if len(label) > _MAX_NODE_SET_LENGTH:
+                label = plural(len(names), "node")
+            rows.append([((f"▲ {label}", "warning"),), ((message, "text"),)])
+
+        if len(nodes_by_message) > PROBLEM_LINES:
+            rows.pop()
+            omitted = len(nodes_by_message) - len(rows)
+            key = self.context.key("log_problems")
+            rows.append([((f"▲ {omitted} more problems; {key} lists them", "warning"),)])
+
         panel = self.query_one("#problems", TextLine)
         panel.styles.height = len(rows)
         panel.show(*((row, ()) for row in rows))
-        return len(silent - down)
 
     def _summary(self, ready: int, connecting: int) -> list[StyledText]:
+        """The top line: the query and the state of reading. The arguments are numbers of nodes."""
         query = self.log_query
-        waiting = len(self.buffer.waiting)
-        total = len(self.names)
-        state = ("▸ following", "ok") if ready and query.until is None else ("", "text")
+        title = fit(sources.describe_query(query), self.size.width // 3).rstrip()
+        spans: list[Span] = [(title, "title")]
         if self.lines.paused:
-            state = (f"‖ paused, {waiting:,}{'+' * self.buffer.is_full} new" if waiting else "‖ paused", "warning")
-        spans = [
-            (fit(sources.describe_query(query), self.size.width // 3).rstrip(), "title"),
-            state,
-            (query.priority and f"{query.priority} or worse", "accent"),
-            ("" if query.since is None else f"since {format_time(query.since)[5:16]}", "accent"),
-            ("" if query.until is None else f"until {format_time(query.until)[5:19]}", "accent"),
-            ("" if total == 1 else f"{ready} of {total} nodes" if ready < total else f"{total} nodes", "text"),
-            (f"{connecting} connecting" if connecting else "", "dim"),
-            (self._node_set, "dim"),
-        ]
-        return [(span,) for span in spans if span[0]]
+            spans.append((self._describe_pause(), "warning"))
+        elif ready and query.until is None:
+            spans.append(("▸ following", "ok"))
+
+        if query.priority:
+            spans.append((f"{query.priority} or worse", "accent"))
+        if query.since is not None:
+            spans.append(("since " + format_time(query.since)[_MONTH_TO_MINUTE], "accent"))
+        if query.until is not None:
+            spans.append(("until " + format_time(query.until)[_MONTH_TO_SECOND], "accent"))
+
+        total = len(self.names)
+        if total != 1:
+            nodes = f"{ready} of {total} nodes" if ready < total else f"{total} nodes"
+            spans.append((nodes, "text"))
+        if connecting:
+            spans.append((f"{connecting} connecting", "dim"))
+        spans.append((self._node_set, "dim"))
+        return [((content, role),) for content, role in spans if content]
+
+    def _describe_pause(self) -> str:
+        waiting = len(self.buffer.waiting)
+        if not waiting:
+            return "‖ paused"
+        or_more = "+" if self.buffer.is_full else ""
+        return f"‖ paused, {waiting:,}{or_more} new"
 
     def default_detail(self) -> list[StyledText]:
+        """The bottom line: the number of lines, and the time and origin of the selected one."""
         buffer = self.buffer
-        matching = f"{len(buffer.shown):,} of " if self.subview else ""
-        spans = [(f"{matching}{len(buffer.rows):,} line{'s' * (len(buffer.rows) != 1)}", "text")]
-        spans += [(f"{buffer.dropped:,} dropped", "warning")] if buffer.dropped else []
-        spans += [(f"{self.context.key('pause_log')} resumes", "accent")] if self.lines.paused else []
+        noun = "line" if len(buffer.rows) == 1 else "lines"
+        count = f"{len(buffer.rows):,} {noun}"
+        if self.subview:
+            count = f"{len(buffer.shown):,} of {count}"
+
+        spans = [(count, "text")]
+        if buffer.dropped:
+            spans.append((f"{buffer.dropped:,} dropped", "warning"))
+        if self.lines.paused:
+            key = self.context.key("pause_log")
+            spans.append((f"{key} resumes", "accent"))
+
         row = self.lines.selected
         if row:
             line = row.line
@@ -266,6 +346,7 @@ class LogsScreen(DetailPage):
         box.start(text)
 
     def _close_box(self, name: str, text: str) -> None:
+        """Hide the text box `name`, and apply `text` as its final value."""
         box = self.query_one(f"#{name}", CompletingInput)
         box.display = False
         box.history.remember(text, kept=False)
@@ -278,6 +359,7 @@ class LogsScreen(DetailPage):
             self._set_words(event.input.id, event.input.value)
 
     def _set_words(self, name: str | None, text: str) -> None:
+        """Apply the text of the box `name`: as the words to highlight, or as the filter."""
         if name == "highlight":
             self._highlight = LogFilter(text.strip())
         elif text.strip() != self.subview:
@@ -287,13 +369,14 @@ class LogsScreen(DetailPage):
         self.show_breadcrumbs()
 
     def action_next_match(self, step: int = 1) -> None:
+        """Go to the next (`step` 1) or previous (-1) line with a highlighted word, wrapping around."""
         rows = self.lines.rows
         start = self.lines.row_index(self.lines.cursor)
         words = self._highlight.words
         for distance in range(1, len(rows) + 1):
-            at = (start + step * distance) % len(rows)
-            if any(word in rows[at].searched for word in words):
-                self.lines.select_row(at)
+            index = (start + step * distance) % len(rows)
+            if any(word in rows[index].searched for word in words):
+                self.lines.select_row(index)
                 return
         self.show_message("no highlighted line", "warning")
 
@@ -334,32 +417,43 @@ class LogsScreen(DetailPage):
         self._start()
 
     def command_logs(self, arguments: str) -> None:
+        """Switch to the sources of `:logs SOURCE...`."""
         self.log_query = sources.parse_sources(arguments)
         self._start()
 
     def action_log_source(self) -> None:
+        """Open the form that changes the query and the nodes."""
+
         async def submit(values: FormValues) -> None:
             query = sources.parse_fields(values, self.context.clock())
             selection = values["nodes"]
-            names = self.names if selection in ("", self._node_set) else self.context.fleet.selector.select(selection)
+            is_unchanged = selection in ("", self._node_set)
+            names = self.names if is_unchanged else self.context.fleet.selector.select(selection)
             if not names:
                 raise UsageError(f"no node matches `{selection}`")
-            count_backlog(query, len(names))
-            self.names, self.log_query, self._reading = names, query, False  # starts when the form closes
+            count_backlog(query, len(names))  # raises UsageError if the query asks for too many lines
 
-        self.app.push_screen(FormScreen("Log source", sources.build_fields(self.log_query, self._node_set), submit))
+            self.names = names
+            self.log_query = query
+            self._reading = False  # so that reading starts again when the form closes
+
+        fields = sources.build_fields(self.log_query, self._node_set)
+        self.app.push_screen(FormScreen("Log source", fields, submit))
 
     def action_save_log(self) -> None:
+        """Ask for a file name, and save the lines that pass the filter."""
         rows = list(self.buffer.shown)
+        if not rows:
+            return
+        count = plural(len(rows), "line")
 
         async def submit(values: FormValues) -> None:
             path = await asyncio.to_thread(save_rows, rows, values["file"])
-            self.show_message(f"saved {plural(len(rows), 'line')} to {path}", "ok")
+            self.show_message(f"saved {count} to {path}", "ok")
 
-        if rows:
-            name = time.strftime("logs-%Y%m%d-%H%M%S.log", time.localtime(self.context.clock()))
-            field = FormField("file", name, complete=complete_path)
-            self.app.push_screen(FormScreen(f"Save {plural(len(rows), 'line')}", [field], submit))
+        name = time.strftime("logs-%Y%m%d-%H%M%S.log", time.localtime(self.context.clock()))
+        field = FormField("file", name, complete=complete_path)
+        self.app.push_screen(FormScreen(f"Save {count}", [field], submit))
 
     def action_back(self) -> None:
         if self.subview:

@@ -1,4 +1,7 @@
-"""Convert between log queries and what the user types."""
+"""Convert between log queries and what the user types.
+
+A source is a systemd unit, a file or a container. A query without a source reads the whole journal.
+"""
 
 from __future__ import annotations
 
@@ -28,43 +31,59 @@ def parse_sources(text: str) -> LogQuery:
 
 
 def describe_query(query: LogQuery) -> str:
-    return " ".join([*query.units, *query.files, *(_CONTAINER + name for name in query.containers)]) or "journal"
+    """The sources of a query, as the user would type them."""
+    containers = [_CONTAINER + name for name in query.containers]
+    return " ".join([*query.units, *query.files, *containers]) or "journal"
 
 
 def build_fields(query: LogQuery, nodes: str) -> list[FormField]:
+    """The fields of the form that changes the source, filled in from the current query and node set."""
+    # The last priority includes all others, so "all" takes its place.
+    priorities = ("all", *reversed(PRIORITIES[:-1]))
     return [
         FormField("units", _join(query.units), "nginx php*  (no source: the whole journal)"),
         FormField("files", _join(query.files), "/var/log/nginx/*.log"),
         FormField("containers", _join(query.containers), "web db-*"),
-        FormField("priority", query.priority or "all", choices=("all", *PRIORITIES[-2::-1])),
-        FormField("since", "" if query.since is None else format_time(query.since)[:19], "2h, 14:30"),
-        FormField("until", "" if query.until is None else format_time(query.until)[:19], "empty: follow"),
+        FormField("priority", query.priority or "all", choices=priorities),
+        FormField("since", _format_limit(query.since), "2h, 14:30"),
+        FormField("until", _format_limit(query.until), "empty: follow"),
         FormField("lines", "" if query.lines is None else str(query.lines), "earlier lines per node"),
         FormField("nodes", nodes, "@web"),
     ]
 
 
+def _format_limit(when: float | None) -> str:
+    """A time such as `2026-11-22 14:30:05`, or "" for None."""
+    if when is None:
+        return ""
+    date_and_time, _, _milliseconds = format_time(when).partition(".")
+    return date_and_time
+
+
 def parse_fields(values: FormValues, now: float) -> LogQuery:
-    """Raises UsageError."""
+    """Build a query from the values of the form. Raises UsageError."""
     lines = values["lines"]
-    if lines and not (re.fullmatch("[0-9]{1,9}", lines) and int(lines) <= MAX_ROWS):
+    is_valid_count = re.fullmatch("[0-9]{1,9}", lines) and int(lines) <= MAX_ROWS
+    if lines and not is_valid_count:
         raise UsageError(f"invalid number of lines `{lines}`", hint=f"try 0 to {MAX_ROWS}")
     return LogQuery(
-        _split(values["units"]),
-        _split(values["files"]),
-        _split(values["containers"]),
-        values["priority"].removeprefix("all"),
-        amounts.parse_time(values["since"], now) if values["since"] else None,
-        int(lines) if lines else None,
+        units=_split(values["units"]),
+        files=_split(values["files"]),
+        containers=_split(values["containers"]),
+        priority=values["priority"].removeprefix("all"),  # "all" becomes ""
+        since=amounts.parse_time(values["since"], now) if values["since"] else None,
+        lines=int(lines) if lines else None,
         until=amounts.parse_time(values["until"], now) if values["until"] else None,
     )
 
 
 def _join(words: Sequence[str]) -> str:
+    """Join words with spaces. Only words with spaces, quotes or backslashes are quoted, so `php*` stays as it is."""
     return " ".join(shlex.quote(word) if re.search(r"""[\s'"\\]""", word) else word for word in words)
 
 
 def _split(text: str) -> list[str]:
+    """Split text into words like a shell. Raises UsageError."""
     try:
         return shlex.split(text)
     except ValueError as error:

@@ -1,12 +1,18 @@
-"""The list of log lines: time, node, source and text, wrapped or scrolled sideways."""
+"""The list of log lines: time, node, source and text, wrapped or scrolled sideways.
+
+A "row" is one line of a log. When it is wrapped, it takes several screen lines. The cursor and the `index` arguments
+count screen lines. Widths are in cells of the terminal, and a "role" is the name of a style in the theme.
+"""
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import cycle
+from itertools import cycle, groupby
+from typing import NamedTuple
 
 from textual import events, on
 from textual.scrollbar import ScrollTo, ScrollUp
@@ -19,40 +25,79 @@ from .buffer import LogFilter, LogRow
 
 NODE_ROLES = ("primary", "ok", "violet", "curve4", "accent", "heat3", "curve1")
 _PRIORITY_ROLES = {0: "critical", 1: "critical", 2: "critical", 3: "critical", 4: "warning", 7: "dim"}
+_INFO_PRIORITY = 6
 _WIDE = 100
 """Cells from which times have milliseconds."""
+_SHORT_TIME_WIDTH = len("14:30:05")
+_LONG_TIME_WIDTH = len("14:30:05.123")
+_COLUMN_GAP = "  "
+_MAX_SOURCES = 100
+"""Once this many sources are known, further ones get no short label."""
+
+
+class _ColumnWidths(NamedTuple):
+    """The widths of the columns before the text. 0 hides a column."""
+
+    time: int
+    node: int
+    source: int
+
+
+def _label_sources(sources: Sequence[str]) -> dict[str, str]:
+    """Map each source to a short label: its file name, or its directory and file name if two names are equal."""
+    file_names = {source.rpartition("/")[2] for source in sources}
+    depth = 1 if len(file_names) == len(sources) else 2
+    return {source: "/".join(source.split("/")[-depth:]) for source in sources}
+
+
+def _join_equal_roles(text: str, roles: Sequence[str]) -> list[Span]:
+    """Build spans from a text and the role of each of its characters."""
+    spans: list[Span] = []
+    start = 0
+    for role, run in groupby(roles):
+        end = start + len(list(run))
+        spans.append((text[start:end], role))
+        start = end
+    return spans
 
 
 class LogLines(Lines):
-    """Stays at the end until the user moves up."""
+    """The list of log rows. It stays at the end until the user moves up, which pauses it."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         super().__init__(id="list")
         self._clock = clock
-        self.paused = self.wrapped = False
+        self.paused = False
+        self.wrapped = False
         self.rows: Sequence[LogRow] = ()
         self._starts = [0]
         """The first screen line of each row, then the total."""
         self._shift = 0
+        """The number of characters by which the text is scrolled sideways."""
         self._marks: list[tuple[re.Pattern[str], str]] = []
+        """The patterns to highlight, each with its role."""
         self._shape: tuple[object, ...] = ()
-        self._columns = (0, 0, 0)
+        """The settings for which `_starts` was computed."""
+        self._columns = _ColumnWidths(0, 0, 0)
         self._text_cells = 1
         self.set_nodes(())
 
     def set_nodes(self, names: Sequence[str]) -> None:
-        self._roles = dict(zip(names, cycle(NODE_ROLES)))
+        """Prepare for the log of these nodes: give each a colour, and forget the widths of the columns."""
+        self._node_roles = dict(zip(names, cycle(NODE_ROLES)))
         self._node_cells = 0
-        self._sources: dict[str, str] = {}
+        self._source_labels: dict[str, str] = {}
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
-        self._marks = [
-            (re.compile("|".join(map(re.escape, log_filter.words)), re.IGNORECASE), role)
-            for log_filter, role in ((filtered, "key"), (highlighted, "match"))
-            if log_filter.words
-        ]
+        """Highlight the words of both filters, each in its own style."""
+        self._marks = []
+        for log_filter, role in ((filtered, "key"), (highlighted, "match")):
+            if log_filter.words:
+                any_word = "|".join(map(re.escape, log_filter.words))
+                self._marks.append((re.compile(any_word, re.IGNORECASE), role))
 
     def row_index(self, index: int) -> int:
+        """The index of the row to which a screen line belongs."""
         return bisect_right(self._starts, index) - 1
 
     @property
@@ -66,87 +111,130 @@ class LogLines(Lines):
         """Show other rows, or the same list after rows were appended. While paused, the cursor stays on its row."""
         selected = self.selected
         cursor = self.cursor
-        offset = self.cursor - self.scroll_offset.y
-        self._fit_columns(rows[len(self._starts) - 1 :] if rows is self.rows else rows)
+        lines_above_cursor = cursor - self.scroll_offset.y
+        rebuilt = self._lay_out_rows(rows)
+        line_count = self._starts[-1]
+
+        lost_selection = self.paused and rebuilt and selected not in rows
+        if not self.paused or lost_selection:
+            cursor = line_count  # go to the end
+            lines_above_cursor = 0
+        elif rebuilt:
+            cursor = self._starts[rows.index(selected)]
+        with self.prevent(self.Moved):
+            self.reload_lines(line_count, cursor)
+
+        if rebuilt or not self.paused:
+            lines_above_cursor = max(0, min(lines_above_cursor, self.size.height - 1))
+            self.scroll_to(y=cursor - lines_above_cursor, animate=False, force=True)
+        if not rows:
+            self.refresh()  # the placeholder may have changed
+
+    def _lay_out_rows(self, rows: Sequence[LogRow]) -> bool:
+        """Update the columns and `_starts`. Return True if all rows were laid out anew, not only appended ones."""
+        is_same_list = rows is self.rows
+        known_rows = len(self._starts) - 1
+        self._fit_columns(rows[known_rows:] if is_same_list else rows)
+
         shape = (self.wrapped, self._text_cells)
-        rebuilt = rows is not self.rows or shape != self._shape
+        rebuilt = not is_same_list or shape != self._shape
         if rebuilt:
             self.rows = rows
             self._shape = shape
             self._starts = [0]
+            known_rows = 0
+
         starts = self._starts
-        for row in rows[len(starts) - 1 :]:
-            starts.append(starts[-1] + (-(-len(row.text) // self._step(row)) or 1 if self.wrapped else 1))
-        if not self.paused or (rebuilt and selected not in rows):
-            cursor = starts[-1]
-            offset = 0
-        elif rebuilt:
-            cursor = starts[rows.index(selected)]
-        with self.prevent(self.Moved):
-            self.reload_lines(starts[-1], cursor)
-        if rebuilt or not self.paused:
-            self.scroll_to(y=cursor - max(0, min(offset, self.size.height - 1)), animate=False, force=True)
-        if not rows:
-            self.refresh()  # the placeholder may have changed
+        for row in rows[known_rows:]:
+            height = 1
+            if self.wrapped and row.text:
+                height = math.ceil(len(row.text) / self._characters_per_line(row))
+            starts.append(starts[-1] + height)
+        return rebuilt
 
     def _fit_columns(self, fresh: Sequence[LogRow]) -> None:
-        """Omit the node and the source while there is only one."""
-        if len(self._sources) < 100 and (new := {row.line.source for row in fresh} - self._sources.keys()):
-            names = {source: source.rpartition("/")[2] for source in (*self._sources, *new)}
-            depth = 1 if len(set(names.values())) == len(names) else 2
-            self._sources = {source: "/".join(source.split("/")[-depth:]) for source in names}
-        if len(self._roles) > 1:
-            self._node_cells = max([self._node_cells, *map(width, {row.line.node for row in fresh})])
-        cells = self.size.width - 3  # cursor, marker and scrollbar
-        source = max(map(width, self._sources.values())) if len(self._sources) > 1 else 0
-        self._columns = (12 if cells >= _WIDE else 8, min(self._node_cells, cells // 5), min(source, cells // 8))
-        self._text_cells = max(4, cells - sum(column + 2 for column in self._columns if column))
+        """Adapt the columns to new rows and to the widget's width.
 
-    def _step(self, row: LogRow) -> int:
+        The columns for the node and the source are hidden while there is only one node or source.
+        """
+        if len(self._source_labels) < _MAX_SOURCES:
+            new_sources = {row.line.source for row in fresh} - self._source_labels.keys()
+            if new_sources:
+                self._source_labels = _label_sources([*self._source_labels, *new_sources])
+        source_cells = 0
+        if len(self._source_labels) > 1:
+            source_cells = max(map(width, self._source_labels.values()))
+
+        if len(self._node_roles) > 1:
+            for node in {row.line.node for row in fresh}:
+                self._node_cells = max(self._node_cells, width(node))
+
+        cells = self.size.width - 3  # cursor, marker and scrollbar
+        self._columns = _ColumnWidths(
+            time=_LONG_TIME_WIDTH if cells >= _WIDE else _SHORT_TIME_WIDTH,
+            node=min(self._node_cells, cells // 5),
+            source=min(source_cells, cells // 8),
+        )
+        used = sum(column + len(_COLUMN_GAP) for column in self._columns if column)
+        self._text_cells = max(4, cells - used)
+
+    def _characters_per_line(self, row: LogRow) -> int:
         """The number of characters that surely fit on a line."""
         return max(self._text_cells // 2, self._text_cells - row.extra_cells)
 
     def parts(self, index: int) -> StyledText:
-        at = self.row_index(index)
-        row = self.rows[at]
-        piece = index - self._starts[at]
+        """Format a screen line: the columns, which are blank where a wrapped row continues, and the text."""
+        row_index = self.row_index(index)
+        row = self.rows[row_index]
+        line_in_row = index - self._starts[row_index]
         line = row.line
         labels = (
             (self._format_time(line.time), "faint"),
-            (line.node, self._roles.get(line.node, "text")),
-            (self._sources.get(line.source, line.source), "dim"),
+            (line.node, self._node_roles.get(line.node, "text")),
+            (self._source_labels.get(line.source, line.source), "dim"),
         )
-        spans = [
-            (fit("" if piece else label, width) + "  ", role)
-            for (label, role), width in zip(labels, self._columns, strict=True)
-            if width
-        ]
+
+        spans: list[Span] = []
+        for (label, role), column_width in zip(labels, self._columns, strict=True):
+            if column_width:
+                content = label if line_in_row == 0 else ""
+                spans.append((fit(content, column_width) + _COLUMN_GAP, role))
+
         if self.wrapped:
-            return (*spans, *self._mark(row, piece * self._step(row), self._step(row)))
-        spans += [("…", "faint")] if self._shift else []
-        return (*spans, *self._mark(row, self._shift, self._text_cells + 2))
+            length = self._characters_per_line(row)
+            spans += self._format_text(row, line_in_row * length, length)
+        else:
+            if self._shift:
+                spans.append(("…", "faint"))
+            spans += self._format_text(row, self._shift, self._text_cells + 2)  # a little more than fits
+        return tuple(spans)
 
     def _format_time(self, when: float) -> str:
         """The time of day for today's lines, otherwise the date."""
-        text = format_time(when)
-        width = self._columns[0]
-        if text[:10] == format_time(self._clock())[:10]:
-            return text[11 : 11 + width]
-        return time.strftime("%b %d %H:%M" if width > 8 else "%b %d", time.localtime(when))
+        date, time_of_day = format_time(when).split(" ")
+        today, _ = format_time(self._clock()).split(" ")
+        if date == today:
+            return time_of_day[: self._columns.time]
+        pattern = "%b %d %H:%M" if self._columns.time > _SHORT_TIME_WIDTH else "%b %d"
+        return time.strftime(pattern, time.localtime(when))
 
-    def _mark(self, row: LogRow, start: int, length: int) -> list[Span]:
+    def _format_text(self, row: LogRow, start: int, length: int) -> list[Span]:
+        """A slice of a row's text, in the style of its priority and with the marked words highlighted."""
         text = row.text[start : start + length]
-        priority = row.line.priority
-        roles = [_PRIORITY_ROLES.get(6 if priority is None else priority, "text")] * len(text)
+        priority = _INFO_PRIORITY if row.line.priority is None else row.line.priority
+        roles = [_PRIORITY_ROLES.get(priority, "text")] * len(text)  # one per character
+
         for pattern, role in self._marks:
             margin = len(pattern.pattern)  # a match may cross the edge
             for match in pattern.finditer(row.text, max(0, start - margin), start + length + margin):
-                for at in range(max(0, match.start() - start), min(len(text), match.end() - start)):
-                    roles[at] = role
-        cuts = [at for at in range(len(text)) if not at or roles[at] != roles[at - 1]]
-        return [(text[at:end], roles[at]) for at, end in zip(cuts, [*cuts[1:], len(text)], strict=False)]
+                first = max(0, match.start() - start)
+                end = min(len(text), match.end() - start)
+                for position in range(first, end):
+                    roles[position] = role
+        return _join_equal_roles(text, roles)
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """The untruncated row as (label, text), for the clipboard."""
         line = self.rows[self.row_index(index)].line
         return [
             ("time", format_time(line.time)),
@@ -156,22 +244,28 @@ class LogLines(Lines):
         ]
 
     def shift(self, step: int) -> None:
-        longest = max((len(self.rows[self.row_index(index)].text) for index in range(*self._visible())), default=0)
-        self._shift = max(0, min(self._shift + step * SHIFT_CELLS, longest - self._text_cells // 2))
+        """Scroll the text left (`step` -1) or right (1). The end of the longest visible row stays in view."""
+        visible_rows = [self.rows[self.row_index(index)] for index in range(*self._visible())]
+        longest = max((len(row.text) for row in visible_rows), default=0)
+        max_shift = longest - self._text_cells // 2
+        self._shift = max(0, min(self._shift + step * SHIFT_CELLS, max_shift))
         self.set_rows(self.rows)
 
     def on_resize(self, event: events.Resize) -> None:
         self.call_next(lambda: self.set_rows(self.rows))
 
     def move_cursor(self, index: int) -> None:
-        self.paused |= max(0, index) < self.count - 1
+        is_above_last_line = max(0, index) < self.count - 1
+        if is_above_last_line:
+            self.paused = True
         super().move_cursor(index)
 
     @on(events.MouseScrollUp)
     @on(ScrollUp)
     @on(ScrollTo)
     def _pause(self) -> None:
-        self.paused |= bool(self.count)
+        if self.count:
+            self.paused = True
         self.post_message(self.Moved())
 
     def action_last(self) -> None:
