@@ -1,4 +1,8 @@
-"""The actions that list, run and save custom commands. Imports are late, because the first paint waits for this module."""
+"""The actions that list, run and save custom commands.
+
+A "task" is a custom command with its placeholders filled in. Some imports are inside functions, because the dashboard's
+first paint waits for this module.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,8 @@ if TYPE_CHECKING:
 
 
 class CustomControls:
+    """The app's actions for custom commands. It also binds the keys of the commands in the settings."""
+
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self._app = context.app
@@ -36,11 +42,14 @@ class CustomControls:
         return page.targets if isinstance(page, Page) else ()
 
     def action_custom_key(self, name: str) -> None:
+        """Run a command whose key was pressed, if such keys work on the current screen."""
         page = self._app.screen
-        if isinstance(page, Page) and page.scope in KEY_SCOPES and not isinstance(page.focused, Input):
-            self._app.prompting = bool(self._context.custom.find(name).parameters)
-            if not self._context.refuses("custom"):
-                self.action_custom(name)
+        if not isinstance(page, Page) or page.scope not in KEY_SCOPES or isinstance(page.focused, Input):
+            return
+        command = self._context.custom.find(name)
+        self._app.prompting = bool(command.parameters)  # a form will open, and the next keys are meant for it
+        if not self._context.refuses("custom"):
+            self.action_custom(name)
 
     def action_custom(self, name: str = "") -> None:
         """Run a command, or list them all."""
@@ -55,7 +64,7 @@ class CustomControls:
             self._app.warn(error)
 
     def command_custom(self, arguments: str) -> None:
-        """`NAME [PARAMETER=VALUE...]`. Opens the form unless all parameters are given."""
+        """Run `:custom NAME [PARAMETER=VALUE...]`. A form opens unless all parameters are given."""
         name, _, rest = arguments.partition(" ")
         command = self._context.custom.find(name)
         values = split_assignments(rest)
@@ -70,6 +79,7 @@ class CustomControls:
             self._app.run_worker(self._prepare(command, values, self._targets), group="custom")
 
     def action_save_command(self) -> None:
+        """Open the form that saves the exec screen's command as a custom command."""
         from ..runs.exec_screen import ExecScreen
         from .screen import open_editor
 
@@ -80,39 +90,49 @@ class CustomControls:
             open_editor(self._context, task)
 
     def _require_idle(self, command: CustomCommand) -> None:
+        """Raise UsageError if the command needs the exec screen, and another one is running there."""
         if not command.terminal and "exec" in self._context.navigator.running():
             raise UsageError("a command is still running: stop it or wait")
 
     async def _build(
         self, command: CustomCommand, values: FormValues, names: Sequence[str], limit: int | None = None
     ) -> CustomTask:
+        """Fill in a command for the first `limit` nodes, in a thread."""
         from .tasks import build_task
 
         return await asyncio.to_thread(build_task, command, values, names, self._context.fleet, limit)
 
     def _ask_parameters(self, command: CustomCommand, given: Mapping[str, str], names: Sequence[str]) -> None:
+        """Ask for the parameters in a form that starts with the `given` values, and then run the command."""
         from ..runs.operations import preview_task
 
-        built: list[CustomTask] = []
+        submitted_task: CustomTask | None = None
 
         async def preview(values: FormValues) -> Sequence[Span]:
-            task = await self._build(command, values, names, 1)
+            task = await self._build(command, values, names, limit=1)
             return preview_task(task, list(task.scripts))
 
         async def submit(values: FormValues) -> None:
-            built.append(await self._build(command, values, names))
+            nonlocal submitted_task
+            submitted_task = await self._build(command, values, names)
 
-        fields = [
-            FormField(name, given.get(name, choices[0]), choices=choices if len(choices) > 1 else ())
-            for name, choices in command.parameters.items()
-        ]
-        title = f"{command.name} {'for' if command.local else 'on'} {self._context.marks.describe(names)}"
-        self._app.push_screen(
-            FormScreen(title, fields, submit, preview),
-            lambda values: self._start(command, built[-1], names) if values else None,
-        )
+        def on_closed(values: FormValues | None) -> None:
+            if values and submitted_task is not None:
+                self._start(command, submitted_task, names)
+
+        fields = []
+        for name, choices in command.parameters.items():
+            value = given.get(name, choices[0])
+            is_free_text = len(choices) == 1
+            fields.append(FormField(name, value, choices=() if is_free_text else choices))
+
+        preposition = "for" if command.local else "on"
+        nodes = self._context.marks.describe(names)
+        form = FormScreen(f"{command.name} {preposition} {nodes}", fields, submit, preview)
+        self._app.push_screen(form, on_closed)
 
     async def _prepare(self, command: CustomCommand, values: FormValues, names: Sequence[str]) -> None:
+        """Fill in a command whose parameters are all known, and start it."""
         try:
             task = await self._build(command, values, names)
             self._require_idle(command)
@@ -123,6 +143,7 @@ class CustomControls:
             self._preparing = False
 
     def _start(self, command: CustomCommand, task: CustomTask, targets: Sequence[str]) -> None:
+        """Run a task in the terminal or on the exec screen, after a confirmation if one is needed."""
         from ..runs.exec_screen import ExecScreen
         from ..runs.operations import preview_task
         from ..runs.run_screen import THIS_MACHINE
@@ -140,12 +161,16 @@ class CustomControls:
                 screen.call_when_shown(lambda: screen.run_task(task, names, ask=False))
                 context.navigator.show(screen)
 
-        many = len(names) > context.fleet.settings.guard.confirm_above or (
-            command.terminal and len(names) > CONFIRM_ABOVE
-        )
-        if command.confirm or many:
-            count = f"{context.marks.describe(names)}: " if len(names) > 1 else ""
-            where = THIS_MACHINE if command.local else count + context.fleet.fold(names)
-            confirm(self._app, f"Run {command.name}?", [*preview_task(task, names), (f"on {where}", "text")], run)
-        else:
+        has_many_nodes = len(names) > context.fleet.settings.guard.confirm_above
+        has_many_terminals = command.terminal and len(names) > CONFIRM_ABOVE
+        if not (command.confirm or has_many_nodes or has_many_terminals):
             run()
+            return
+
+        if command.local:
+            where = THIS_MACHINE
+        elif len(names) > 1:
+            where = context.marks.describe(names) + ": " + context.fleet.fold(names)
+        else:
+            where = context.fleet.fold(names)
+        confirm(self._app, f"Run {command.name}?", [*preview_task(task, names), (f"on {where}", "text")], run)

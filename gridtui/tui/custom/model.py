@@ -1,4 +1,8 @@
-"""Custom commands from the settings (`[dashboard.commands.NAME]`), and those saved in `commands.json` in the state directory."""
+"""The definitions of custom commands, and their storage.
+
+"Configured" commands come from the settings (`[dashboard.commands.NAME]`). "Saved" ones were created in the dashboard,
+and are in `commands.json` in the state directory. A "document" is the table or JSON object that defines one command.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +32,14 @@ _TYPES: Mapping[str, tuple[Any, str]] = {
     "timeout": (str | int | float, "a duration"),
     "parameters": (dict, "a table"),
 }
+"""For each key of a document, the type of its value and the name of that type in an error message."""
+_QUOTED_OR_BAR = re.compile(r"""(?P<quoted>\\.|'[^']*'|"(?:\\.|[^"\\])*")|\|""")
+"""Matches an escaped character or a quoted string, or else a `|` outside of them."""
 
 
 @dataclass(frozen=True, slots=True)
 class CustomCommand:
-    """The fields from `command` to `parameters` are the keys in settings and stored files."""
+    """A custom command. The fields from `command` to `parameters` are the keys of its document."""
 
     name: str
     template: CommandTemplate
@@ -59,7 +66,10 @@ class CustomCommand:
         return f"custom({self.name!r})"
 
     def check_values(self, values: Mapping[str, str]) -> None:
-        """Raises UsageError. Values are never empty: `rm -r /srv/{name}` must not become `rm -r /srv/`."""
+        """Raise UsageError unless these are valid values of the command's parameters. Some may be missing.
+
+        A value must not be empty: `rm -r /srv/{name}` must not become `rm -r /srv/`.
+        """
         for name, value in values.items():
             if name not in self.parameters:
                 hint = suggest(name, self.parameters) if self.parameters else f"`{self.name}` has none"
@@ -72,41 +82,54 @@ class CustomCommand:
 
 
 def parse_command(name: str, document: object) -> CustomCommand:
-    """Raises UsageError."""
+    """Check a command's name and document, and build the command. Raises UsageError."""
     if not _NAME.fullmatch(name):
         raise UsageError(f"invalid name `{plain(name)}`", hint="use up to 40 letters, digits, `-`, `_` and `.`")
     if not isinstance(document, dict):
         raise UsageError("must be a table", hint=f'fix: {name} = {{ command = "..." }}')
-    for key, value in document.items():
-        if key not in _TYPES:
-            raise UsageError(f"unknown setting `{plain(key)}`", hint=suggest(key, _TYPES))
-        if not isinstance(value, _TYPES[key][0]):
-            raise UsageError(f"{key} must be {_TYPES[key][1]}")
-    values = dict(document)
+    _check_types(document)
+
     text = document.get("command", "")
     if not text.strip():
         raise UsageError("missing command")
     if len(text) > MAX_COMMAND_LENGTH or "\0" in text:
         raise UsageError(f"command must have at most {MAX_COMMAND_LENGTH:,} characters, and no NUL")
-    if "timeout" in values:
-        if values.get("terminal"):
+
+    fields = dict(document)
+    if "timeout" in document:
+        if document.get("terminal"):
             raise UsageError("a command in the terminal cannot have a timeout")
-        values["timeout"] = parse_positive_duration(str(values["timeout"]))
-    values["parameters"] = {key: _parse_parameter(key, value) for key, value in values.get("parameters", {}).items()}
-    template = CommandTemplate(text, values["parameters"])
-    for key in values["parameters"]:
+        fields["timeout"] = parse_positive_duration(str(document["timeout"]))
+
+    parameters = {key: _parse_parameter(key, value) for key, value in document.get("parameters", {}).items()}
+    template = CommandTemplate(text, parameters)
+    for key in parameters:
         if key not in template.names:
             raise UsageError(f"unused parameter `{key}`", hint=f"write {{{key}}} in the command")
-    return CustomCommand(name, template, **values)
+    fields["parameters"] = parameters
+    return CustomCommand(name, template, **fields)
+
+
+def _check_types(document: Mapping[str, object]) -> None:
+    """Raise UsageError if a document has an unknown key, or a value of the wrong type."""
+    for key, value in document.items():
+        if key not in _TYPES:
+            raise UsageError(f"unknown setting `{plain(key)}`", hint=suggest(key, _TYPES))
+        expected_type, type_name = _TYPES[key]
+        if not isinstance(value, expected_type):
+            raise UsageError(f"{key} must be {type_name}")
 
 
 def _parse_parameter(name: str, value: object) -> tuple[str, ...]:
+    """Return a parameter's default, followed by its other choices if it has any. Raises UsageError."""
     if not (name.isascii() and name.isidentifier()):
         raise UsageError(f"invalid parameter name `{plain(name)}`", hint="use letters, digits and `_`")
     if name in (*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS):
         raise UsageError(f"parameter `{name}` has the name of a built-in placeholder", hint="rename it")
     choices = value if isinstance(value, list) else [value]
-    if not choices or not all(type(choice) in (str, int, float) and str(choice).isprintable() for choice in choices):
+    # `isinstance` would accept a bool as an int.
+    are_printable = all(type(choice) in (str, int, float) and str(choice).isprintable() for choice in choices)
+    if not choices or not are_printable:
         raise UsageError(f"parameter `{name}` must be a default on one line, or a list of choices")
     return tuple(str(choice).strip() for choice in choices)
 
@@ -114,14 +137,21 @@ def _parse_parameter(name: str, value: object) -> tuple[str, ...]:
 def split_assignments(line: str) -> dict[str, str]:
     """Parse `unit=nginx since="1 hour ago"`. Raises UsageError."""
     try:
-        return {name: value for name, _, value in (word.partition("=") for word in shlex.split(line))}
+        words = shlex.split(line)
     except ValueError as error:
         raise UsageError(f"invalid parameters: {str(error).lower()}") from None
+
+    values = {}
+    for word in words:
+        name, _, value = word.partition("=")
+        values[name] = value
+    return values
 
 
 def split_choices(line: str) -> dict[str, list[str]]:
     """Parse `level=err|info pattern='a|b'`: a quoted `|` is text. Raises UsageError."""
-    marked = re.sub(r"""(\\.|'[^']*'|"(?:\\.|[^"\\])*")|\|""", lambda match: match[1] or "\0", line)
+    # Splitting removes the quotes. So first replace each unquoted `|` with NUL, which a value cannot contain.
+    marked = _QUOTED_OR_BAR.sub(lambda match: match["quoted"] or "\0", line)
     return {name: value.split("\0") for name, value in split_assignments(marked).items()}
 
 
@@ -131,11 +161,14 @@ class CommandStore:
     def __init__(
         self, settings: Mapping[str, Any], keys: Mapping[str, str], on_error: Callable[[GridtuiError], None]
     ) -> None:
-        """Raises SettingsError for an invalid command or a key that is in use."""
+        """Read the configured commands. Raises SettingsError for an invalid command or a key that is in use.
+
+        `keys` is the user's keymap. `on_error` receives the errors in the file of saved commands.
+        """
         self.configured: dict[str, CustomCommand] = {}
         self._saved: dict[str, CustomCommand] | None = None
         self._on_error = on_error
-        owners: dict[str, str] = {}
+        names_by_key: dict[str, str] = {}
         for name, document in settings.items():
             where = f"dashboard.commands.{plain(name)}"
             try:
@@ -144,7 +177,7 @@ class CommandStore:
                 raise SettingsError(f"{where}: {error.message}", hint=error.hint) from None
             if command.key:
                 command = replace(command, key=parse_free_key(command.key, f"{where}.key", keys, KEY_SCOPES))
-                owner = owners.setdefault(command.key, name)
+                owner = names_by_key.setdefault(command.key, name)
                 if owner != name:
                     raise SettingsError(
                         f"{where}.key: the key {format_key(command.key)} is already bound to the command `{owner}`",
@@ -153,22 +186,28 @@ class CommandStore:
             self.configured[name] = command
 
     def all(self, reload: bool = False) -> list[CustomCommand]:
-        """Sorted by name. Invalid saved commands are reported and skipped, but not deleted."""
-        saved = self._saved
+        """All commands, sorted by name. The saved ones are read at the first call, and with `reload`."""
+        saved = self._saved  # read once, because `update` resets it from another thread
         if saved is None or reload:
-            saved = self._saved = {}
-            try:
-                for name, document in _read_saved().items():
-                    try:
-                        saved[name] = replace(parse_command(name, document), key="")
-                    except UsageError as error:
-                        self._on_error(StateError(f"{_path()}: {plain(name)}: {error}"))
-            except StateError as error:
-                self._on_error(error)
-        return sorted((saved | self.configured).values(), key=lambda command: command.name)
+            saved = {}
+            self._saved = saved
+            self._load_saved(into=saved)
+        commands = saved | self.configured
+        return sorted(commands.values(), key=lambda command: command.name)
+
+    def _load_saved(self, into: dict[str, CustomCommand]) -> None:
+        """Read the saved commands, which have no keys. Invalid ones are reported and skipped, but not deleted."""
+        try:
+            for name, document in _read_saved().items():
+                try:
+                    into[name] = replace(parse_command(name, document), key="")
+                except UsageError as error:
+                    self._on_error(StateError(f"{_path()}: {plain(name)}: {error}"))
+        except StateError as error:
+            self._on_error(error)
 
     def find(self, name: str) -> CustomCommand:
-        """Raises UsageError."""
+        """Return the command with this name. Raises UsageError if there is none."""
         commands = {command.name: command for command in self.all()}
         if name not in commands:
             raise UsageError(
@@ -177,12 +216,15 @@ class CommandStore:
         return commands[name]
 
     def update(self, add: Mapping[str, object], remove: str = "") -> None:
-        """Delete and save commands in one step, keeping those of other dashboards. Blocks. Raises GridtuiError."""
+        """Delete the saved command `remove` and save the documents in `add`, in one step.
+
+        The commands that other dashboards have saved are kept. Blocks. Raises GridtuiError.
+        """
         with files.lock("commands", timeout=2.0):
             saved = _read_saved()
             saved.pop(remove, None)
             for name, document in add.items():
-                parse_command(name, document)
+                parse_command(name, document)  # only to check it
                 if name in saved or name in self.configured:
                     raise UsageError(f"the command `{name}` already exists", hint="choose another name")
             files.write_json(_path(), {"schema": 1, "commands": {**saved, **add}})
@@ -194,6 +236,7 @@ def _path() -> Path:
 
 
 def _read_saved() -> dict[str, object]:
+    """The documents of the saved commands, by name. Raises StateError."""
     match files.read_json(_path()):
         case None:
             return {}

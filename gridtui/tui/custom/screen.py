@@ -28,61 +28,93 @@ if TYPE_CHECKING:
 
 _SWITCHES = ("sudo", "confirm", "local", "terminal")
 _PLACEHOLDERS = " ".join(f"{{{name}}}" for name in (*NODE_PLACEHOLDERS, f"{LABEL}KEY", *TARGET_PLACEHOLDERS))
+
+
+def _options_cell(command: CustomCommand) -> Span:
+    enabled = [switch for switch in _SWITCHES if getattr(command, switch)]
+    return " ".join(enabled), "warning"
+
+
 _COLUMNS: Sequence[TableColumn[CustomCommand]] = (
     TableColumn("KEY", lambda command: (format_key(command.key), "key")),
     TableColumn("NAME", lambda command: (command.name, "strong")),
     TableColumn("DESCRIPTION", lambda command: (command.description, "text")),
-    TableColumn("OPTIONS", lambda command: (" ".join(name for name in _SWITCHES if getattr(command, name)), "warning")),
+    TableColumn("OPTIONS", _options_cell),
     TableColumn("COMMAND", lambda command: (" ".join(command.command.splitlines()), "dim"), optional=True),
 )
 
 
 def _to_document(values: FormValues) -> dict[str, object]:
-    return {
-        **{name: values[name] for name in ("command", "description", "timeout") if values[name]},
-        **{name: True for name in _SWITCHES if values[name] == "yes"},
-        "parameters": split_choices(values["parameters"]),
-    }
+    """Convert the form's values to the stored definition of a command. Defaults are left out."""
+    document: dict[str, object] = {}
+    for name in ("command", "description", "timeout"):
+        if values[name]:
+            document[name] = values[name]
+    for switch in _SWITCHES:
+        if values[switch] == "yes":
+            document[switch] = True
+    document["parameters"] = split_choices(values["parameters"])
+    return document
+
+
+def _format_parameters(command: CustomCommand) -> str:
+    """Write a command's parameters as the form takes them, such as `unit=nginx level=err|info`."""
+    assignments = []
+    for name, choices in command.parameters.items():
+        quoted_choices = "|".join(map(shlex.quote, choices))
+        assignments.append(f"{name}={quoted_choices}")
+    return " ".join(assignments)
+
+
+def _build_fields(source: CustomCommand | Task | None) -> list[FormField]:
+    """The fields of the form, filled in from a saved command or from a task of the exec screen."""
+    saved = source if isinstance(source, CustomCommand) else None
+    timeout = f"{source.timeout:g}s" if source and source.timeout else ""
+    parameters = _format_parameters(saved) if saved else ""
+    fields = [
+        FormField("name", saved.name if saved else ""),
+        FormField("command", source.command if source else "", "journalctl -u {unit} -p {level}"),
+        FormField("parameters", parameters, "defaults or choices: unit=nginx level=err|info"),
+        FormField("description", saved.description if saved else ""),
+        FormField("timeout", timeout, "none"),
+    ]
+    for switch in _SWITCHES:
+        is_on = getattr(source, switch, False)  # a task has only some of the switches
+        fields.append(FormField(switch, "yes" if is_on else "no", choices=("no", "yes")))
+    return fields
+
+
+async def _preview_form(values: FormValues) -> Sequence[Span]:
+    """The lines below the form: words in braces that are not filled in, and the placeholders. Raises UsageError."""
+    lines: list[Span] = []
+    if values["command"]:
+        command = parse_command(values["name"] or "new", _to_document(values))
+        if command.template.ignored:
+            ignored = " ".join(command.template.ignored)
+            lines.append((f"not a parameter, so it stays as text: {ignored}", "warning"))
+    lines.append((f"placeholders: {_PLACEHOLDERS}, and each parameter", "dim"))
+    return lines
 
 
 def open_editor(context: DashboardContext, source: CustomCommand | Task | None = None) -> None:
-    """Edit a saved command, or save a task or a new command."""
-    name = ""
-    description = ""
-    parameters = ""
-    if isinstance(source, CustomCommand):
-        name = source.name
-        description = source.description
-        parameters = " ".join(
-            f"{key}={'|'.join(map(shlex.quote, choices))}" for key, choices in source.parameters.items()
-        )
+    """Open the form that edits a saved command, or saves a task or a new command."""
     if source and not source.command.isprintable():
         context.app.warn("cannot edit a command with line breaks or tabs: add it to the settings file")
         return
-
-    async def preview(values: FormValues) -> Sequence[Span]:
-        ignored = (
-            parse_command(values["name"] or "new", _to_document(values)).template.ignored if values["command"] else []
-        )
-        note = [(f"not a parameter, so it stays as text: {' '.join(ignored)}", "warning")] if ignored else []
-        return [*note, (f"placeholders: {_PLACEHOLDERS}, and each parameter", "dim")]
+    old_name = source.name if isinstance(source, CustomCommand) else ""
 
     async def submit(values: FormValues) -> None:
-        await asyncio.to_thread(context.custom.update, {values["name"]: _to_document(values)}, name)
-        context.app.notify(f"saved {values['name']}", timeout=3)
+        name = values["name"]
+        await asyncio.to_thread(context.custom.update, {name: _to_document(values)}, remove=old_name)
+        context.app.notify(f"saved {name}", timeout=3)
 
-    fields = [
-        FormField("name", name),
-        FormField("command", source.command if source else "", "journalctl -u {unit} -p {level}"),
-        FormField("parameters", parameters, "defaults or choices: unit=nginx level=err|info"),
-        FormField("description", description),
-        FormField("timeout", f"{source.timeout:g}s" if source and source.timeout else "", "none"),
-        *(FormField(key, "yes" if getattr(source, key, False) else "no", choices=("no", "yes")) for key in _SWITCHES),
-    ]
-    context.app.push_screen(FormScreen(f"Edit {name}" if name else "Save command", fields, submit, preview))
+    title = f"Edit {old_name}" if old_name else "Save command"
+    context.app.push_screen(FormScreen(title, _build_fields(source), submit, _preview_form))
 
 
 class CustomScreen(TablePage[CustomCommand]):
+    """A table of all custom commands. `names` are the nodes on which they would run."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("custom")]
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -101,7 +133,8 @@ class CustomScreen(TablePage[CustomCommand]):
         self._reload()
 
     def _reload(self) -> None:
-        empty = f"press {self.context.key('new_command')} to save a command, or add [dashboard.commands.NAME] to the settings"
+        key = self.context.key("new_command")
+        empty = f"press {key} to save a command, or add [dashboard.commands.NAME] to the settings"
         self.set_rows(self.context.custom.all(reload=True), empty)
 
     def summary(self) -> list[StyledText]:
@@ -118,7 +151,11 @@ class CustomScreen(TablePage[CustomCommand]):
         command = self.table.selected
         if action in ("edit_command", "delete_command"):
             return command is not None and command.name not in self.context.custom.configured
-        return {"run_custom": command is not None, "filter_lines": bool(self.rows)}.get(action, True)
+        if action == "run_custom":
+            return command is not None
+        if action == "filter_lines":
+            return bool(self.rows)
+        return True
 
     @on(Lines.Chosen)
     async def action_run_custom(self) -> None:
@@ -130,6 +167,7 @@ class CustomScreen(TablePage[CustomCommand]):
         open_editor(self.context)
 
     def _selected_saved(self) -> CustomCommand | None:
+        """The selected command, if it can be changed here. For one from the settings, show why not."""
         command = self.table.selected
         if command is not None and command.name in self.context.custom.configured:
             self.show_message(f"cannot change `{command.name}` here: edit the settings file", "text")
@@ -149,7 +187,7 @@ class CustomScreen(TablePage[CustomCommand]):
 
     async def _delete(self, command: CustomCommand) -> None:
         try:
-            await asyncio.to_thread(self.context.custom.update, {}, command.name)
+            await asyncio.to_thread(self.context.custom.update, add={}, remove=command.name)
         except GridtuiError as error:
             self.set_message(str(error))
         self._reload()

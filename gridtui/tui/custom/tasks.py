@@ -1,11 +1,18 @@
-"""Build the command lines of a custom command for its nodes, and run them in the terminal."""
+"""Build the command lines of a custom command for its nodes, and run them in the terminal.
+
+The "script" is the command line that runs. The "preview" is an equivalent one that is easier to read. A placeholder
+such as `{address}` has a value per node, whereas `{nodes}` and the parameters are shared by all nodes.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import signal
 from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
 
+from ..._base.scripts import read_stripped_script
 from ...errors import GridtuiError, UsageError
 from ...model import Node
 from ...settings import SshSettings
@@ -23,11 +30,19 @@ from .template import LABEL, PlaceholderValues
 MAX_SCRIPT_BYTES = 100_000
 """Linux limits one argument to 128 KiB (execve(2))."""
 MAX_TOTAL_BYTES = 32_000_000
-_RUN = 'case $SHELL in */bash) exec "$SHELL" --norc -c "$1";; esac; exec /bin/sh -c "$1"'
-"""Prefer the user's bash, so that a typed command keeps its meaning when it gets a placeholder."""
-_ANNOUNCE = 'printf "%s\\n" "$1"; shift; trap : INT; "$@"; status=$?; trap - INT; '
-_PAUSE = 'printf "\\n[exit %s] press Enter to continue " $status; read -r line; '
+_CHOOSE_SHELL = Path(__file__).with_name("choose_shell.sh")
+_RUN_IN_TERMINAL = Path(__file__).with_name("run_in_terminal.sh")
 _ENDPOINT_FIELDS = {"address": "host", "user": "user", "port": "port"}
+"""The placeholders that describe a node's SSH login, each with its attribute of the endpoint."""
+_INTERRUPTED_STATUSES = (-signal.SIGINT, 128 + signal.SIGINT)
+"""The status after Ctrl+C, as Python reports it and as a shell does."""
+
+
+class _FilledCommand(NamedTuple):
+    """A command with the values for one node."""
+
+    script: str
+    preview: str
 
 
 def build_task(
@@ -41,95 +56,151 @@ def build_task(
     command.check_values(parameters)
     template = command.template
     routes = RouteCache(fleet.settings.ssh)
-    nodes = {name: node for name in names if (node := fleet.nodes.get(name)) is not None}
-    if not nodes and (not command.local or set(template.names) - set(parameters)):
+    nodes = _find_nodes(names, fleet)
+    needs_nodes = not command.local or any(name not in parameters for name in template.names)
+    if needs_nodes and not nodes:
         raise UsageError("no node is selected")
+
     shared: PlaceholderValues = {"nodes": tuple(nodes), "nodeset": fleet.fold(nodes), **parameters}
-
-    def fill(values: PlaceholderValues) -> tuple[str, str]:
-        for name in template.names:
-            value = values[name]
-            words = [value] if isinstance(value, str) else value
-            if name not in parameters and (option := next((word for word in words if word.startswith("-")), "")):
-                raise UsageError(f"cannot use `{plain(option)}` as {{{name}}}: it looks like an option")
-        script = template.script(values)
-        script = portable(_RUN, script) if template.names or command.local or command.terminal else script
-        if len(script) > min(MAX_SCRIPT_BYTES, MAX_TOTAL_BYTES // (len(nodes) if template.per_node else 1)):
-            raise UsageError("the command is too long for these nodes", hint="use {nodeset}, or select fewer nodes")
-        return script, template.preview(values)
-
+    filled: dict[str, _FilledCommand] = {}
     if template.per_node:
-        wanted = [name for name in template.names if name not in shared]
-        filled = {
-            node.name: fill({**shared, **{name: _read_value(name, node, routes) for name in wanted}})
-            for node in list(nodes.values())[:limit]
-        }
+        for node in list(nodes.values())[:limit]:
+            own = {name: _read_value(name, node, routes) for name in template.names if name not in shared}
+            filled[node.name] = _fill_command(command, {**shared, **own}, parameters, script_count=len(nodes))
     else:
-        filled = dict.fromkeys([THIS_MACHINE] if command.local else nodes, fill(shared))
-    previews = {name: preview for name, (_, preview) in filled.items()}
-    distinct = set(previews.values())
-    shown = distinct.pop() if len(distinct) == 1 else template.preview(parameters)
+        targets = [THIS_MACHINE] if command.local else list(nodes)
+        filled = dict.fromkeys(targets, _fill_command(command, shared, parameters, script_count=1))
+
+    previews = {name: node_command.preview for name, node_command in filled.items()}
     return CustomTask(
-        f"{command.name}: {' '.join(shown.strip().splitlines())}",
+        _label_task(command, parameters, previews),
         sudo=command.sudo,
         timeout=command.timeout,
-        scripts={name: script for name, (script, _) in filled.items()},
+        scripts={name: node_command.script for name, node_command in filled.items()},
         previews=previews,
         local=command.local,
         confirm=command.confirm,
     )
 
 
+def _find_nodes(names: Sequence[str], fleet: FleetSource) -> dict[str, Node]:
+    """The nodes with these names. Names that are not in the inventory are skipped."""
+    nodes = {}
+    for name in names:
+        node = fleet.nodes.get(name)
+        if node is not None:
+            nodes[name] = node
+    return nodes
+
+
+def _fill_command(
+    command: CustomCommand, values: PlaceholderValues, parameters: Mapping[str, str], script_count: int
+) -> _FilledCommand:
+    """Fill in a command's placeholders. Raises UsageError.
+
+    `parameters` are those of the `values` that the user has given. `script_count` is the number of scripts that share
+    `MAX_TOTAL_BYTES`.
+    """
+    template = command.template
+    for name in template.names:
+        if name not in parameters:
+            _refuse_options(name, values[name])
+
+    script = template.script(values)
+    if template.names or command.local or command.terminal:
+        choose_shell = "; ".join(read_stripped_script(_CHOOSE_SHELL).splitlines())
+        script = portable(choose_shell, script)
+    if len(script) > min(MAX_SCRIPT_BYTES, MAX_TOTAL_BYTES // script_count):
+        raise UsageError("the command is too long for these nodes", hint="use {nodeset}, or select fewer nodes")
+    return _FilledCommand(script, template.preview(values))
+
+
+def _refuse_options(name: str, value: str | tuple[str, ...]) -> None:
+    """Raise UsageError if a program would take the value of the placeholder `name` for an option."""
+    words = [value] if isinstance(value, str) else value
+    for word in words:
+        if word.startswith("-"):
+            raise UsageError(f"cannot use `{plain(word)}` as {{{name}}}: it looks like an option")
+
+
+def _label_task(command: CustomCommand, parameters: Mapping[str, str], previews: Mapping[str, str]) -> str:
+    """The command's name and text on one line. If the text differs between nodes, it keeps their placeholders."""
+    distinct_previews = set(previews.values())
+    is_same_everywhere = len(distinct_previews) == 1
+    preview = distinct_previews.pop() if is_same_everywhere else command.template.preview(parameters)
+    one_line = " ".join(preview.strip().splitlines())
+    return f"{command.name}: {one_line}"
+
+
 def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, ...]:
-    where = f"cannot fill in {{{name}}} for {plain(node.name)}"
+    """The value of the placeholder `name` for a node. Raises UsageError if it is missing or encrypted."""
     if name == "node":
         return node.name
+
+    problem = f"cannot fill in {{{name}}} for {plain(node.name)}"
     if name in ("groups", "labels") and not getattr(node, name) and name not in node.encrypted:
-        raise UsageError(f"{where}: the node has no {name}")  # `/srv/{groups}` must not become `/srv/`
+        raise UsageError(f"{problem}: the node has no {name}")  # `/srv/{groups}` must not become `/srv/`
     if name == "groups":
         return node.groups
-    if node.is_login_encrypted if name in _ENDPOINT_FIELDS else "labels" in node.encrypted:
-        raise UsageError(f"{where}: a command line would show an encrypted value")
-    if name in _ENDPOINT_FIELDS:
+
+    # What remains is either a part of the login, or comes from the labels.
+    is_login = name in _ENDPOINT_FIELDS
+    is_encrypted = node.is_login_encrypted if is_login else "labels" in node.encrypted
+    if is_encrypted:
+        raise UsageError(f"{problem}: a command line would show an encrypted value")
+    if is_login:
         endpoint = resolve(node, SshSettings()) if node.local else routes.route(node).endpoint
         return str(getattr(endpoint, _ENDPOINT_FIELDS[name]))
     if name == "labels":
         return ",".join(f"{key}={value}" for key, value in node.labels.items())
+
     value = node.labels.get(name.removeprefix(LABEL))
     if not value:
-        raise UsageError(f"{where}: the node has no such label")
+        raise UsageError(f"{problem}: the node has no such label")
     return value
 
 
 async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bool) -> None:
-    """Run a task for one node after the other. Ctrl+C skips the rest."""
+    """Run a task for one node after the other. Ctrl+C skips the rest. `pause` waits for Enter after each node."""
     started: list[str] = []
     errors: dict[str, str] = {}
-    wrapper = ["/bin/sh", "-c", f"{_ANNOUNCE}{_PAUSE * pause}exit $status", "gridtui"]
-    for name, script in task.scripts.items():
+    for name in task.scripts:
         started.append(name)
-        # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
-        line = "exec " + portable(f"trap : INT; {'sudo -- ' * task.sudo}{script}; exit $?")
         try:
-            context.require_allowed("custom")  # the core does not see a command for this machine
-            if not task.local and name not in context.fleet.nodes:
-                raise UsageError("no longer in the inventory")
-            argv = (
-                ["/bin/sh", "-c", line]
-                if task.local
-                else await asyncio.to_thread(context.fleet.changes.shell, name, line)
-            )
-            banner = plain(f"{THIS_MACHINE if task.local else name} ❯ {task.previews[name]}")
-            status = await context.shells.run_foreground([*wrapper, banner, *argv])
+            status = await _run_for_node(context, task, name, pause)
         except GridtuiError as error:
             errors[name] = str(error)
             continue
-        if status in (-signal.SIGINT, 128 + signal.SIGINT):
+        if status in _INTERRUPTED_STATUSES:
             errors[name] = "interrupted"
             break
         if status:
             errors[name] = f"exit {status}"
+
     context.fleet.live.refresh(started)
     context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=not task.local)
     if errors:
-        context.app.warn(plain(f"{context.fleet.fold(errors)}: {'; '.join(dict.fromkeys(errors.values()))}"))
+        node_set = context.fleet.fold(errors)
+        distinct_reasons = "; ".join(dict.fromkeys(errors.values()))
+        context.app.warn(plain(f"{node_set}: {distinct_reasons}"))
+
+
+async def _run_for_node(context: DashboardContext, task: CustomTask, name: str, pause: bool) -> int:
+    """Run one node's script in the terminal, and return its exit status. Raises GridtuiError."""
+    sudo = "sudo -- " if task.sudo else ""
+    # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
+    line = "exec " + portable(f"trap : INT; {sudo}{task.scripts[name]}; exit $?")
+
+    context.require_allowed("custom")  # the core does not see a command for this machine
+    argv: Sequence[str]
+    if task.local:
+        argv = ["/bin/sh", "-c", line]
+    elif name in context.fleet.nodes:
+        argv = await asyncio.to_thread(context.fleet.changes.shell, name, line)
+    else:
+        raise UsageError("no longer in the inventory")
+
+    where = THIS_MACHINE if task.local else name
+    banner = plain(f"{where} ❯ {task.previews[name]}")
+    wrapper = ["/bin/sh", "-c", read_stripped_script(_RUN_IN_TERMINAL), "gridtui", "yes" if pause else "no", banner]
+    return await context.shells.run_foreground([*wrapper, *argv])

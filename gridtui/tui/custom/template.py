@@ -1,8 +1,10 @@
-"""Fill in the placeholders of a shell command.
+"""Fill in the placeholders of a shell command, such as `{node}` in `ping {node}`.
 
-Values never enter the command's text. They are assigned to variables, and each placeholder becomes a reference to one. The shell does not
-parse the result of an expansion, so even a misjudged quoting context cannot turn a value into code. Commands that parse their text a second
-time, such as `sh -c`, accept only plain words.
+Values never enter the command's text. They are assigned to variables, and each placeholder becomes a reference to one.
+How that reference is written depends on the placeholder's "context": the innermost quote or bracket around it.
+
+The shell does not parse the result of an expansion, so even a misjudged context cannot turn a value into code. Commands
+that parse their text a second time, such as `sh -c`, accept only plain words.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import difflib
 import re
 import shlex
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ...errors import UsageError
@@ -24,23 +26,50 @@ PlaceholderValues = Mapping[str, str | tuple[str, ...]]
 
 _NAME = r"label\.[^\s{}]+|[A-Za-z_]\w*"
 _TOKEN = re.compile(
-    rf"""\$\{{|\{{(?P<escaped>\{{(?:{_NAME})\}})\}}|\{{(?P<name>{_NAME})\}}"""
-    r"""|<<<|<<-?[ \t]*(?P<literal>['"\\]?)(?P<end>\w[\w.-]*)['"]?|\$?\(\(?|.""",
+    r"\$\{"  # the shell's own `${`, which starts no placeholder
+    rf"|\{{(?P<escaped>\{{(?:{_NAME})\}})\}}"  # `{{name}}`
+    rf"|\{{(?P<name>{_NAME})\}}"  # `{name}`
+    r"|<<<"  # a here-string, which starts no here-document
+    r"""|<<-?[ \t]*(?P<quote>['"\\]?)(?P<delimiter>\w[\w.-]*)['"]?"""  # `<<END` or `<<'END'`
+    r"|\$?\(\(?"  # `(`, `((`, `$(` or `$((`
+    r"|.",  # any other character
     re.DOTALL,
 )
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]*")
 _REPARSES = re.compile(
-    r"(?<![\w.-])(?:(?:a|ba|da|k|z|c|tc|fi|s|pd|clu)?sh|eval|source|trap|let|declare|typeset|su|runuser|watch|tmux|screen|parallel|flock"
-    r"|crontab|gridtui\b.*\bexec)(?![\w./-])|\$\{?SHELL|\(\(|\[\[ |\$\[|\$\{\w+(?:\[|:[^-=+?])|\]\+?="
+    r"(?<![\w.-])(?:"  # one of these programs, as a whole word:
+    r"(?:a|ba|da|k|z|c|tc|fi|s|pd|clu)?sh"
+    r"|eval|source|trap|let|declare|typeset"
+    r"|su|runuser|watch|tmux|screen|parallel|flock|crontab|gridtui\b.*\bexec"
+    r")(?![\w./-])"
+    r"|\$\{?SHELL"  # `$SHELL` or `${SHELL}`
+    r"|\(\(|\[\[ |\$\["  # arithmetic in `((`, `[[ ` or `$[`
+    r"|\$\{\w+(?:\[|:[^-=+?])"  # `${array[index]}` or `${text:offset}`
+    r"|\]\+?="  # `array[index]=`
 )
 """Syntax and programs that evaluate text as shell code. In bash, that includes arithmetic."""
 _INTERPRETER = re.compile(r"(?<![\w.-])(?:[gm]?awk|sed|perl|ruby|python[\d.]*)(?![\w./-])(?! +\S+\.(?:py|pl|rb)\b)")
-"""Programs whose arguments are code that can start a shell."""
-_CASE = re.compile(r"case\s+(?:\"[^\"]*\"|\S+)\s+in\s|esac\b")
-_UNQUOTED = ("", "(", "`", "case")
+"""Programs whose arguments are code that can start a shell, unless a script such as `tool.py` follows the name."""
+_CASE = re.compile(r"(?P<opening>case\s+(?:\"[^\"]*\"|\S+)\s+in\s)|esac\b")
+"""The words that open or close a `case` command."""
+_MIN_SIMILARITY = 0.8
+"""A word in braces that is this similar to a placeholder counts as a misspelling of it."""
+
+# A context is named by the text that opens it: `'`, `$'`, `"`, a backquote, `(`, `((`, `case`, or one of these.
+_TOP_LEVEL = ""
+_HERE_DOCUMENT = "<<"
+_QUOTED_HERE_DOCUMENT = "<<'"
+_UNQUOTED = (_TOP_LEVEL, "(", "`", "case")
+"""The contexts that hold commands."""
+_LITERAL = ("'", "$'", _QUOTED_HERE_DOCUMENT)
+"""The contexts in which the shell expands nothing."""
+_CLOSING_TOKENS = {"'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", "((": ")"}
+"""The token that closes each context. `((` is recorded as two contexts, so that each `)` closes one."""
 
 
 class Placeholder(NamedTuple):
+    """One occurrence of a placeholder in a command."""
+
     name: str
     context: str
     """The innermost open quote, bracket or `case`, `<<` in a here-document, or empty."""
@@ -48,132 +77,226 @@ class Placeholder(NamedTuple):
     """The program or syntax that would read the value as code, if any."""
 
 
-def _scan(text: str) -> Iterator[tuple[re.Match[str], str, int]]:
-    """Yield each token that may be a placeholder, with its quoting context and the start of its simple command (XCU 2.2, 2.7.4)."""
-    stack = [""]
-    at = 0
-    start = 0
-    documents: list[re.Match[str]] = []
-    while match := _TOKEN.match(text, at):
-        piece = match[0]
-        inside = stack[-1]
-        at = match.end()
-        before = text[max(0, match.start() - 1) : match.start()]
-        if match["name"] or match["escaped"]:
-            yield match, inside, start
-        elif piece == "\n" and documents and inside in (*_UNQUOTED, "<<", "<<'"):
-            if inside in _UNQUOTED:
-                stack.append("<<'" if documents[0]["literal"] else "<<")
-            if text[at:].partition("\n")[0].lstrip("\t") == documents[0]["end"]:
-                del stack[-1], documents[0]
-        elif match["end"]:
-            if inside in _UNQUOTED:
-                documents.append(match)
+class _Scanner:
+    """Finds the possible placeholders in a command, and follows its quoting (POSIX, XCU 2.2 and 2.7.4)."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._position = 0
+        """Where the next token starts."""
+        self._contexts = [_TOP_LEVEL]
+        """The open contexts, the innermost last."""
+        self._command_start = 0
+        """Where the current simple command starts."""
+        self._here_documents: list[re.Match[str]] = []
+        """The `<<END` tokens whose documents have not ended yet."""
+
+    def scan(self) -> Iterator[tuple[re.Match[str], str, int]]:
+        """Yield each `{name}` and `{{name}}`, with its context and the start of its simple command."""
+        while match := _TOKEN.match(self._text, self._position):
+            self._position = match.end()
+            if match["name"] or match["escaped"]:
+                yield match, self._contexts[-1], self._command_start
             else:
-                at = match.start() + 2
-        elif piece == {"$'": "'", "(": ")", "((": ")"}.get(inside, inside):
-            stack.pop()
-        elif inside in _UNQUOTED and (keyword := _CASE.match(text, match.start())) and before in " \t\n;(":
-            if keyword[0] != "esac":
-                stack.append("case")  # the `)` of a pattern closes nothing
-            elif inside == "case":
-                stack.pop()
-        elif piece == "\\" and inside not in ("'", "<<'"):
-            at += 1
-        elif inside in ("'", "$'", "<<'"):
-            continue
-        elif piece in ("`", "$(", "$((") or (piece in ("(", "((") and inside in _UNQUOTED):
-            stack += ["(", "(("] if "((" in piece else [piece[-1]]
-        elif inside == "((":
-            stack += [inside] * piece.count("(")
-        elif inside in _UNQUOTED:
-            if piece in ("'", '"'):
-                stack.append("$'" if before + piece == "$'" else piece)
-            elif piece == "#" and before in " \t\n;":
-                at += len(text[at:].partition("\n")[0])
-            elif piece in ";|&\n" and not inside and before not in ("<", ">"):
-                start = at
+                self._read_token(match)
+
+    def _read_token(self, match: re.Match[str]) -> None:
+        """Open or close a context if this token does so."""
+        symbol = match[0]
+        context = self._contexts[-1]
+        may_be_document_line = context in (*_UNQUOTED, _HERE_DOCUMENT, _QUOTED_HERE_DOCUMENT)
+        if symbol == "\n" and self._here_documents and may_be_document_line:
+            self._start_here_document_line()
+        elif match["delimiter"] and context in _UNQUOTED:
+            self._here_documents.append(match)
+        elif match["delimiter"]:
+            self._position = match.start() + len("<<")  # only text here, so read what follows again
+        elif symbol == _CLOSING_TOKENS.get(context):
+            self._contexts.pop()
+        elif symbol == "\\" and context not in ("'", _QUOTED_HERE_DOCUMENT):
+            self._position += 1  # skip the escaped character
+        elif context in _LITERAL:
+            pass
+        elif symbol == "$((" or (symbol == "((" and context in _UNQUOTED):
+            self._contexts += ["(", "(("]
+        elif symbol == "$(" or (symbol == "(" and context in _UNQUOTED):
+            self._contexts.append("(")
+        elif symbol == "`":
+            self._contexts.append("`")
+        elif context == "((":
+            self._contexts += ["(("] * symbol.count("(")  # brackets within arithmetic
+        elif context in _UNQUOTED:
+            self._read_unquoted_token(match)
+
+    def _start_here_document_line(self) -> None:
+        """Enter the next here-document if none is open, and leave it if the line that starts is its delimiter."""
+        document = self._here_documents[0]
+        if self._contexts[-1] in _UNQUOTED:
+            self._contexts.append(_QUOTED_HERE_DOCUMENT if document["quote"] else _HERE_DOCUMENT)
+        if self._rest_of_line().lstrip("\t") == document["delimiter"]:
+            self._contexts.pop()
+            self._here_documents.pop(0)
+
+    def _read_unquoted_token(self, match: re.Match[str]) -> None:
+        """Handle what has a meaning only outside quotes: `case`, opening quotes, comments and the ends of commands."""
+        symbol = match[0]
+        context = self._contexts[-1]
+        # The start of the text is like the start of a line.
+        previous = self._text[match.start() - 1] if match.start() > 0 else "\n"
+
+        keyword = _CASE.match(self._text, match.start())
+        if keyword and previous in " \t\n;(":
+            if keyword["opening"]:
+                self._contexts.append("case")  # so that the `)` of a pattern closes nothing
+            elif context == "case":
+                self._contexts.pop()
+        elif symbol == "'" and previous == "$":
+            self._contexts.append("$'")
+        elif symbol in ("'", '"'):
+            self._contexts.append(symbol)
+        elif symbol == "#" and previous in " \t\n;":
+            self._position += len(self._rest_of_line())  # skip the comment
+        elif symbol in (";", "|", "&", "\n"):
+            is_redirection = previous in ("<", ">")  # such as `2>&1`
+            if context == _TOP_LEVEL and not is_redirection:
+                self._command_start = self._position
+
+    def _rest_of_line(self) -> str:
+        line, _, _ = self._text[self._position :].partition("\n")
+        return line
 
 
 class CommandTemplate:
-    """A command with `{name}` placeholders. Other braces stay as they are, and `{{name}}` gives `{name}`. Raises UsageError."""
+    """A shell command with `{name}` placeholders.
+
+    Other braces stay as they are, and `{{name}}` gives `{name}`. `parameters` are the names that the command may use
+    besides the built-in ones. Raises UsageError for a placeholder that is misspelt or cannot be filled in.
+    """
 
     def __init__(self, text: str, parameters: Collection[str] = ()) -> None:
-        known = (*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS, *parameters)
         self._parts: list[str | Placeholder] = []
         self.ignored: list[str] = []
         """Words in braces that are not placeholders."""
-        done = 0
+        self._split_into_parts(text, known=(*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS, *parameters))
+
+        names = [part.name for part in self._parts if isinstance(part, Placeholder)]
+        self.names = list(dict.fromkeys(names))
+        """The names of the placeholders, without duplicates."""
+
+    def _split_into_parts(self, text: str, known: Sequence[str]) -> None:
+        """Fill `_parts` with the pieces of text and the placeholders between them, and fill `ignored`."""
         reparses = _REPARSES.search(text)
-        for match, context, start in _scan(text):
-            name = match["name"] or match["escaped"][1:-1]
-            close = [name] if name.startswith(LABEL) else difflib.get_close_matches(name, known, 1, 0.8)
-            if not close:
+        copied_until = 0
+        for match, context, command_start in _Scanner(text).scan():
+            name = match["name"] or match["escaped"].strip("{}")
+            closest = _find_closest_name(name, known)
+            if closest is None:
                 self.ignored.append(match[0])
                 continue
-            if match["name"] and close != [name]:
-                raise UsageError(
-                    f"unknown placeholder {match[0]}", hint=f"use {{{close[0]}}}, or {{{match[0]}}} for the text itself"
-                )
-            if match["name"] and context == "<<'":
-                raise UsageError(f"cannot fill in {match[0]} in a quoted here-document", hint="unquote its delimiter")
-            evaluator = reparses or _INTERPRETER.search(text, start, match.start())
-            placeholder = Placeholder(name, context, evaluator[0].strip() if evaluator else "")
-            self._parts += [text[done : match.start()], match["escaped"] or placeholder]
-            done = match.end()
-        self._parts.append(text[done:])
-        self.names = list(dict.fromkeys(part.name for part in self._parts if isinstance(part, Placeholder)))
+
+            self._parts.append(text[copied_until : match.start()])
+            copied_until = match.end()
+            if match["escaped"]:
+                self._parts.append(match["escaped"])
+                continue
+
+            written = match[0]
+            if closest != name:
+                hint = f"use {{{closest}}}, or {{{written}}} for the text itself"
+                raise UsageError(f"unknown placeholder {written}", hint=hint)
+            if context == _QUOTED_HERE_DOCUMENT:
+                raise UsageError(f"cannot fill in {written} in a quoted here-document", hint="unquote its delimiter")
+            evaluator = reparses or _INTERPRETER.search(text, command_start, match.start())
+            self._parts.append(Placeholder(name, context, evaluator[0].strip() if evaluator else ""))
+        self._parts.append(text[copied_until:])
 
     @property
     def per_node(self) -> bool:
+        """Whether a placeholder has a different value for each node."""
         return any(name in NODE_PLACEHOLDERS or name.startswith(LABEL) for name in self.names)
 
     def script(self, values: PlaceholderValues) -> str:
-        """The text for a POSIX shell. Raises UsageError for a value that cannot be passed safely."""
+        """The text for a POSIX shell, such as `_gridtui0=web1; ping "${_gridtui0}"`.
+
+        Raises UsageError for a value that cannot be passed safely.
+        """
         variables = {name: f"_gridtui{number}" for number, name in enumerate(self.names)}
+        assignments = ""
+        for name, variable in variables.items():
+            quoted_value = shlex.quote(_join(values[name]))
+            assignments += f"{variable}={quoted_value}; "
 
-        def refer(part: Placeholder) -> str:
-            _check_value(part, value := values[part.name])
-            reference = f"${{{variables[part.name]}}}"
-            if part.context in ("'", "$'"):
-                return f'\'"{reference}"{part.context}'
-            return f'"{reference}"' if part.context in _UNQUOTED and isinstance(value, str) else reference
+        def refer_to_variable(placeholder: Placeholder) -> str:
+            value = values[placeholder.name]
+            _check_value(placeholder, value)
+            reference = "${" + variables[placeholder.name] + "}"
+            if placeholder.context in ("'", "$'"):
+                # Close the single quotes, expand the variable in double quotes, and open the single quotes again.
+                return f'\'"{reference}"{placeholder.context}'
+            if placeholder.context in _UNQUOTED and isinstance(value, str):
+                return f'"{reference}"'
+            return reference  # already within quotes, or a list that the shell must split
 
-        assignments = "".join(f"{variables[name]}={shlex.quote(_join(values[name]))}; " for name in self.names)
-        return assignments + self._fill(refer)
+        return assignments + self._fill(refer_to_variable)
 
     def preview(self, values: PlaceholderValues) -> str:
         """The equivalent command as a user would type it. Only for display; values may be missing."""
 
-        def quote(part: Placeholder) -> str:
-            value = values.get(part.name)
+        def show_value(placeholder: Placeholder) -> str:
+            value = values.get(placeholder.name)
             if value is None:
-                return f"{{{part.name}}}"
-            if part.context in _UNQUOTED:
-                return shlex.quote(value) if isinstance(value, str) else shlex.join(value)
-            if part.context == "'":
-                return _join(value).replace("'", "'\\''")
-            special = {'"': r'[\\$`"]', "$'": r"[\\']"}.get(part.context, r"[\\$`]")
-            return re.sub(special, r"\\\g<0>", _join(value))
+                return "{" + placeholder.name + "}"
+            return _quote_for_context(value, placeholder.context)
 
-        return self._fill(quote)
+        return self._fill(show_value)
 
     def _fill(self, replace: Callable[[Placeholder], str]) -> str:
+        """The command's text, with each placeholder replaced by what `replace` returns for it."""
         return "".join(part if isinstance(part, str) else replace(part) for part in self._parts)
+
+
+def _find_closest_name(name: str, known: Sequence[str]) -> str | None:
+    """The placeholder that `name` is, or is probably a misspelling of. None if it resembles none."""
+    if name.startswith(LABEL):
+        return name
+    similar = difflib.get_close_matches(name, known, n=1, cutoff=_MIN_SIMILARITY)
+    return similar[0] if similar else None
+
+
+def _quote_for_context(value: str | tuple[str, ...], context: str) -> str:
+    """Write a value so that the shell would read it literally in this context."""
+    if context in _UNQUOTED:
+        return shlex.quote(value) if isinstance(value, str) else shlex.join(value)
+    if context == "'":
+        return _join(value).replace("'", "'\\''")
+
+    if context == '"':
+        special_characters = r'[\\$`"]'
+    elif context == "$'":
+        special_characters = r"[\\']"
+    else:
+        special_characters = r"[\\$`]"
+    return re.sub(special_characters, r"\\\g<0>", _join(value))  # a backslash before each
 
 
 def _join(value: str | tuple[str, ...]) -> str:
     return value if isinstance(value, str) else " ".join(value)
 
 
-def _check_value(part: Placeholder, value: str | tuple[str, ...]) -> None:
-    split = part.context in _UNQUOTED and not isinstance(value, str)
-    for word in (value,) if isinstance(value, str) else value:
+def _check_value(placeholder: Placeholder, value: str | tuple[str, ...]) -> None:
+    """Raise UsageError if a value cannot be passed safely in the place of this placeholder."""
+    is_split_by_shell = placeholder.context in _UNQUOTED and not isinstance(value, str)
+    needs_plain_words = bool(placeholder.evaluator) or is_split_by_shell
+    words = (value,) if isinstance(value, str) else value
+    for word in words:
         if "\0" in word:
-            raise UsageError(f"invalid {{{part.name}}}: contains a NUL character")
-        if (part.evaluator or split) and not _PLAIN_WORD.fullmatch(word):
-            reason = f"`{part.evaluator}` could run it as code" if part.evaluator else "a list needs plain words"
+            raise UsageError(f"invalid {{{placeholder.name}}}: contains a NUL character")
+        if needs_plain_words and not _PLAIN_WORD.fullmatch(word):
+            if placeholder.evaluator:
+                reason = f"`{placeholder.evaluator}` could run it as code"
+            else:
+                reason = "a list needs plain words"
             raise UsageError(
-                f"cannot use `{clean(word, 60)}` as {{{part.name}}}: {reason}",
+                f"cannot use `{clean(word, 60)}` as {{{placeholder.name}}}: {reason}",
                 hint="use only letters, digits and _@%+=:,./-",
             )
