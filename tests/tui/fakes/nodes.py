@@ -67,7 +67,7 @@ class FakeRunner:
             return machine.answer_uninstall(arguments[0])
         if name in ("gridtui-updates", "gridtui-du", "gridtui-users", "gridtui-reboot"):
             return chores.run_script(name.removeprefix("gridtui-"), arguments, machine)
-        if nonce := re.search(r"@(\w{16}) end", script):  # the list of root's containers
+        if nonce := re.search(r"nonce=(\w{16});", script):  # the list of root's containers
             return f"@{nonce[1]} end\n"
         if script == uses.build_script():
             return f"{machine.uses}end\n"

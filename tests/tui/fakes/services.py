@@ -35,7 +35,7 @@ class FakeServices(Services):
     async def answer(self, node: str, command: str, sudo: bool = False) -> Completed:
         if node in self.frozen:
             await asyncio.Event().wait()
-        if nonce := re.search(r"@(\w{16}) end", command):
+        if nonce := re.search(r"nonce=(\w{16});", command):
             return Completed(
                 0, f"@{nonce[1]} docker own 0\n{self.containers.get(node, '')}@{nonce[1]} end\n".encode(), b""
             )
