@@ -1,4 +1,9 @@
-"""Actions that change jobs or drain nodes. Each needs confirmation and is refused in read-only mode."""
+"""Actions that change jobs or drain nodes. Each needs confirmation and is refused in read-only mode.
+
+A submission is what one `job submit` adds to the queue: a single job, or an array of jobs (its elements). A drained
+node gets no new jobs. An engine runs the jobs: gridtui itself over SSH, or a scheduler such as Slurm. A role is the
+name of a text style, such as "ok" or "critical".
+"""
 
 from __future__ import annotations
 
@@ -45,17 +50,23 @@ def confirm_change(
     on_message: MessageCallback,
     names: Sequence[str] = (),
 ) -> None:
-    """Ask for confirmation, call `change`, and record the message that it returns in the activity log, for the nodes `names`."""
+    """Ask the user for confirmation, and then make a change to the queue in the background.
+
+    `change` makes the change and returns a message about it. That message, or the error, goes to `on_message` and into
+    the activity log, where it is filed under the nodes `names`. The first of the dialog's `lines` names what is
+    changed.
+    """
 
     async def apply() -> None:
         try:
-            done = await context.queue.jobs.when_unlocked(change)
+            message = await context.queue.jobs.when_unlocked(change)
         except GridtuiError as error:
-            context.activity.record_change(f"{title} {lines[0][0]}", names, str(error))
+            subject, _role = lines[0]
+            context.activity.record_change(f"{title} {subject}", names, str(error))
             on_message(str(error), "critical")
         else:
-            context.activity.record_change(done, names)
-            on_message(done, "ok")
+            context.activity.record_change(message, names)
+            on_message(message, "ok")
         context.queue.invalidate()
 
     def start() -> None:
@@ -65,59 +76,85 @@ def confirm_change(
 
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:
-    """Drain a node, or undrain it if it is drained or quarantined. The change is then forwarded to the node's engines."""
+    """Drain a node after a confirmation, or undrain it if the queue already excludes it.
+
+    The change is made in this queue first, and then forwarded to the schedulers that the node belongs to.
+    """
     queue = context.queue
     page = context.app.screen
-    engines = ""
-    known = queue.availability.get(node)
-    drain = known is None or not (known.drained or known.quarantined or known.wrong_results)
-    with queue.reading():
-        host = context.fleet.nodes.get(node)
-        engines = " or ".join(
-            name for name in queue.jobs.engine_names() if is_scheduler(name) and accepts_engine(host, name)
-        )
+    restriction = queue.availability.get(node)
+    is_excluded = restriction and (restriction.drained or restriction.quarantined or restriction.wrong_results)
+    drain = not is_excluded
+    verb = "drain" if drain else "undrain"
+    schedulers = _name_schedulers(context, node)
+
     if drain:
-        done = f"{text.plain(node)} is drained; its running jobs continue"
+        success = f"{text.plain(node)} is drained; its running jobs continue"
         lines = [(node, "strong"), ("The node gets no new jobs; running jobs continue.", "text")]
     else:
-        done = f"{text.plain(node)} accepts jobs again"
-        lines = [(done, "strong"), *([(f"excluded: {text.plain(known.why)}", "dim")] if known and known.why else [])]
-    if engines:
-        lines.append((f"This also {'closes' if drain else 'opens'} it in {engines}, for all users.", "warning"))
+        success = f"{text.plain(node)} accepts jobs again"
+        lines = [(success, "strong")]
+        if restriction and restriction.why:
+            lines.append((f"excluded: {text.plain(restriction.why)}", "dim"))
+    if schedulers:
+        effect = "closes" if drain else "opens"
+        lines.append((f"This also {effect} it in {schedulers}, for all users.", "warning"))
 
-    async def forward() -> None:
+    async def forward_to_schedulers() -> None:
         try:
             refusals = await queue.jobs.forward_drain([node], drain, DRAIN_REASON)
         except GridtuiError as error:
             refusals = {node: str(error)}
         if refusals:
-            context.activity.record_change(f"{'drain' if drain else 'undrain'} {node} in {engines}", [node], refusals)
-        message = "".join(describe_refusals(refusals, drain, "".join)) or done
+            context.activity.record_change(f"{verb} {node} in {schedulers}", [node], refusals)
+
+        # There is only one node, so there is at most one refusal, and joining needs no separator.
+        message = "".join(describe_refusals(refusals, drain, "".join)) or success
         if page.is_attached and page.is_current:
             on_message(message, "critical" if refusals else "ok")
-        elif refusals:  # the answer can take longer than the user stays
+        elif refusals:  # the user has left the page before the answer came
             context.app.warn(message)
 
     def change() -> str:
-        queue.jobs.drain(node, DRAIN_REASON) if drain else queue.jobs.undrain(node)
-        if not engines:
-            return done
-        context.app.run_worker(forward(), group="drain")
-        return f"{text.plain(node)} is {'drained' if drain else 'undrained'} in this queue; asking {engines}"
+        if drain:
+            queue.jobs.drain(node, DRAIN_REASON)
+        else:
+            queue.jobs.undrain(node)
+        if not schedulers:
+            return success
+        context.app.run_worker(forward_to_schedulers(), group="drain")
+        return f"{text.plain(node)} is {verb}ed in this queue; asking {schedulers}"
 
-    confirm_change(context, f"{'Drain' if drain else 'Undrain'} this node?", lines, change, on_message, [node])
+    confirm_change(context, f"{verb.capitalize()} this node?", lines, change, on_message, [node])
+
+
+def _name_schedulers(context: DashboardContext, node: str) -> str:
+    """Return the schedulers that may use a node, as in "slurm or htcondor".
+
+    The result is empty if there are none, or if the queue cannot be read.
+    """
+    queue = context.queue
+    schedulers = []
+    with queue.reading():
+        host = context.fleet.nodes.get(node)
+        schedulers = [name for name in queue.jobs.engine_names() if is_scheduler(name) and accepts_engine(host, name)]
+    return " or ".join(schedulers)
 
 
 class JobPage(DetailPage):
     """A page on which a job can be selected and changed."""
 
-    VERTICAL_BREAKPOINTS = [(0, "-tiny"), (9, "-short"), (16, "-tall"), (30, "-high")]  # noqa: RUF012 - Textual's declaration
-    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (100, "-wide")]  # noqa: RUF012 - Textual's declaration
+    # Textual sets these CSS classes by the size of the screen. It declares both lists without ClassVar.
+    VERTICAL_BREAKPOINTS = [(0, "-tiny"), (9, "-short"), (16, "-tall"), (30, "-high")]  # noqa: RUF012
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (100, "-wide")]  # noqa: RUF012
 
     # ---- for subclasses ----
 
     def selected_subject(self) -> tuple[JobId, str, int] | None:
-        """The id, name and priority of the selection. An id without an index means the whole submission."""
+        """Return the id, name and priority of what is selected, or None if nothing is.
+
+        An id without an index means the whole submission.
+        """
         raise NotImplementedError
 
     def selected_job(self) -> Job | None:
@@ -125,14 +162,17 @@ class JobPage(DetailPage):
         raise NotImplementedError
 
     def selected_states(self) -> Collection[JobState]:
+        """Return the states of the selected jobs."""
         job = self.selected_job()
         return () if job is None else (job.state,)
 
     def selected_node(self) -> str:
+        """Return the node of the selected job, or "" if it has none."""
         job = self.selected_job()
         return "" if job is None else job.node
 
     def explain_no_node(self) -> str:
+        """Return the message for an action that needs a node while `selected_node` is empty."""
         return "this job has no node"
 
     selected_attempt: int | None = None
@@ -141,14 +181,23 @@ class JobPage(DetailPage):
     # ---- actions ----
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense for the current selection."""
         job = self.selected_job()
         if action == "drain":
             return bool(self.selected_node())
         if action in ("show_node", "shell", "mark"):
             return self.selected_node() in self.context.fleet.nodes
-        if job is not None and (action == "download_job" or (action == "retry_job" and job.state is JobState.QUEUED)):
-            return job.attempt > 0  # a retry skips the delay after a failed attempt
-        return action not in _NEEDED_STATES or any(state in _NEEDED_STATES[action] for state in self.selected_states())
+
+        if job is not None:
+            has_started_before = job.attempt > 0
+            if action == "download_job":
+                return has_started_before
+            if action == "retry_job" and job.state is JobState.QUEUED:
+                return has_started_before  # a retry skips the delay after a failed attempt
+
+        if action not in _NEEDED_STATES:
+            return True
+        return any(state in _NEEDED_STATES[action] for state in self.selected_states())
 
     def action_download_job(self) -> None:
         from .forms import DownloadForm
@@ -159,14 +208,21 @@ class JobPage(DetailPage):
         if not self.applies("download_job"):
             self.show_message("nothing to download: the job has not started", "text")
             return
+
+        id, _name, _priority = subject
         try:
-            DownloadForm(self.context, subject[0], self.selected_attempt).open()
+            DownloadForm(self.context, id, self.selected_attempt).open()
         except GridtuiError as error:
             self.show_message(str(error))
 
     def _change(
         self, title: str, lines: Sequence[str], apply: Callable[[list[JobId]], Sequence[JobId]], done: str
     ) -> None:
+        """Ask for confirmation with `title` and `lines`, and then change the selected job or array.
+
+        `apply` makes the change and returns the jobs that it changed. `done` says what happened to them, as in
+        "cancelled".
+        """
         subject = self.selected_subject()
         if subject is None:
             return
@@ -174,13 +230,13 @@ class JobPage(DetailPage):
 
         def change() -> str:
             count = len(apply([id]))
-            return (
-                f"{count:,} job{'' if count == 1 else 's'} {done}: {self._job_title(id, name)}"
-                if count
-                else f"nothing to change: no job {done}"
-            )
+            if not count:
+                return f"nothing to change: no job {done}"
+            noun = "job" if count == 1 else "jobs"
+            return f"{count:,} {noun} {done}: {self._job_title(id, name)}"
 
-        question = [(self._job_title(id, name), "strong"), *((line, "text") for line in lines)]
+        question = [(self._job_title(id, name), "strong")]
+        question += [(line, "text") for line in lines]
         confirm_change(self.context, title, question, change, self.show_message)
 
     def _job_title(self, id: JobId, name: str) -> str:
@@ -212,6 +268,7 @@ class JobPage(DetailPage):
         self._prioritise(-PRIORITY_STEP)
 
     def _prioritise(self, step: int) -> None:
+        """Ask for confirmation, and then add `step` to the priority of the selected submission."""
         subject = self.selected_subject()
         if subject is None:
             return
@@ -234,24 +291,24 @@ class JobPage(DetailPage):
         else:
             self.show_message(self.explain_no_node(), "text")
 
-    def _node(self) -> str | None:
-        """The selected job's node. If there is none, show the reason."""
+    def _require_node(self) -> str | None:
+        """Return the selected job's node. If the inventory has no such node, show why and return None."""
         node = self.selected_node()
         if not node:
             self.show_message(self.explain_no_node(), "text")
-        elif node not in self.context.fleet.nodes:
+            return None
+        if node not in self.context.fleet.nodes:
             self.show_message(f"{text.plain(node)} is not in this inventory")
-        else:
-            return node
-        return None
+            return None
+        return node
 
     def action_show_node(self) -> None:
-        name = self._node()
+        name = self._require_node()
         if name is not None:
             self.context.navigator.open_node(name)
 
     def action_shell(self) -> None:
-        name = self._node()
+        name = self._require_node()
         if name is not None:
             self.context.shells.open([name])
 

@@ -1,4 +1,9 @@
-"""Format the panels of the job screen: attempts, requirements, dependencies and outputs."""
+"""Format the panels of the job screen: attempts, requirements, dependencies and outputs.
+
+An attempt is one run of a job; a retry is a further attempt. A `Span` is a text with its role, which names a style such
+as "dim". A `StyledText` is a sequence of spans: a whole line, or a "chunk" of a summary line. Widths are in terminal
+cells.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ...jobs.files.results import format_files
-from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, ResultVerdict, SandboxLevel, Spec
+from ...jobs.model import ENDED, AfterCondition, Attempt, Idle, Job, ResultVerdict, Sandbox, SandboxLevel, Spec
 from ...jobs.placement.rules import format_gpus
 from ...jobs.summaries import (
     describe_verification,
@@ -28,32 +33,43 @@ if TYPE_CHECKING:
 LABEL_WIDTH = 11
 MAX_LINES = 12
 """Lines per section; the rest is only counted."""
+MAX_ATTEMPTS = MAX_LINES - 2
+MIN_TEXT_WIDTH = 8
+"""Text is never wrapped or cut to fewer cells than this."""
 DEPENDENCY_LABELS = {
     AfterCondition.OK: "must have succeeded",
     AfterCondition.ANY: "must have ended",
     AfterCondition.FAILED: "must have failed",
 }
+_DEPENDENCY_GLYPHS = {None: ("○", "dim"), True: ("●", "ok"), False: ("✖", "critical")}
+"""The glyph and role of a dependency that is undecided (None), met (True) or impossible (False)."""
 
 
 def _labelled_lines(label: str, content: str, width: int, role: str = "text") -> list[StyledText]:
-    """A label followed by sanitised, wrapped text."""
-    first, *rest = text.wrap(text.plain(content), max(8, width - LABEL_WIDTH))
-    head = (text.fit(label, LABEL_WIDTH), "dim")
-    return [(head, (first, role)), *((((" " * LABEL_WIDTH), "dim"), (line, role)) for line in rest)]
+    """Return a label with sanitised, wrapped text beside it."""
+    first, *rest = text.wrap(text.plain(content), max(MIN_TEXT_WIDTH, width - LABEL_WIDTH))
+    lines: list[StyledText] = [((text.fit(label, LABEL_WIDTH), "dim"), (first, role))]
+    indent = (" " * LABEL_WIDTH, "dim")
+    lines += [(indent, (line, role)) for line in rest]
+    return lines
 
 
 def _truncate(lines: list[StyledText], most: int = MAX_LINES) -> list[StyledText]:
+    """Cut a section to `most` lines, of which the last says how many are left out."""
     if len(lines) <= most:
         return lines
-    return [*lines[: most - 1], ((f"and {len(lines) - most + 1} more lines", "faint"),)]
+    kept = lines[: most - 1]
+    hidden = len(lines) - len(kept)
+    return [*kept, ((f"and {hidden} more lines", "faint"),)]
 
 
 def format_headline(job: Job) -> StyledText:
-    """`job 12.7  render`."""
+    """Return the job's id and name, as in `job 12.7 render`."""
     return ((f"job {job.id} ", "strong"), (text.plain(job.name), "title"))
 
 
 def format_state(job: Job, now: float) -> list[StyledText]:
+    """Return the chunks that summarise a job: state, node, attempt, run time, exit status and reason."""
     content = f"{job_text.GLYPHS[job.state]} {job.state}"
     chunks: list[StyledText] = [((content, job_text.ROLES[job.state]),)]
     if job.node:
@@ -74,48 +90,80 @@ def format_state(job: Job, now: float) -> list[StyledText]:
 
 
 def format_attempts(attempts: Sequence[Attempt], chosen: int, now: float, width: int) -> list[StyledText]:
-    """One line per attempt, newest first: node, sandbox level, duration, result and resource usage."""
+    """List the attempts, newest first. The one with the number `chosen` is marked and shows its resource usage."""
+    longest_node = max((text.width(attempt.node) for attempt in attempts), default=0)
+    room_for_node = max(MIN_TEXT_WIDTH, width - 32)  # the other columns need 32 cells
+    node_width = min(longest_node, room_for_node, 24)
+
     lines: list[StyledText] = []
-    node = min(max(8, width - 32), 24, max((text.width(attempt.node) for attempt in attempts), default=0))
-    for attempt in sorted(attempts, key=lambda attempt: -attempt.key.attempt)[: MAX_LINES - 2]:
-        label, role = format_result(attempt)
-        seconds = (
-            None if attempt.started is None else (attempt.ended if attempt.ended is not None else now) - attempt.started
-        )
-        mark = "▌" if attempt.key.attempt == chosen else " "
-        lines.append(
-            (
-                (mark, "primary"),
-                (text.fit(str(attempt.key.attempt), 3), "strong"),
-                (text.fit(attempt.node, node) + " ", "text"),
-                (text.fit(attempt.level.word if attempt.level is not None and attempt.node else "", 10), "dim"),
-                (text.fit(format_elapsed(seconds) if seconds is not None else "", 7, right=True) + " ", "dim"),
-                (text.fit(label, 10), role),
-            )
-        )
-        if attempt.key.attempt == chosen and (usage := _format_usage(attempt)):
-            lines.append(((f"    used {usage}", "dim"),))
-        for note, style in (
-            (format_engine(attempt), "dim"),
-            (format_requeues(attempt), "warning"),
-            (str(attempt.limits) if attempt.limits and not attempt.limits.is_complete else "", "dim"),
-            (attempt.why, role),
-        ):
-            if note:
-                lines += [((" " * 4, "dim"), (line, style)) for line in text.wrap(text.plain(note), max(8, width - 4))]
-    if len(attempts) > MAX_LINES - 2:
-        lines.append(((f" and {len(attempts) - MAX_LINES + 2} earlier", "faint"),))
+    newest_first = sorted(attempts, key=lambda attempt: -attempt.key.attempt)
+    for attempt in newest_first[:MAX_ATTEMPTS]:
+        is_chosen = attempt.key.attempt == chosen
+        lines.append(_format_attempt(attempt, is_chosen, now, node_width))
+        if is_chosen:
+            usage = _format_usage(attempt)
+            if usage:
+                lines.append(((f"    used {usage}", "dim"),))
+        lines += _format_attempt_notes(attempt, width)
+
+    hidden = len(attempts) - MAX_ATTEMPTS
+    if hidden > 0:
+        lines.append(((f" and {hidden} earlier", "faint"),))
+    return lines
+
+
+def _format_attempt(attempt: Attempt, is_chosen: bool, now: float, node_width: int) -> StyledText:
+    """Return an attempt's line: its number, node, sandbox level, duration and result."""
+    level = ""
+    if attempt.level is not None and attempt.node:
+        level = attempt.level.word
+
+    elapsed = ""
+    if attempt.started is not None:
+        end = now if attempt.ended is None else attempt.ended
+        elapsed = format_elapsed(end - attempt.started)
+
+    result, result_role = format_result(attempt)
+    return (
+        ("▌" if is_chosen else " ", "primary"),
+        (text.fit(str(attempt.key.attempt), 3), "strong"),
+        (text.fit(attempt.node, node_width) + " ", "text"),
+        (text.fit(level, 10), "dim"),
+        (text.fit(elapsed, 7, right=True) + " ", "dim"),
+        (text.fit(result, 10), result_role),
+    )
+
+
+def _format_attempt_notes(attempt: Attempt, width: int) -> list[StyledText]:
+    """Return the indented lines below an attempt: its engine, requeues, incomplete limits and reason."""
+    _, result_role = format_result(attempt)
+    notes = [(format_engine(attempt), "dim"), (format_requeues(attempt), "warning")]
+    if attempt.limits and not attempt.limits.is_complete:
+        notes.append((str(attempt.limits), "dim"))
+    notes.append((attempt.why, result_role))
+
+    indent = " " * 4
+    note_width = max(MIN_TEXT_WIDTH, width - len(indent))
+    lines: list[StyledText] = []
+    for note, role in notes:
+        if note:
+            lines += [((indent, "dim"), (line, role)) for line in text.wrap(text.plain(note), note_width)]
     return lines
 
 
 def format_result(attempt: Attempt) -> Span:
     """A short label for an attempt's result, and its style role."""
-    if attempt.ended is None and not attempt.node:
-        return "queued", "dim"
     if attempt.ended is None:
-        return ("running", "accent") if attempt.started is not None else ("starting", "accent")
+        if not attempt.node:
+            return "queued", "dim"
+        if attempt.started is None:
+            return "starting", "accent"
+        return "running", "accent"
+
+    if attempt.cause in ("cancelled", "evicted", "refused"):
+        return str(attempt.cause), "warning"
     if attempt.cause is not None and attempt.cause != "exit":
-        return str(attempt.cause), "warning" if attempt.cause in ("cancelled", "evicted", "refused") else "critical"
+        return str(attempt.cause), "critical"
     if attempt.exit is None:
         return "lost", "critical"
     if attempt.verdict:
@@ -124,49 +172,49 @@ def format_result(attempt: Attempt) -> Span:
 
 
 def _format_usage(attempt: Attempt) -> str:
-    cpu = "" if attempt.cpu is None else f"{format_elapsed(attempt.cpu)} CPU"
-    memory = "" if attempt.memory is None else f"{in_bytes(attempt.memory)} of memory"
-    return ", ".join(part for part in (cpu, memory) if part)
+    """Return the CPU time and memory that an attempt used, or "" if neither is known."""
+    parts = []
+    if attempt.cpu is not None:
+        parts.append(f"{format_elapsed(attempt.cpu)} CPU")
+    if attempt.memory is not None:
+        parts.append(f"{in_bytes(attempt.memory)} of memory")
+    return ", ".join(parts)
 
 
 def format_reasons(job: Job, width: int) -> list[StyledText]:
-    """The job's whole reason, if the top of the screen may show only its start."""
+    """Return the whole reason for a job's state, or nothing if another part of the screen shows all of it."""
     clauses = text.plain(job.why).split("; ")
-    if len(clauses) <= MAX_CLAUSES if job.state in job_text.WAITING else job.attempt or not job.why:
+    if job.state in job_text.WAITING:
+        if len(clauses) <= MAX_CLAUSES:  # the sentence above the table of nodes has them all
+            return []
+    elif job.attempt or not job.why:  # the list of attempts has the reason of a job that has started
         return []
-    return [((line, "text"),) for clause in clauses for line in text.wrap(clause, max(8, width))]
+
+    lines: list[StyledText] = []
+    for clause in clauses:
+        lines += [((line, "text"),) for line in text.wrap(clause, max(MIN_TEXT_WIDTH, width))]
+    return lines
 
 
 # ---- requirements ----
 
 
 def format_requirements(spec: Spec, width: int, engine: str = "") -> list[StyledText]:
-    needs = spec.needs
-    box = spec.sandbox
-    resources = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
-    resources += [f"{in_bytes(needs.memory)} of memory"] if needs.memory else []
-    if needs.gpus:
-        each = f" with {in_bytes(needs.gpu_memory)} free" if needs.gpu_memory else ""
-        resources.append(format_gpus(needs) + each)
-    resources += [f"{in_bytes(needs.disk)} of disk"] if needs.disk else []
-    lines = _labelled_lines("resources", ", ".join(resources), width)
-    if needs.wall is not None:
-        lines += _labelled_lines("time limit", text.age(needs.wall), width)
+    """List what a job asks for. `engine` is the engine that has the job, if that is known."""
+    lines = _labelled_lines("resources", _describe_resources(spec), width)
+    if spec.needs.wall is not None:
+        lines += _labelled_lines("time limit", text.age(spec.needs.wall), width)
     if spec.where:
         lines += _labelled_lines("where", spec.where, width, "accent")
-    levels = box.least.word if box.least == box.most else f"{box.least.word} to {box.most.word}"
-    chosen = "only if the owner requires one" if box.weakest else "strongest available"
-    sandbox = [levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else chosen]
-    sandbox += ["with network" if box.network else "no network"]
+
     engine = notable_engine(engine or spec.engine)
     if engine:
-        sandbox = [f"decided by {engine}"]
-        lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), width)
-    sandbox += [f"image {box.image}"] if box.image else []
-    sandbox += [f"{mount.path}{' (writable)' if mount.writable else ''}" for mount in box.mounts]
-    lines += _labelled_lines("sandbox", ", ".join(sandbox), width)
+        options = format_options(spec.engine_options)
+        lines += _labelled_lines("engine", f"{engine} {options}".rstrip(), width)
+    lines += _labelled_lines("sandbox", _describe_sandbox(spec, engine), width)
+
     if spec.idle is not None:
-        lines += _labelled_lines("idle only", _idle(spec.idle), width)
+        lines += _labelled_lines("idle only", _describe_idle(spec.idle), width)
     if spec.pack:
         lines += _labelled_lines("placement", "fills one node before the next", width)
     if spec.retries:
@@ -176,35 +224,82 @@ def format_requirements(spec: Spec, width: int, engine: str = "") -> list[Styled
     if spec.verify:
         lines += _labelled_lines("verify", describe_verification(spec.verify), width)
     if spec.labels:
-        lines += _labelled_lines("labels", ", ".join(f"{name}={value}" for name, value in spec.labels.items()), width)
+        labels = ", ".join(f"{name}={value}" for name, value in spec.labels.items())
+        lines += _labelled_lines("labels", labels, width)
     if spec.env:
         lines += _labelled_lines("variables", ", ".join(spec.env), width)  # only names: values may be secret
-    if spec.inputs:
-        lines += _truncate(
-            [line for item in spec.inputs for line in _labelled_lines("input", _input(item.name, item.path), width)]
-        )
-    return lines
+
+    input_lines = []
+    for item in spec.inputs:
+        input_lines += _labelled_lines("input", f"{item.name} from {item.path}", width)
+    return lines + _truncate(input_lines)
 
 
-def _input(name: str, path: str) -> str:
-    return f"{name} from {path}"
+def _describe_resources(spec: Spec) -> str:
+    """Return the CPUs, memory, GPUs and disk space that a job needs."""
+    needs = spec.needs
+    resources = [job_text.format_cpu_count(needs.cpus)]
+    if needs.memory:
+        resources.append(f"{in_bytes(needs.memory)} of memory")
+    if needs.gpus:
+        gpus = format_gpus(needs)
+        if needs.gpu_memory:
+            gpus += f" with {in_bytes(needs.gpu_memory)} free"
+        resources.append(gpus)
+    if needs.disk:
+        resources.append(f"{in_bytes(needs.disk)} of disk")
+    return ", ".join(resources)
 
 
-def _idle(idle: Idle) -> str:
+def _describe_sandbox(spec: Spec, engine: str) -> str:
+    """Return a job's isolation, image and mounts. `engine` is empty if gridtui runs the job itself."""
+    sandbox = spec.sandbox
+    if engine:
+        parts = [f"decided by {engine}"]
+    else:
+        parts = [_describe_levels(sandbox), "with network" if sandbox.network else "no network"]
+
+    if sandbox.image:
+        parts.append(f"image {sandbox.image}")
+    for mount in sandbox.mounts:
+        suffix = " (writable)" if mount.writable else ""
+        parts.append(f"{mount.path}{suffix}")
+    return ", ".join(parts)
+
+
+def _describe_levels(sandbox: Sandbox) -> str:
+    """Return the levels of isolation that a job accepts."""
+    accepts_every_level = sandbox.least == SandboxLevel.PLAIN and sandbox.most == SandboxLevel.CONTAINER
+    if accepts_every_level:
+        return "only if the owner requires one" if sandbox.weakest else "strongest available"
+    if sandbox.least == sandbox.most:
+        return sandbox.least.word
+    return f"{sandbox.least.word} to {sandbox.most.word}"
+
+
+def _describe_idle(idle: Idle) -> str:
+    """Return the conditions under which a node counts as idle for a job."""
     conditions = [f"no user activity for {text.age(idle.after)}", f"load per core below {idle.load:g}"]
     if idle.hours is not None:
-        begin = idle.hours.begin
-        end = idle.hours.end
-        conditions.append(f"{begin // 60:02}:{begin % 60:02} to {end // 60:02}:{end % 60:02}")
-    conditions += ["also on battery"] if idle.battery else []
+        begin = _format_time_of_day(idle.hours.begin)
+        end = _format_time_of_day(idle.hours.end)
+        conditions.append(f"{begin} to {end}")
+    if idle.battery:
+        conditions.append("also on battery")
     return ", ".join(conditions)
 
 
+def _format_time_of_day(minutes_since_midnight: int) -> str:
+    hour, minute = divmod(minutes_since_midnight, 60)
+    return f"{hour:02}:{minute:02}"
+
+
 def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:
-    """The command, or the start of a long script."""
+    """Return the command, or the start of a long script, and the `item` that an array element works on."""
     lines: list[StyledText] = []
     for line in spec.command.splitlines()[: 2 * MAX_LINES]:
-        lines += [((part, "text"),) for part in text.wrap(text.plain(line.expandtabs(4)), max(8, width))]
+        printable = text.plain(line.expandtabs(4))
+        lines += [((part, "text"),) for part in text.wrap(printable, max(MIN_TEXT_WIDTH, width))]
     if item:
         lines += _labelled_lines("item", item, width, "accent")
     return _truncate(lines)
@@ -213,29 +308,28 @@ def format_command(spec: Spec, item: str, width: int) -> list[StyledText]:
 # ---- dependencies and outputs ----
 
 
-def format_dependencies(shown: JobDetails, width: int) -> list[StyledText]:
+def format_dependencies(details: JobDetails, width: int) -> list[StyledText]:
+    """List the jobs that this one depends on, each with its condition and whether that is met."""
     lines: list[StyledText] = []
-    for dependency in shown.after[:MAX_LINES]:
-        glyph, role = {None: ("○", "dim"), True: ("●", "ok"), False: ("✖", "critical")}[dependency.met]
-        content = DEPENDENCY_LABELS[dependency.after.how]
-        lines += _labelled_lines(
-            f"{glyph} {dependency.after.id}",
-            content if dependency.met is not False else f"{content}, which is now impossible",
-            width,
-            role,
-        )
+    for dependency in details.after[:MAX_LINES]:
+        glyph, role = _DEPENDENCY_GLYPHS[dependency.met]
+        condition = DEPENDENCY_LABELS[dependency.after.how]
+        if dependency.met is False:
+            condition += ", which is now impossible"
+        lines += _labelled_lines(f"{glyph} {dependency.after.id}", condition, width, role)
     return lines
 
 
-def format_outputs(shown: JobDetails, chosen: Attempt | None, width: int) -> list[StyledText]:
-    spec = shown.spec
+def format_outputs(details: JobDetails, chosen: Attempt | None, width: int) -> list[StyledText]:
+    """List a job's output patterns, and what the `chosen` attempt has delivered or left on its node."""
+    spec = details.spec
     lines: list[StyledText] = []
     if spec.outputs:
         lines += _labelled_lines("patterns", " ".join(spec.outputs), width)
         lines += _labelled_lines("into", spec.into or spec.project, width)
     if chosen is not None and chosen.fetched:
         lines += _labelled_lines("fetched", chosen.fetched, width, "strong")
-    elif spec.outputs and shown.job.state in ENDED:
+    elif spec.outputs and details.job.state in ENDED:
         lines += _labelled_lines("fetched", "nothing", width, "dim")
     if chosen is not None and chosen.kept:
         lines += _labelled_lines("on node", format_files(chosen.kept), width, "warning")

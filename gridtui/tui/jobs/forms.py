@@ -1,4 +1,9 @@
-"""The dialogs that submit jobs and download their results."""
+"""The dialogs that submit jobs and download their results.
+
+A submission is a single job or an array of jobs, and a spec is what each of its jobs runs and needs. An engine runs the
+jobs: gridtui itself over SSH, or a scheduler such as Slurm. The preview is the text below a form's fields, which is
+updated while the user types. Its lines are spans: a text and the name of its style.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +32,12 @@ from ..shells import is_simulated
 from . import placement
 
 MAX_JOBS = 100_000
-"""Per submission from the form: the queue's transaction holds up the screen."""
+"""The most jobs that the form submits at once, because the screen freezes during the queue's transaction."""
 PREVIEW_DELAY = 0.15
 """Seconds without typing before the preview reads files and asks nodes."""
 PREVIEW_LIFETIME = 10.0
 """Seconds for which the eligible nodes are reused while the requirements stay the same."""
+PREVIEW_WIDTH = 74
 EVERYTHING = "logs and files"
 LOGS_ONLY = "only logs"
 
@@ -44,47 +50,46 @@ def _current_directory() -> Path:
 
 
 def _complete_inputs(typed: str) -> list[Completion]:
-    head, blank, last = typed.rpartition(" ")
-    return [
-        replace(completion, text=head + blank + completion.text.replace(" ", "\\ "))
-        for completion in complete_path(last)
-    ]
+    """Complete the last of several paths. Spaces separate the paths, so those within a path are escaped."""
+    head, blank, last_word = typed.rpartition(" ")
+    completions = []
+    for path in complete_path(last_word):
+        escaped = path.text.replace(" ", "\\ ")
+        completions.append(replace(path, text=head + blank + escaped))
+    return completions
 
 
 def _complete_options(typed: str) -> list[Completion]:
-    head, blank, last = typed.rpartition(" ")
-    return [Completion(head + blank + field.flag, field.flag) for field in FIELDS.values() if last]
+    """Offer all flags of `job submit` for the last word, once the user has begun to type it."""
+    head, blank, last_word = typed.rpartition(" ")
+    if not last_word:
+        return []
+    return [Completion(head + blank + field.flag, field.flag) for field in FIELDS.values()]
 
 
 class SubmitForm:
+    """The form that submits jobs. Its preview says which nodes could start them now."""
+
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self._submitted: list[tuple[int, Submission]] = []
-        self._previewed: tuple[Spec | None, float, list[Span]] = (None, 0.0, [])
+        """What the form has submitted, each with its job number."""
+        # The latest preview of the nodes, which is reused while the requirements stay the same.
+        self._previewed_spec: Spec | None = None
+        self._previewed_at = 0.0
+        self._previewed_nodes: list[Span] = []
 
     def open(self, arguments: str = "", node: str = "", gpu: str = "") -> None:
-        """`arguments` is a command, or `-f FILE`. `node` and `gpu` preselect a card."""
-        context = self._context
-        index = context.selection_index
-        command, file = ("", arguments[3:].strip()) if arguments.startswith("-f ") else (arguments, "")
-        # The demo also has a real node.
-        default = "@simulated" if any(map(is_simulated, context.fleet.nodes.values())) else ""
-        engines = configured_engines(context.fleet.settings.jobs, context.fleet.nodes)
-        engine_field = FormField(
-            "engine",
-            hint=f"as configured; or {', '.join(engines)}",
-            complete=lambda typed: [Completion(name, name) for name in engines if typed],
-        )
-        cluster = any(map(is_scheduler, engines))
-        examples = "--engine-option KEY=VALUE" if cluster else "--after 12 --network"
+        """Show the form. `arguments` is a command, or `-f FILE`. `node` and `gpu` preselect a graphics card."""
+        command = arguments
+        file = ""
+        if arguments.startswith("-f "):
+            command = ""
+            file = arguments.removeprefix("-f ").strip()
+
         fields = (
             FormField("command", command, "shell command"),
-            FormField(
-                "where",
-                node or context.fleet.fold(context.marks.names) or default,
-                "any node; or a selection such as @render & cpus>=8",
-                complete=lambda typed: completion.complete(typed, index),
-            ),
+            self._build_where_field(node),
             FormField("name", hint="the command's name"),
             FormField("cpus", hint="1"),
             FormField("memory", hint="no limit; or a size such as 8G"),
@@ -94,149 +99,244 @@ class SubmitForm:
             FormField("inputs", hint="local files and directories to send", complete=_complete_inputs),
             FormField("outputs", hint="files to fetch at the end, such as *.png"),
             FormField("project", hint="none; or . to run in this folder, like `gridtui run`", complete=complete_path),
-            *([engine_field] if cluster else []),
-            FormField(
-                "options",
-                gpu and f"--gpu-id {gpu}",
-                hint=f"others, such as --retries 2 {examples}",
-                complete=_complete_options,
-            ),
+            *self._build_engine_and_options_fields(gpu),
             FormField("file", file, "a YAML job file instead of a command", complete=complete_path),
         )
-        context.app.push_screen(FormScreen("Submit a job", fields, self._submit, self._preview), self._closed)
+        form = FormScreen("Submit a job", fields, self._submit, self._preview)
+        self._context.app.push_screen(form, self._show_submitted)
+
+    def _build_where_field(self, node: str) -> FormField:
+        """Return the field that selects the nodes. It starts with `node`, or else with the marked nodes."""
+        context = self._context
+        index = context.selection_index
+        selection = node or context.fleet.fold(context.marks.names)
+        if not selection and any(map(is_simulated, context.fleet.nodes.values())):
+            selection = "@simulated"  # the demo also has a real node
+        return FormField(
+            "where",
+            selection,
+            "any node; or a selection such as @render & cpus>=8",
+            complete=lambda typed: completion.complete(typed, index),
+        )
+
+    def _build_engine_and_options_fields(self, gpu: str) -> list[FormField]:
+        """Return the field for further options, and before it one for the engine if a scheduler is configured."""
+        fleet = self._context.fleet
+        engines = configured_engines(fleet.settings.jobs, fleet.nodes)
+
+        def complete_engine(typed: str) -> list[Completion]:
+            if not typed:
+                return []
+            return [Completion(name, name) for name in engines]
+
+        fields = []
+        examples = "--after 12 --network"
+        if any(map(is_scheduler, engines)):
+            choices = ", ".join(engines)
+            fields.append(FormField("engine", hint=f"as configured; or {choices}", complete=complete_engine))
+            examples = "--engine-option KEY=VALUE"
+
+        options = f"--gpu-id {gpu}" if gpu else ""
+        hint = f"others, such as --retries 2 {examples}"
+        fields.append(FormField("options", options, hint=hint, complete=_complete_options))
+        return fields
 
     async def _parse(self, values: FormValues, warnings: list[str]) -> list[Submission]:
+        """Turn the form's values into submissions, and append to `warnings`. Raises GridtuiError."""
         submissions = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
         count = sum(submission.count for submission in submissions)
         if count > MAX_JOBS:
             raise UsageError(f"too many jobs: {count:,}, the limit is {MAX_JOBS:,}", hint="use `gridtui job submit`")
-        engine_for = self._context.queue.jobs.engine_for
-        return [
-            submission.for_engine(engine_for(submission.spec), warnings.append) if submission.sbatch else submission
-            for submission in submissions
-        ]
+
+        # What the #SBATCH lines of a script mean depends on the engine that runs it.
+        jobs = self._context.queue.jobs
+        adapted = []
+        for submission in submissions:
+            if submission.sbatch:
+                engine = jobs.engine_for(submission.spec)
+                adapted.append(submission.for_engine(engine, warnings.append))
+            else:
+                adapted.append(submission)
+        return adapted
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
+        """Return the warnings, the number of jobs, and the nodes that could start the first job."""
         await asyncio.sleep(PREVIEW_DELAY)
-        warnings: list[str] = []
         if not values["command"] and not values["file"]:
-            values = {**values, "command": "true"}
+            values = {**values, "command": "true"}  # so that the preview works before a command is typed
+        warnings: list[str] = []
         submissions = await self._parse(values, warnings)
         first = submissions[0].spec
+
         lines = [(warning, "warning") for warning in warnings[:2]]
         count = sum(submission.count for submission in submissions)
         if count > 1:
-            lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if submissions[1:] else ""), "text"))
+            summary = f"{count:,} jobs"
+            if len(submissions) > 1:
+                summary += f"; the first is {first.name}"
+            lines.append((summary, "text"))
+
         # Only these fields decide the placement.
         spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
         spec = replace(spec, licences=first.licences, engine=first.engine, engine_options=first.engine_options)
-        if spec != self._previewed[0] or time.monotonic() > self._previewed[1] + PREVIEW_LIFETIME:
-            described = await self._describe_nodes(spec)
-            self._previewed = spec, time.monotonic(), described
-        return [*lines, *self._previewed[2]]
+        if spec != self._previewed_spec or time.monotonic() > self._previewed_at + PREVIEW_LIFETIME:
+            self._previewed_nodes = await self._describe_nodes(spec)
+            self._previewed_spec = spec
+            self._previewed_at = time.monotonic()
+        return [*lines, *self._previewed_nodes]
 
     async def _describe_nodes(self, spec: Spec) -> list[Span]:
+        """Say which nodes could start a job now, and name the two most common obstacles of the others."""
         fleet = self._context.fleet
         if spec.where and not fleet.selector.select(spec.where):
             return [(f"no node matches `{spec.where}` now: the job would wait", "warning")]
         jobs = self._context.queue.jobs
         try:
-            rows = placement.group_nodes(await jobs.preview(spec), spec.where, fleet.fold)
+            explanations = await jobs.preview(spec)
+            rows = placement.group_nodes(explanations, spec.where, fleet.fold)
         except EngineError as error:
             return [(f"the job would wait: {error}", "warning")]
-        noun = f"{notable_engine(jobs.engine_for(spec))} node".lstrip()
-        first = (f"no {noun} can start it now: the job would wait", "warning")
-        names = placement.list_eligible(rows)
-        if names:
-            first = (f"{plural(len(names), noun)} can start it now: {fleet.fold(names)}", "ok")
-        others = [(f"✖ {fit(row.folded, 24).rstrip()}: {row.reason}", "dim") for row in rows if row.answer == "no"]
-        return [(fit(line, 74).rstrip(), role) for line, role in (first, *others[:2])]
+
+        engine = notable_engine(jobs.engine_for(spec))
+        noun = f"{engine} node" if engine else "node"
+        eligible = placement.list_eligible(rows)
+        if eligible:
+            count = plural(len(eligible), noun)
+            lines = [(f"{count} can start it now: {fleet.fold(eligible)}", "ok")]
+        else:
+            lines = [(f"no {noun} can start it now: the job would wait", "warning")]
+
+        obstacles = [row for row in rows if row.answer == "no"]
+        for row in obstacles[:2]:
+            nodes = fit(row.folded, 24).rstrip()
+            lines.append((f"✖ {nodes}: {row.reason}", "dim"))
+        return [(fit(line, PREVIEW_WIDTH).rstrip(), role) for line, role in lines]
 
     async def _submit(self, values: FormValues) -> None:
+        """Add the jobs to the queue. Raises GridtuiError, which the form shows."""
         context = self._context
         submissions: Sequence[Submission] = await self._parse(values, [])
-        if any(submission.requirements for submission in submissions):  # takes minutes, and may ask for a passphrase
+        if any(submission.requirements for submission in submissions):
+            # Installing them takes minutes, and may ask for a passphrase.
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
         for submission in submissions:
             withheld = await asyncio.to_thread(describe_withheld, submission.spec)
             if withheld:
                 context.app.warn(withheld)
+
         jobs = context.queue.jobs
-        before = jobs.on_warning
+        previous_callback = jobs.on_warning
         jobs.on_warning = context.app.warn
         try:
-            self._submitted = list(zip(await jobs.submit_all(submissions), submissions, strict=True))
+            numbers = await jobs.submit_all(submissions)
+            self._submitted = list(zip(numbers, submissions, strict=True))
         finally:
-            jobs.on_warning = before
+            jobs.on_warning = previous_callback
         context.queue.invalidate()
 
-    def _closed(self, values: FormValues | None) -> None:
+    def _show_submitted(self, values: FormValues | None) -> None:
+        """Report what the form has submitted, if anything, and open its screen. Called when the form closes."""
         if not self._submitted:
             return
-        (number, first), *others = self._submitted
+        app = self._context.app
         navigator = self._context.navigator
-        self._context.app.notify(
-            f"submitted jobs {number} to {others[-1][0]}" if others else f"submitted job {number}", timeout=3
-        )
-        if others:
+        number, submission = self._submitted[0]
+
+        if len(self._submitted) > 1:
+            last_number, _ = self._submitted[-1]
+            app.notify(f"submitted jobs {number} to {last_number}", timeout=3)
             navigator.open_jobs()
-        elif first.array or first.each:
+            return
+
+        app.notify(f"submitted job {number}", timeout=3)
+        if submission.array or submission.each:
             navigator.open_array(number)
         else:
             navigator.open_job(JobId(number))
 
 
 class DownloadForm:
-    """Asks for a directory, then downloads in the background."""
+    """The form that asks for a directory, and then downloads the logs and files of a job or an array."""
 
     def __init__(self, context: DashboardContext, id: JobId, attempt: int | None) -> None:
-        """`attempt` selects the log; None is the newest. Raises GridtuiError."""
+        """Read the job from the queue. Raises GridtuiError.
+
+        `attempt` selects the run whose log is saved. None is the newest.
+        """
         self._context = context
         self._id = id
         self._attempt = attempt
-        jobs = self._jobs = context.queue.jobs
-        some = jobs.list(numbers=[id.number], limit=1) if id.index is None else ()
-        self._details = jobs.show(some[0].id if some else id)
-        self._left = [attempt for attempt in jobs.leftovers([id]) if attempt.kept]
+        self._jobs = context.queue.jobs
+
+        example_id = id
+        if id.index is None:
+            first_jobs = self._jobs.list(numbers=[id.number], limit=1)
+            if first_jobs:
+                example_id = first_jobs[0].id
+        self._details = self._jobs.show(example_id)
+        """The job itself, or the first element if `id` is a whole array."""
+        self._leftovers = [attempt for attempt in self._jobs.leftovers([id]) if attempt.kept]
+        """The attempts that have left files on their nodes."""
+
+    @property
+    def _is_single_job(self) -> bool:
+        """Whether one job is downloaded, and not a whole array."""
+        return self._details.job.id == self._id
 
     def open(self) -> None:
-        job = self._details.job
-        spec = self._details.spec
-        into = (spec.into or "job-{number}/{index}").replace("{number}", str(job.id.number))
-        if job.id == self._id:
-            into = os.path.normpath(into.replace("{index}", "" if job.id.index is None else str(job.id.index)))
+        """Show the form, with the job's own output directory as the suggestion."""
+        job_id = self._details.job.id
+        template = self._details.spec.into or "job-{number}/{index}"
+        into = template.replace("{number}", str(job_id.number))
+        if self._is_single_job:
+            index = "" if job_id.index is None else str(job_id.index)
+            into = os.path.normpath(into.replace("{index}", index))
+
         fields = [FormField("into", into, "a local directory", complete=complete_path)]
-        if self._left and not self._context.read_only:
+        if self._leftovers and not self._context.read_only:
             fields.append(FormField("content", EVERYTHING, choices=(EVERYTHING, LOGS_ONLY)))
         self._context.app.push_screen(FormScreen(f"Download job {self._id}", fields, self._start, self._preview))
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
+        """Say what the download would do."""
         job = self._details.job
         spec = self._details.spec
-        if job.id == self._id:
-            lines = [(f"Saves the log{'' if job.state in ENDED else ' so far'} as job-{job.id}.log.", "text")]
+        if self._is_single_job:
+            log = "log" if job.state in ENDED else "log so far"
+            lines = [(f"Saves the {log} as job-{job.id}.log.", "text")]
         else:
             lines = [(f"Saves the log of each started job as job-{self._id}.INDEX.log.", "text")]
-        files = plural(sum(attempt.kept.files for attempt in self._left if attempt.kept), "file")
-        nodes = self._context.fleet.fold({attempt.node for attempt in self._left})
+
+        file_count = sum(attempt.kept.files for attempt in self._leftovers if attempt.kept)
+        files = plural(file_count, "file")
+        nodes = self._context.fleet.fold({attempt.node for attempt in self._leftovers})
         if values.get("content") == EVERYTHING:
             lines.append((f"Moves {files} from {nodes} to this machine.", "text"))
-        elif self._left:
-            lines.append((f"Leaves {files} on {nodes}{': read-only mode' * self._context.read_only}.", "warning"))
+        elif self._leftovers:
+            reason = ": read-only mode" if self._context.read_only else ""
+            lines.append((f"Leaves {files} on {nodes}{reason}.", "warning"))
+
         if spec.outputs:
-            lines.append((f"The outputs {' '.join(spec.outputs)} go to {spec.into} when a job ends.", "text"))
-        return [*lines, ("Local files are never replaced.", "dim")]
+            patterns = " ".join(spec.outputs)
+            lines.append((f"The outputs {patterns} go to {spec.into} when a job ends.", "text"))
+        lines.append(("Local files are never replaced.", "dim"))
+        return lines
 
     async def _start(self, values: FormValues) -> None:
+        """Check the directory, and start the download in the background."""
         into = FIELDS["into"].read(values["into"], _current_directory())
-        self._context.app.run_worker(self._download(into, values.get("content") == EVERYTHING), group="job-download")
+        with_files = values.get("content") == EVERYTHING
+        self._context.app.run_worker(self._download(into, with_files), group="job-download")
 
-    async def _download(self, into: str, files: bool) -> None:
+    async def _download(self, into: str, with_files: bool) -> None:
+        """Download into the directory `into`, and report the result. After a second, say that it is still running."""
         context = self._context
         title = f"download job {self._id}"
-        slow = context.app.set_timer(1, lambda: context.app.notify(f"downloading job {self._id} in the background"))
+        slow_notice = context.app.set_timer(
+            1, lambda: context.app.notify(f"downloading job {self._id} in the background")
+        )
         try:
-            result = await download(self._jobs, self._id, into, files, self._attempt)
+            result = await download(self._jobs, self._id, into, with_files, self._attempt)
         except GridtuiError as error:
             context.activity.record_change(title, (), str(error))
             context.app.warn(error)
@@ -244,17 +344,28 @@ class DownloadForm:
             context.activity.record_change(f"{title} to {into}", sorted(result.nodes), result.errors)
             message = plain(_describe_download(self._id, result))
             context.app.notify(message, severity="warning" if result.errors else "information", timeout=8)
-        slow.stop()
+        slow_notice.stop()
         context.queue.invalidate()
 
 
 def _describe_download(id: JobId, result: JobDownload) -> str:
-    parts = ["nothing downloaded"]
+    """Return the message for a finished download, as in `job 3: downloaded 1 log and 2 files to out`."""
     if result.directories:
-        what = " and ".join(plural(n, noun) for n, noun in ((result.logs, "log"), (result.files, "file")) if n)
-        parts = [f"downloaded {what} to {os.path.commonpath(list(result.directories))}"]
+        counts = []
+        if result.logs:
+            counts.append(plural(result.logs, "log"))
+        if result.files:
+            counts.append(plural(result.files, "file"))
+        what = " and ".join(counts)
+        directory = os.path.commonpath(list(result.directories))
+        message = f"downloaded {what} to {directory}"
+    else:
+        message = "nothing downloaded"
+
     if result.renamed:
-        parts.append(f"{result.renamed} renamed because the name was taken")
+        message += f"; {result.renamed} renamed because the name was taken"
     if result.errors:
-        parts.append(f"failed for {plural(len(result.errors), 'node')}: {next(iter(result.errors.values()))}")
-    return f"job {id}: {'; '.join(parts)}"
+        nodes = plural(len(result.errors), "node")
+        first_error = next(iter(result.errors.values()))
+        message += f"; failed for {nodes}: {first_error}"
+    return f"job {id}: {message}"

@@ -1,6 +1,11 @@
 """The job list: its data sources, a paged row cache, filter completion and the widget.
 
-The queue may hold 100,000 jobs that keep changing, so only the visible pages are read, and every refresh discards the whole cache.
+The queue may hold 100,000 jobs that keep changing, so only the visible pages are read, and every refresh discards the
+whole cache.
+
+A submission is a single job or an array of jobs (its elements). A list consists of segments, one after the other, and
+each has its own query. In the list of submissions, a segment is a stage: running, waiting or ended. In the list of an
+array's elements, it is a job state.
 """
 
 from __future__ import annotations
@@ -30,6 +35,8 @@ if TYPE_CHECKING:
 Segment = TypeVar("Segment", bound=Hashable)
 Row = TypeVar("Row")
 PAGE_SIZE = 64
+MAX_COMMAND_LENGTH = 1000
+"""Only so many characters of an array's command are prepared for the summary line."""
 COMPLETION_LIMIT = 60
 """Submissions per group (running, waiting, ended) whose names and users are suggested."""
 LABEL_COMPLETION_LIMIT = 6
@@ -40,6 +47,7 @@ class JobListSource:
     """The data source of a job list. Call `read` before `size`. Rows come from `load` and are opaque to callers."""
 
     views: Sequence[JobTab]
+    """The tabs above the list."""
     words: tuple[str, ...] = ()
     """The filter: a row must match all of these words."""
 
@@ -51,6 +59,7 @@ class JobListSource:
         raise NotImplementedError
 
     def load(self, segment: Any, first: int, count: int) -> Sequence[Any]:
+        """Read up to `count` rows of a segment from the queue, after skipping `first` rows."""
         raise NotImplementedError
 
     def id(self, row: Any) -> JobId:
@@ -66,9 +75,11 @@ class JobListSource:
         return job.node if job is not None else ""
 
     def titles(self, cells: int) -> StyledText:
+        """Format the column titles for a line of this width."""
         raise NotImplementedError
 
     def row(self, row: Any, cells: int) -> StyledText:
+        """Format a row for a line of this width."""
         raise NotImplementedError
 
 
@@ -95,16 +106,19 @@ class SubmissionSource(JobListSource):
             self._filtered_counts = self._queue.jobs.groups(self.words)
 
     def size(self, segment: Any) -> int:
-        group: SubmissionStage = segment
-        return (self._filtered_counts if self.words else self._queue.groups).get(group, 0)
+        stage: SubmissionStage = segment
+        counts = self._filtered_counts if self.words else self._queue.groups
+        return counts.get(stage, 0)
 
     def load(self, segment: Any, first: int, count: int) -> Sequence[SubmissionRow]:
-        """Uses two queries: the submissions, then the jobs of those that are not arrays."""
+        """Read some rows with two queries: the submissions, then the jobs of those that are not arrays."""
         jobs = self._queue.jobs
         submissions = jobs.progress(group=segment, limit=count, skip=first, words=self.words)
-        single = [submission.number for submission in submissions if not submission.array]
-        known = {job.id.number: job for job in jobs.list(numbers=single)} if single else {}
-        return [SubmissionRow(submission, known.get(submission.number)) for submission in submissions]
+        single_numbers = [submission.number for submission in submissions if not submission.array]
+        job_by_number = {}
+        if single_numbers:
+            job_by_number = {job.id.number: job for job in jobs.list(numbers=single_numbers)}
+        return [SubmissionRow(submission, job_by_number.get(submission.number)) for submission in submissions]
 
     def id(self, row: Any) -> JobId:
         entry: SubmissionRow = row
@@ -142,17 +156,21 @@ class ElementSource(JobListSource):
         return self.progress.counts.get(state, 0) if self.progress is not None else 0
 
     def load(self, segment: Any, first: int, count: int) -> Sequence[Job]:
+        """Read some of the elements that are in the state `segment`. The first rows also set `command`."""
         jobs = self._queue.jobs
         size = self.size(segment)
         if first > size // 2:
             # Count from the end: skipping rows is slow, and users often jump to the end.
-            elements = jobs.list(
-                numbers=[self.number], states=[segment], limit=count, skip=max(0, size - first - count), newest=True
-            )[::-1]
+            rows_after = max(0, size - first - count)
+            backwards = jobs.list(numbers=[self.number], states=[segment], limit=count, skip=rows_after, newest=True)
+            elements = backwards[::-1]
         else:
             elements = jobs.list(numbers=[self.number], states=[segment], limit=count, skip=first)
-        if elements and not self.command:  # the same for all elements
-            self.command = text.plain(" ".join(jobs.show(elements[0].id).spec.command[:1000].split()))
+
+        if elements and not self.command:  # all elements have the same command
+            command = jobs.show(elements[0].id).spec.command
+            one_line = " ".join(command[:MAX_COMMAND_LENGTH].split())
+            self.command = text.plain(one_line)
         return elements
 
     def id(self, row: Any) -> JobId:
@@ -171,13 +189,17 @@ class ElementSource(JobListSource):
 
 
 class PagedRows(Generic[Segment, Row]):
-    """Caches the rows of consecutive segments. `load(segment, first, count)` may return fewer rows than requested."""
+    """A cache for the rows of consecutive segments, which is filled one page at a time.
+
+    `load(segment, first, count)` reads rows, where `first` counts from the start of that segment. It may return fewer
+    rows than requested. All other indexes count from the start of the whole list.
+    """
 
     def __init__(self, load: Callable[[Segment, int, int], Sequence[Row]]) -> None:
         self._load = load
         self._segments: list[tuple[Segment, int]] = []
         self._rows: dict[int, Row] = {}
-        self._read: set[int] = set()
+        self._loaded_pages: set[int] = set()
         self.count = 0
 
     def reset(self, sizes: Sequence[tuple[Segment, int]]) -> None:
@@ -185,7 +207,7 @@ class PagedRows(Generic[Segment, Row]):
         self._segments = [(segment, size) for segment, size in sizes if size > 0]
         self.count = sum(size for _, size in self._segments)
         self._rows.clear()
-        self._read.clear()
+        self._loaded_pages.clear()
 
     def row(self, index: int) -> Row | None:
         """A row, or None if it is not loaded."""
@@ -193,71 +215,98 @@ class PagedRows(Generic[Segment, Row]):
 
     def missing(self, first: int, last: int) -> bool:
         """Whether any page of the rows from `first` to `last` (exclusive) is not loaded."""
-        return any(page not in self._read for page in self._pages(first, last))
+        return any(page not in self._loaded_pages for page in self._pages(first, last))
 
     def load_range(self, first: int, last: int) -> None:
         """Load the missing pages of the rows from `first` to `last` (exclusive)."""
         for page in self._pages(first, last):
-            if page not in self._read:
-                self._read.add(page)
+            if page not in self._loaded_pages:
+                self._loaded_pages.add(page)
                 self._read_page(page * PAGE_SIZE, min(self.count, (page + 1) * PAGE_SIZE))
 
     def find(self, matches: Callable[[Row], bool]) -> int | None:
         """The index of the first loaded row that matches."""
-        return next((index for index, row in self._rows.items() if matches(row)), None)
+        for index, row in self._rows.items():
+            if matches(row):
+                return index
+        return None
 
     def _pages(self, first: int, last: int) -> range:
+        """Return the numbers of the pages that hold the rows from `first` to `last` (exclusive)."""
         first = max(0, first)
         last = min(self.count, last)
-        return range(first // PAGE_SIZE, -(-last // PAGE_SIZE)) if first < last else range(0)
+        if first >= last:
+            return range(0)
+        first_page = first // PAGE_SIZE
+        last_page = (last - 1) // PAGE_SIZE
+        return range(first_page, last_page + 1)
 
     def _read_page(self, first: int, last: int) -> None:
-        start = 0
+        """Load the rows from `first` to `last` (exclusive), with one query for each segment that has some of them."""
+        segment_start = 0
         for segment, size in self._segments:
-            begin = max(first, start)
-            end = min(last, start + size)
-            if begin < end:
-                for offset, row in enumerate(self._load(segment, begin - start, end - begin)[: end - begin]):
-                    self._rows[begin + offset] = row
-            start += size
-            if start >= last:
+            segment_end = segment_start + size
+            begin = max(first, segment_start)
+            count = min(last, segment_end) - begin
+            if count > 0:
+                rows = self._load(segment, begin - segment_start, count)
+                for index, row in enumerate(rows[:count], start=begin):
+                    self._rows[index] = row
+            if segment_end >= last:
                 break
+            segment_start = segment_end
 
 
 def complete_filter(line: str, words: Iterable[Word]) -> list[Completion]:
     """Complete the last word of a filter, leaving out words that are already present."""
     before, blank, last = line.rpartition(" ")
     given = set(before.split())
-    return [
-        Completion(f"{before}{blank}{word}", word, about)
-        for word, about in best_matches(last, ((word, about) for word, about in words if word not in given))
-    ]
+    unused = [(word, about) for word, about in words if word not in given]
+    return [Completion(f"{before}{blank}{word}", word, about) for word, about in best_matches(last, unused)]
 
 
 def filter_suggestions(jobs: Jobs) -> list[Word]:
-    """The states, and the users, names and labels of the newest submissions. Raises GridtuiError."""
+    """Return the words that the filter suggests, each with its kind. Raises GridtuiError.
 
+    They are the job states, and the users, names and labels of the newest submissions.
+    """
+    states = {state.value: "state" for state in JobState}
     users: dict[str, str] = {}
     names: dict[str, str] = {}
     labels: dict[str, str] = {}
-    for group in SubmissionStage:
-        for at, submission in enumerate(jobs.progress(group=group, limit=COMPLETION_LIMIT)):
-            users.setdefault(submission.user, "user")
-            names.setdefault(submission.name, "name")
-            if at < LABEL_COMPLETION_LIMIT:
-                try:
-                    spec = jobs.show(JobId(submission.number, 0 if submission.array else None)).spec
-                except GridtuiError:
-                    continue  # pruned in the meantime
-                for label, value in spec.labels.items():
-                    labels.setdefault(f"{label}={value}", "label")
-    descriptions = {**{state.value: "state" for state in JobState}, **users, **names, **labels}
-    # Leave out words with spaces or control characters, which cannot be typed.
-    return [(word, about) for word, about in descriptions.items() if word and word == clean(word) and " " not in word]
+    for stage in SubmissionStage:
+        submissions = jobs.progress(group=stage, limit=COMPLETION_LIMIT)
+        for submission in submissions:
+            users[submission.user] = "user"
+            names[submission.name] = "name"
+        for submission in submissions[:LABEL_COMPLETION_LIMIT]:
+            for label in _read_labels(jobs, submission):
+                labels[label] = "label"
+
+    kinds = states | users | names | labels
+    return [(word, kind) for word, kind in kinds.items() if _can_be_typed(word)]
+
+
+def _read_labels(jobs: Jobs, submission: SubmissionProgress) -> list[str]:
+    """Return a submission's labels as `NAME=VALUE`."""
+    index = 0 if submission.array else None
+    try:
+        spec = jobs.show(JobId(submission.number, index)).spec
+    except GridtuiError:
+        return []  # pruned in the meantime
+    return [f"{name}={value}" for name, value in spec.labels.items()]
+
+
+def _can_be_typed(word: str) -> bool:
+    """Return whether a text can be one word of the filter: not empty, and without spaces or control characters."""
+    return bool(word) and word == clean(word) and " " not in word
 
 
 class JobLines(NodeLines):
-    """Requests missing rows with a message, so that a key press never waits for the queue."""
+    """The widget that shows the job list.
+
+    It requests missing rows with a message, so that a key press never waits for the queue.
+    """
 
     class Wanted(Message, bubble=True):
         """Rows that are not loaded became visible."""
@@ -271,19 +320,20 @@ class JobLines(NodeLines):
         self._source = source
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """Return the title and the full text of each value in a row, for the clipboard."""
         row = self._pages.row(index)
         if row is None:
             return []
         job = self._source.job(row)
-        about = job or row.progress
+        subject = job or row.progress
         values = {
             "state": job.state if job else overall_state(row.progress.counts),
             "job": str(self._source.id(row)),
-            "name": about.name,
-            "user": about.user,
+            "name": subject.name,
+            "user": subject.user,
             "node": self._source.node(row),
             "item": job.item if job else "",
-            "reason": about.why,
+            "reason": subject.why,
         }
         return [(title, text.plain(value)) for title, value in values.items()]
 
@@ -292,7 +342,7 @@ class JobLines(NodeLines):
         return None if row is None else self._source.id(row)
 
     def find(self, subject: Hashable) -> int | None:
-        """Searches only the loaded rows."""
+        """Return the index of the row with this job id, or None if it is not among the loaded rows."""
         return self._pages.find(lambda row: self._source.id(row) == subject)
 
     def nodes(self, index: int) -> Collection[str]:
@@ -301,7 +351,7 @@ class JobLines(NodeLines):
         return (name,) if name else ()
 
     def prefetch_range(self) -> tuple[int, int]:
-        """The visible rows, plus one screen above and below."""
+        """Return the first and last (exclusive) row to load: those visible, and one screen above and below."""
         first = max(0, self.scroll_offset.y)
         height = max(1, self.size.height)
         return max(0, first - height), min(self._pages.count, first + 2 * height)
@@ -313,7 +363,10 @@ class JobLines(NodeLines):
 
     def parts(self, index: int) -> StyledText:
         row = self._pages.row(index)
-        return PENDING if row is None else self._source.row(row, max(1, self.scrollable_content_region.width - 2))
+        if row is None:
+            return PENDING
+        width = max(1, self.scrollable_content_region.width - 2)
+        return self._source.row(row, width)
 
     def watch_scroll_y(self, old_value: float, new_value: float) -> None:
         super().watch_scroll_y(old_value, new_value)

@@ -1,4 +1,9 @@
-"""The screen for one job: its state, output, attempts, placement and requirements."""
+"""The screen for one job: its state, output, attempts, placement and requirements.
+
+An attempt is one run of a job; a retry is a further attempt. The placement is a table that says for each node whether
+the job fits there. The dispatcher is the process that places queued jobs on nodes. A `StyledText` is a sequence of
+texts, each with the name of its style; a summary line consists of several such "chunks".
+"""
 
 from __future__ import annotations
 
@@ -37,13 +42,18 @@ REDRAW_INTERVAL = 0.2
 """Seconds between redraws of growing output."""
 OUTPUT_RETRY_DELAY = 5.0
 """Seconds before a failed read of the output is retried."""
-PLACEMENT_INTERVAL, POLLED_PLACEMENT_INTERVAL = 3.0, 30.0
-"""Seconds between updates of the table of nodes: from this dashboard's dispatcher, or by asking every node or a scheduler."""
+PLACEMENT_INTERVAL = 3.0
+"""Seconds between updates of the table of nodes, if this dashboard's own dispatcher has the data."""
+POLLED_PLACEMENT_INTERVAL = 30.0
+"""Seconds between updates of the table of nodes, if every node or a scheduler must be asked."""
 _OUTPUT_ACTIONS = frozenset({"search", "next_match", "previous_match", "shift_left", "shift_right"})
 
 
 class JobScreen(JobPage):
-    """Shows the table of nodes while the job waits, otherwise the output of the newest or the selected attempt."""
+    """The screen for one job.
+
+    It shows the table of nodes while the job waits, and otherwise the output of the newest or the selected attempt.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("job")]
 
@@ -56,10 +66,14 @@ class JobScreen(JobPage):
         """The attempt whose output is read."""
         self._tail = OutputTail()
         self._drawn = -1
+        """The value of `_tail.changes` when the output was last drawn, or -1 before the first time."""
         self._following = True
+        """Whether the cursor stays at the end of the growing output."""
         self._table = Table(placement.COLUMNS, lambda row: row.nodes[0], id="nodes")
         self._explaining = False
+        """Whether a query for the table of nodes is running."""
         self._next_explanation = 0.0
+        """The monotonic time at which the next such query is due."""
         self._placement_error = ""
 
     @property
@@ -101,6 +115,7 @@ class JobScreen(JobPage):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
+        """Read the job again if a read is due, and redraw. A change of its state also chooses the view anew."""
         queue = self.context.queue
         if queue.read():
             before = self.selected_states()
@@ -110,70 +125,85 @@ class JobScreen(JobPage):
             self._select_output()
             states = self.selected_states()
             if states != before:
-                self._switch_view(not WAITING.isdisjoint(states))
+                is_waiting = any(state in WAITING for state in states)
+                self._switch_view(nodes=is_waiting)
         self._update_placement()
         self.show()
 
     def _attempt(self) -> Attempt | None:
-        """The attempt that is shown."""
+        """Return the attempt that is shown, or None if the job has not started or has not been read yet."""
         if self._details is None:
             return None
-        number = self._details.job.attempt if self.selected_attempt is None else self.selected_attempt
-        return next((attempt for attempt in self._details.attempts if attempt.key.attempt == number), None)
+        number = self.selected_attempt
+        if number is None:
+            number = self._details.job.attempt
+        for attempt in self._details.attempts:
+            if attempt.key.attempt == number:
+                return attempt
+        return None
 
     def show(self) -> None:
         now = self.context.clock()
-        shown = self._details
-        first: list[StyledText] = [((f"job {self.job_id}", "strong"),)]
-        second: list[StyledText] = []
-        if shown is not None:
-            job = shown.job
-            first = [details.format_headline(job), *details.format_state(job, now)]
-            second = [
-                (("by ", "dim"), (text.plain(job.user), "text")),
-                (("submitted ", "dim"), (f"{text.age(now - job.submitted)} ago", "text")),
-                *format_engine_id(job),
-            ]
-            if job.priority:
-                second.append((("priority ", "dim"), (str(job.priority), "text")))
-            if job.item:
-                second.append((("item ", "dim"), (text.plain(job.item), "accent")))
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
-        if shown is not None:
-            self._show_panels(shown, now)
-            self._show_sentence(shown)
+        self._show_summary(now)
+        if self._details is not None:
+            self._show_panels(self._details, now)
+            self._show_sentence(self._details)
         self._show_head()
         self.show_detail()
         self.show_keys()
+
+    def _show_summary(self, now: float) -> None:
+        """Draw the two lines at the top: the job's name and state, and who submitted it when."""
+        first_line: list[StyledText] = [((f"job {self.job_id}", "strong"),)]
+        second_line: list[StyledText] = []
+        if self._details is not None:
+            job = self._details.job
+            first_line = [details.format_headline(job), *details.format_state(job, now)]
+            age = text.age(now - job.submitted)
+            second_line = [
+                (("by ", "dim"), (text.plain(job.user), "text")),
+                (("submitted ", "dim"), (f"{age} ago", "text")),
+                *format_engine_id(job),
+            ]
+            if job.priority:
+                second_line.append((("priority ", "dim"), (str(job.priority), "text")))
+            if job.item:
+                second_line.append((("item ", "dim"), (text.plain(job.item), "accent")))
+        self.query_one("#summary", TextLine).show((first_line, self.status_chunks()), (second_line, ()))
 
     def default_detail(self) -> list[StyledText]:
         error = self._placement_error or self.context.queue.error
         return [((text.plain(error), "critical"),)] if error else []
 
-    def _show_panels(self, shown: JobDetails, now: float) -> None:
+    def _show_panels(self, job_details: JobDetails, now: float) -> None:
         attempt = self._attempt()
         chosen = attempt.key.attempt if attempt is not None else 0
-        self._panel("attempts").show(lambda width: details.format_attempts(shown.attempts, chosen, now, width))
-        self._panel("after").show(lambda width: details.format_dependencies(shown, width))
+        self._panel("attempts").show(lambda width: details.format_attempts(job_details.attempts, chosen, now, width))
+        self._panel("after").show(lambda width: details.format_dependencies(job_details, width))
         self._panel("row").show(self._format_selected_row)
-        self._panel("why").show(lambda width: details.format_reasons(shown.job, width))
-        self._panel("command").show(lambda width: details.format_command(shown.spec, shown.job.item, width))
-        self._panel("asks").show(lambda width: details.format_requirements(shown.spec, width, shown.job.engine))
-        self._panel("outputs").show(lambda width: details.format_outputs(shown, attempt, width))
+        self._panel("why").show(lambda width: details.format_reasons(job_details.job, width))
+        self._panel("command").show(lambda width: details.format_command(job_details.spec, job_details.job.item, width))
+        self._panel("asks").show(
+            lambda width: details.format_requirements(job_details.spec, width, job_details.job.engine)
+        )
+        self._panel("outputs").show(lambda width: details.format_outputs(job_details, attempt, width))
 
     def _panel(self, name: str) -> Panel:
         return self.query_one(f"#{name}", Panel)
 
     def _show_head(self) -> None:
+        """Draw the line above the output. It names the attempt if the job has several."""
         attempt = self._attempt()
-        chunks: list[StyledText] = [(("Output", "title"),)]
+        title = ("Output", "title")
+        chunks: list[StyledText] = [(title,)]
         if attempt is None:
             chunks.append((("none: the job has not started", "dim"),))
         elif self.applies("older_attempt") or self.applies("newer_attempt"):
-            chunks[0] += ((f" of attempt {attempt.key.attempt} on {text.plain(attempt.node)}", "text"),)
-            chunks.append((details.format_result(attempt),))
+            origin = f" of attempt {attempt.key.attempt} on {text.plain(attempt.node)}"
+            chunks = [(title, (origin, "text")), (details.format_result(attempt),)]
         if self.applies("follow"):
-            chunks.append((("following", "dim") if self._following else ("paused", "warning"),))
+            mode = ("following", "dim") if self._following else ("paused", "warning")
+            chunks.append((mode,))
         self.query_one("#head", TextLine).show((chunks, ()))
 
     # ---- output ----
@@ -182,13 +212,15 @@ class JobScreen(JobPage):
         """Start streaming the output if another attempt is shown."""
         attempt = self._attempt()
         number = attempt.key.attempt if attempt is not None else None
-        if number != self._streamed_attempt:
-            self._streamed_attempt = number
-            self._tail = OutputTail()
-            self._drawn = -1
-            self._following = True
-            if number is not None:
-                self.run_worker(self._stream_output(self._tail, number), group="output", exclusive=True)
+        if number == self._streamed_attempt:
+            return
+
+        self._streamed_attempt = number
+        self._tail = OutputTail()
+        self._drawn = -1
+        self._following = True
+        if number is not None:
+            self.run_worker(self._stream_output(self._tail, number), group="output", exclusive=True)
 
     async def _stream_output(self, tail: OutputTail, number: int) -> None:
         """Stream an attempt's output until it ends. After an error, retry from the beginning."""
@@ -209,10 +241,12 @@ class JobScreen(JobPage):
             await asyncio.sleep(OUTPUT_RETRY_DELAY)
 
     def _has_ended(self, number: int) -> bool:
+        """Return whether the attempt with this number has ended."""
         attempts = self._details.attempts if self._details is not None else ()
         return any(attempt.key.attempt == number and attempt.ended is not None for attempt in attempts)
 
     def _tick(self) -> None:
+        """Draw any new output, and keep the cursor at its end while following."""
         if not self.is_active or self._streamed_attempt is None:
             return
         output = self._search.output
@@ -226,6 +260,7 @@ class JobScreen(JobPage):
 
     @on(Lines.Moved)
     def _moved(self) -> None:
+        """React to a move of the cursor: follow the output only while the cursor is on its last line."""
         output = self._search.output
         self._following = output.cursor >= output.count - 1
         self._show_head()
@@ -233,6 +268,7 @@ class JobScreen(JobPage):
             self.show_message("")
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
+        """Return what the user can copy: each label with its text, or with a function that makes the text."""
         if self._details is None:
             return ()
         return [
@@ -248,11 +284,14 @@ class JobScreen(JobPage):
         if self._attempt() is None:
             self.show_message("no output to search: the job has not started", "text")
         else:
-            self._switch_view(False)
+            self._switch_view(nodes=False)
             self._search.action_search()
 
     def _find(self, step: int, including: bool) -> None:
-        """Go to the next match, wrapping around."""
+        """Go to the next match in the output, wrapping around.
+
+        `step` is 1 to search forwards and -1 to search backwards. With `including`, the cursor's own line can match.
+        """
         lines = self._search.output
         page = self._search.output.page
         if not lines.needle:
@@ -260,7 +299,8 @@ class JobScreen(JobPage):
             return
         line = page.find(lines.needle, lines.cursor, step, including)
         if line is None:
-            line = page.find(lines.needle, 0 if step > 0 else page.count - 1, step, including=True)
+            other_end = 0 if step > 0 else page.count - 1
+            line = page.find(lines.needle, other_end, step, including=True)
         if line is None:
             self.show_message(f"{lines.needle!r} not found", "warning")
             return
@@ -277,7 +317,7 @@ class JobScreen(JobPage):
     def on_descendant_focus(self, event: events.DescendantFocus) -> None:
         if isinstance(event.widget, Input):
             return  # the search box belongs to the output pane
-        # The focused pane gets more space.
+        # The focused pane gets more space. The CSS class `-reading` gives it to the panels about the job.
         self.set_class(not isinstance(event.widget, Lines), "-reading")
 
     # ---- placement ----
@@ -287,52 +327,71 @@ class JobScreen(JobPage):
         return self.has_class("-nodes")
 
     def _switch_view(self, nodes: bool) -> None:
+        """Show the table of nodes if `nodes` is true, and otherwise the output."""
         self._next_explanation = 0.0
         self._placement_error = ""
-        if nodes != self._shows_nodes:
-            self.set_class(nodes, "-nodes")
-            if self.focused is self._search.box:
-                self._search.close()
-                self.context.app.drop_typing()
-            if not isinstance(self.focused, Input):
-                self.set_focus(self._table if nodes else self._search.output)
+        if nodes == self._shows_nodes:
+            return
 
-    def _show_sentence(self, shown: JobDetails) -> None:
+        self.set_class(nodes, "-nodes")
+        if self.focused is self._search.box:
+            self._search.close()
+            self.context.app.drop_typing()
+        if not isinstance(self.focused, Input):
+            self.set_focus(self._table if nodes else self._search.output)
+
+    def _show_sentence(self, job_details: JobDetails) -> None:
+        """Draw the sentence above the table of nodes, which says why the job waits."""
         context = self.context
         widget = self.query_one("#sentence", Static)
-        key = "" if context.read_only else context.key("release")
-        sentence = text.plain(placement.describe_wait(shown, context.queue.holder is not None, key))
+        release_key = "" if context.read_only else context.key("release")
+        has_dispatcher = context.queue.holder is not None
+        sentence = text.plain(placement.describe_wait(job_details, has_dispatcher, release_key))
         if sentence != widget.content:
             widget.update(sentence)
 
     def _format_selected_row(self, width: int) -> list[StyledText]:
-        """The whole row, if the table truncates it."""
+        """Return the full text of the selected row of nodes, or nothing unless the table truncates it."""
         table = self._table
-        row = self._table.selected
-        if row is None or not self._shows_nodes or not any("…" in span for span, _ in table.parts(table.cursor)):
+        row = table.selected
+        if row is None or not self._shows_nodes:
             return []
-        spans = ((row.folded, "strong"), (row.reason, "text"))
-        return [line for content, role in spans for line in wrap_styled(text.plain(content), width, role)]
+        is_truncated = any("…" in cell for cell, _ in table.parts(table.cursor))
+        if not is_truncated:
+            return []
+        nodes = wrap_styled(text.plain(row.folded), width, "strong")
+        reason = wrap_styled(text.plain(row.reason), width, "text")
+        return [*nodes, *reason]
 
     def _update_placement(self) -> None:
-        if self._details and self._shows_nodes and not self._explaining and time.monotonic() >= self._next_explanation:
-            self._explaining = True
-            self._table.placeholder = (("asking the nodes…", "dim"),)
-            self.run_worker(self._explain(self._details.spec.where), group="placement")
+        """Start a query for the table of nodes, if the table is shown and a query is due."""
+        if not self._details or not self._shows_nodes:
+            return
+        if self._explaining or time.monotonic() < self._next_explanation:
+            return
+        self._explaining = True
+        self._table.placeholder = (("asking the nodes…", "dim"),)
+        self.run_worker(self._explain(self._details.spec.where), group="placement")
 
     async def _explain(self, where: str) -> None:
+        """Ask where the job fits, and fill the table of nodes. `where` is the job's selection of nodes."""
         queue = self.context.queue
         rows = []
         try:
-            rows = placement.group_nodes(await queue.jobs.explain(self.job_id), where, self.context.fleet.fold)
+            explanations = await queue.jobs.explain(self.job_id)
+            rows = placement.group_nodes(explanations, where, self.context.fleet.fold)
             self._placement_error = ""
         except GridtuiError as error:
             self._placement_error = str(error)
         finally:
             self._explaining = False
+
         job = self.selected_job()
-        own = queue.holder is not None and queue.holder.pid == os.getpid() and not (job and format_engine_id(job))
-        self._next_explanation = time.monotonic() + (PLACEMENT_INTERVAL if own else POLLED_PLACEMENT_INTERVAL)
+        is_dispatched_here = queue.holder is not None and queue.holder.pid == os.getpid()
+        is_in_scheduler = job and format_engine_id(job)
+        interval = PLACEMENT_INTERVAL if is_dispatched_here and not is_in_scheduler else POLLED_PLACEMENT_INTERVAL
+        self._next_explanation = time.monotonic() + interval
+
         if self.is_mounted:
             self._table.placeholder = (("no nodes", "dim"),)
             self._table.set_rows(rows)
@@ -357,10 +416,11 @@ class JobScreen(JobPage):
         return super().applies(action)
 
     def action_why(self) -> None:
+        """Switch between the output and the table of nodes. A job without output stays on the table."""
         if self._details is not None and self._details.job.state in ENDED:
             self.show_message("no placement: the job has ended", "text")
             return
-        self._switch_view(not self._shows_nodes or self._attempt() is None)
+        self._switch_view(nodes=not self._shows_nodes or self._attempt() is None)
         self._update_placement()
         self.show()
 
@@ -371,35 +431,42 @@ class JobScreen(JobPage):
         self.show()
 
     def action_older_attempt(self) -> None:
-        self._step(-1)
+        self._step_attempt(-1)
 
     def action_newer_attempt(self) -> None:
-        self._step(1)
+        self._step_attempt(1)
 
-    def _step(self, step: int) -> None:
+    def _step_attempt(self, step: int) -> None:
+        """Show the next newer (1) or older (-1) attempt, if there is one."""
         attempt = self._attempt()
         if attempt is None or self._details is None:
             return
         numbers = sorted(other.key.attempt for other in self._details.attempts)
-        at = numbers.index(attempt.key.attempt) + step
-        if 0 <= at < len(numbers):
-            self.selected_attempt = numbers[at] if at < len(numbers) - 1 else None
-            self._switch_view(False)
-            self._select_output()
-            self.show()
+        position = numbers.index(attempt.key.attempt) + step
+        if not 0 <= position < len(numbers):
+            return
+
+        is_newest = position == len(numbers) - 1
+        self.selected_attempt = None if is_newest else numbers[position]
+        self._switch_view(nodes=False)
+        self._select_output()
+        self.show()
 
     def selected_subject(self) -> tuple[JobId, str, int] | None:
         job = self.selected_job()
         return (job.id, job.name, job.priority) if job is not None else None
 
     def selected_node(self) -> str:
+        """Return the node of the selected row, or "" if it has several. Without a row, return the job's node."""
         row = self._table.selected if self._shows_nodes else None
         if row is None:
             return super().selected_node()
         return row.nodes[0] if len(row.nodes) == 1 else ""
 
     def explain_no_node(self) -> str:
-        return "this row has several nodes" if self._shows_nodes and self._table.selected else super().explain_no_node()
+        if self._shows_nodes and self._table.selected:
+            return "this row has several nodes"
+        return super().explain_no_node()
 
     def selected_job(self) -> Job | None:
         return self._details.job if self._details is not None else None

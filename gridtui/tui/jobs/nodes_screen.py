@@ -1,4 +1,9 @@
-"""The nodes of all job engines, including those outside the inventory, with their free resources."""
+"""The nodes of all job engines, including those outside the inventory, with their free resources.
+
+An engine runs jobs: a scheduler such as Slurm, or gridtui itself, which installs a script (the runner) on each node
+over SSH. A closed node accepts no new jobs. A node is stale if the last query of its engine failed, so that its data
+comes from an earlier reply. A `Span` is a text with its role, which names a style such as "dim".
+"""
 
 from __future__ import annotations
 
@@ -30,10 +35,13 @@ from ..node.query import REST_FACTOR
 from ..page import TablePage
 from .controls import toggle_drain
 
-MIN_INTERVAL, MAX_INTERVAL = 5.0, 60.0
-"""Seconds between queries of one engine. A slow engine is asked less often."""
+# The range of seconds between queries of one engine. A slow engine is asked less often.
+MIN_INTERVAL = 5.0
+MAX_INTERVAL = 60.0
 MAX_MENU_JOBS = 100
+MAX_DETAIL_JOBS = 5
 JobsByNode = Mapping[tuple[str, str], Sequence[JobId]]
+"""This queue's jobs for each pair of engine and node."""
 _NUMBER = re.compile(r"[0-9]+")
 
 
@@ -48,33 +56,40 @@ class EngineListing:
 
 @dataclass(frozen=True, slots=True)
 class EngineNodeRow:
+    """A row of the table: one node of one engine."""
+
     node: EngineNode
     state: str
     closed: str
-    """The reason of the engine, or else of this queue."""
+    """Why the engine, or else this queue, gives the node no jobs. It is empty for an open node."""
     jobs: Sequence[JobId]
     stale: bool
     labels: str
 
     def span(self, content: str, role: str = "text") -> Span:
+        """Return a cell's text with its role. All cells of a stale row are faint."""
         return content, "faint" if self.stale else role
 
 
 def _format_count(value: float) -> str:
+    """Format a number with at most one decimal, as in `1,024` or `0.5`."""
     return f"{value:,.1f}".removesuffix(".0")
 
 
 def _format_state(row: EngineNodeRow) -> Span:
     glyph, role = ("▲", "warning") if row.closed else ("●", "ok")
-    return row.span(f"stale: {row.state}" if row.stale else f"{glyph} {row.state}", role)
+    prefix = "stale:" if row.stale else glyph
+    return row.span(f"{prefix} {row.state}", role)
 
 
 def _resource_column(title: str, name: str) -> TableColumn[EngineNodeRow]:
+    """Return a column that shows `free/total` of the resource `name`: "cpus", "gpus" or "memory"."""
     unit = text.amount if name == "memory" else _format_count
 
     def cell(row: EngineNodeRow) -> Span:
         free = getattr(row.node, f"free_{name}")
-        content = format_free(free, getattr(row.node, name), unit, "/")
+        total = getattr(row.node, name)
+        content = format_free(free, total, unit, "/")
         return row.span(content, "text" if free and not row.closed else "dim")
 
     return TableColumn(title, cell, right=True, optional=True)
@@ -96,48 +111,89 @@ COLUMNS: Sequence[TableColumn[EngineNodeRow]] = (
 def build_rows(
     listings: Mapping[str, EngineListing], jobs: JobsByNode, restricted: Mapping[str, str], busy: Container[str] = ()
 ) -> list[EngineNodeRow]:
-    """Sort by engine and name, so that no row moves when its state changes. `restricted` has this queue's reasons by node."""
+    """Build the table's rows. They are sorted by engine and name, so that no row moves when its state changes.
+
+    `restricted` has the reasons why this queue gives a node no jobs. `busy` holds the nodes with a high load.
+    """
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            is_new = node.closure is Closure.NOT_CONTACTED  # watching installs no runner
-            closed = ("" if is_new else node.closed) or restricted.get(node.name, "")
-            opened = "busy" if node.name in busy else "standby" if is_new else "ready"
-            unavailable = "down" if node.closure is Closure.DOWN else "closed"
-            state = node.state or (unavailable if closed else opened)
+            # Looking at this screen installs no runner, so a node that was not contacted does not count as closed.
+            if node.closed and node.closure is not Closure.NOT_CONTACTED:
+                closed = node.closed
+            else:
+                closed = restricted.get(node.name, "")
+            state = node.state or _derive_state(node, is_closed=bool(closed), is_busy=node.name in busy)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
-    return sorted(
-        rows,
-        key=lambda row: (
-            features_of(row.node.engine).uses_runner,
-            row.node.engine,
-            _NUMBER.sub(lambda match: match[0].zfill(9), row.node.name),
-        ),
-    )
+    return sorted(rows, key=_rank_row)
+
+
+def _derive_state(node: EngineNode, is_closed: bool, is_busy: bool) -> str:
+    """Return a word for the state of a node whose engine reports none."""
+    if is_closed:
+        return "down" if node.closure is Closure.DOWN else "closed"
+    if is_busy:
+        return "busy"
+    if node.closure is Closure.NOT_CONTACTED:
+        return "standby"
+    return "ready"
+
+
+def _rank_row(row: EngineNodeRow) -> tuple[bool, str, str]:
+    """Return a key that sorts the schedulers' nodes first, then by engine, then by name with `n2` before `n10`."""
+    node = row.node
+    padded_name = _NUMBER.sub(lambda match: match[0].zfill(9), node.name)
+    return features_of(node.engine).uses_runner, node.engine, padded_name
 
 
 def format_totals(rows: Sequence[EngineNodeRow]) -> list[StyledText]:
-    """Closed nodes offer nothing, and stale ones are not counted. A machine in two engines counts once, with the lower offer."""
+    """Return the summary's numbers: closed and stale nodes, and the free CPUs and GPUs of those that are not stale."""
     current = [row for row in rows if not row.stale]
-    counts = {"closed": sum(bool(row.closed) for row in current), "stale": len(rows) - len(current)}
-    chunks: list[StyledText] = [((f"{count:,} {word}", "warning"),) for word, count in counts.items() if count]
-    for label, name in (("CPUs", "cpus"), ("GPUs", "gpus")):
-        machines: dict[str, tuple[float, float]] = {}
-        for row in current:
-            free = getattr(row.node, f"free_{name}")
-            if free is not None:
-                offer = 0 if row.closed else free, getattr(row.node, name) or 0
-                machines[row.node.name] = min(offer, machines.get(row.node.name, offer))
-        total = sum(total for _, total in machines.values())
+    closed_count = sum(1 for row in current if row.closed)
+    stale_count = len(rows) - len(current)
+
+    chunks: list[StyledText] = []
+    if closed_count:
+        chunks.append(((f"{closed_count:,} closed", "warning"),))
+    if stale_count:
+        chunks.append(((f"{stale_count:,} stale", "warning"),))
+    for label, resource in (("CPUs", "cpus"), ("GPUs", "gpus")):
+        free, total = _sum_resource(current, resource)
         if total:
-            free = sum(free for free, _ in machines.values())
-            chunks.append(((f"{int(free):,}/{_format_count(total)}", "text"), (f" {label} free", "dim")))
+            amount = f"{int(free):,}/{_format_count(total)}"
+            chunks.append(((amount, "text"), (f" {label} free", "dim")))
     return chunks
 
 
+def _sum_resource(rows: Sequence[EngineNodeRow], resource: str) -> tuple[float, float]:
+    """Return the free and the total amount of "cpus" or "gpus".
+
+    Closed nodes have nothing free. A machine that is in two engines counts once, with the lower offer.
+    """
+    offers: dict[str, tuple[float, float]] = {}
+    for row in rows:
+        free = getattr(row.node, f"free_{resource}")
+        if free is None:
+            continue
+        if row.closed:
+            free = 0
+        total = getattr(row.node, resource) or 0
+        offer = (free, total)
+        name = row.node.name
+        if name not in offers or offer < offers[name]:
+            offers[name] = offer
+
+    all_free = sum(free for free, _ in offers.values())
+    all_total = sum(total for _, total in offers.values())
+    return all_free, all_total
+
+
 class EngineNodesScreen(TablePage[EngineNodeRow]):
-    """Engines are queried independently of each other, and only while the page is visible."""
+    """The screen that lists the nodes of all engines.
+
+    The engines are queried independently of each other, and only while the page is visible.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("nodes")]
     DEFAULT_CSS = "EngineNodesScreen { #notes { height: 0; } &.-tiny #notes { display: none; } }"
@@ -147,11 +203,14 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         super().__init__(COLUMNS, lambda row: (row.node.engine, row.node.name))
         self.listings: dict[str, EngineListing] = {}
         self._due: dict[str, float] = {}
+        """The monotonic time of each engine's next query. An engine without an entry is due at once."""
         self._asking: set[str] = set()
+        """The engines with a running query."""
         self._outdated = asyncio.Event()
+        """Set when the rows must be built anew."""
         self._totals: list[StyledText] = []
         self._titles = {"NODE", "STATE"}
-        """Columns appear with their first value, and then stay."""
+        """The columns that are shown. A column appears with its first value, and then stays."""
         self._notes = TextLine("raised", cut=True, id="notes")
 
     def compose(self) -> ComposeResult:
@@ -159,8 +218,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         yield from (summary, self._notes, *rest)
 
     def on_mount(self) -> None:
-        keys = key_bar_actions("nodes")
-        self.query_one(KeyBar).set_actions([keys[0], BY_NAME["drain"], *keys[1:]])
+        first_action, *other_actions = key_bar_actions("nodes")
+        self.query_one(KeyBar).set_actions([first_action, BY_NAME["drain"], *other_actions])
         self._outdated.set()
         self.run_worker(self._merge, group="engines")  # type: ignore[arg-type]
 
@@ -171,6 +230,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         self.show()
 
     def _poll(self) -> None:
+        """Start a query for each engine that is due."""
         if not self.is_current or self.context.feed.replay is not None:
             return
         for engine in self.listings.keys() - self._asking:
@@ -179,21 +239,26 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 self.run_worker(partial(self._ask, engine), group="engines")  # type: ignore[arg-type]
 
     async def _ask(self, engine: str) -> None:
+        """Query one engine for its nodes, store the reply or the error, and schedule the next query."""
         jobs = self.context.queue.jobs
         before = self.listings.get(engine, EngineListing())
-        started = self._due[engine] = time.monotonic()
+        started = time.monotonic()
+        self._due[engine] = started
+        nodes: Sequence[EngineNode]
         try:
-            nodes = (
-                [*map(summarise_offer, await jobs.offers(contact=False))]
-                if features_of(engine).uses_runner
-                else await jobs.engine_nodes(engine)
-            )
+            if features_of(engine).uses_runner:
+                offers = await jobs.offers(contact=False)
+                nodes = [summarise_offer(offer) for offer in offers]
+            else:
+                nodes = await jobs.engine_nodes(engine)
             self.listings[engine] = EngineListing(nodes, self.context.clock())
         except GridtuiError as error:
             self.listings[engine] = replace(before, error=str(error))
+
         if engine in self._due:  # otherwise a refresh was requested meanwhile
             now = time.monotonic()
-            self._due[engine] = now + min(MAX_INTERVAL, max(MIN_INTERVAL, REST_FACTOR * (now - started)))
+            rest = REST_FACTOR * (now - started)
+            self._due[engine] = now + min(MAX_INTERVAL, max(MIN_INTERVAL, rest))
         self._asking.discard(engine)
         self._outdated.set()
 
@@ -210,70 +275,101 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             return {}
 
     async def _merge(self) -> None:
+        """Build the table anew from all replies whenever it is outdated. Runs as long as the page exists."""
         while await self._outdated.wait():
             self._outdated.clear()
             jobs = await self._read_queue()
             now = self.context.clock()
             self._poll()
-            restricted = {
-                name: restriction.closed(now) for name, restriction in self.context.queue.availability.items()
-            }
+
+            restrictions = self.context.queue.availability
+            restricted = {name: restriction.closed(now) for name, restriction in restrictions.items()}
             listings = dict(self.listings)
             feed = self.context.feed
             busy = {name for name in feed.fleet.nodes if is_loaded(feed.status(name))}
             rows = await asyncio.to_thread(build_rows, listings, jobs, restricted, busy)
             self._totals = await asyncio.to_thread(format_totals, rows)
             columns = await asyncio.to_thread(self._choose_columns, rows)
-            if len(self.query("#summary, #notes, #detail")) < 3:
-                return  # the page is being removed
+
+            is_being_removed = len(self.query("#summary, #notes, #detail")) < 3
+            if is_being_removed:
+                return
             if columns != self.table.columns:
                 self.table.set_columns(columns)
-            waiting = any(listing == EngineListing() for listing in listings.values())
-            empty = f"no engine has listed a node: press {self.context.key('refresh_nodes')} to ask again"
-            self.set_rows(rows, "loading …" if waiting else empty)
+            awaits_first_reply = any(listing == EngineListing() for listing in listings.values())
+            key = self.context.key("refresh_nodes")
+            empty = f"no engine has listed a node: press {key} to ask again"
+            self.set_rows(rows, "loading …" if awaits_first_reply else empty)
 
     def _choose_columns(self, rows: Sequence[EngineNodeRow]) -> list[TableColumn[EngineNodeRow]]:
-        self._titles |= {column.title for column in COLUMNS if any(column.cell(row)[0] for row in rows)}
-        if len({row.node.engine for row in rows}) < 2:
+        """Return the columns that have ever had a value. ENGINE is shown only with several engines."""
+        for column in COLUMNS:
+            cells = map(column.cell, rows)
+            if any(content for content, _role in cells):
+                self._titles.add(column.title)
+        engines = {row.node.engine for row in rows}
+        if len(engines) < 2:
             self._titles.discard("ENGINE")
         return [column for column in COLUMNS if column.title in self._titles]
 
     # ---- display ----
 
     def summary(self) -> list[StyledText]:
-        count = f"{len(self.table.rows):,} of " * bool(self.filter) + f"{len(self.rows):,}"
+        count = f"{len(self.rows):,}"
+        if self.filter:
+            count = f"{len(self.table.rows):,} of {count}"
         engines = text.plain(", ".join(listing.nodes[0].engine for listing in self.listings.values() if listing.nodes))
         return [(("nodes ", "title"), (count, "text")), *self._totals, ((engines, "dim"),)]
 
     def show(self) -> None:
+        """Redraw the page, with a note above the table for each engine that has failed or not answered yet."""
         notes: list[Span] = []
         for engine, listing in self.listings.items():
             if listing.error:
-                age = (
-                    "" if listing.time is None else f" (last reply {text.age(self.context.clock() - listing.time)} ago)"
-                )
-                lines = text.wrap(text.plain(listing.error + age), max(8, self.size.width - 2))
-                notes += [(line, "warning") for line in (*lines[:2], " ".join(lines[2:])) if line]
+                notes += self._format_error(listing)
             elif listing.time is None and self.rows:
                 notes.append((f"asking {text.plain(engine)} …", "dim"))
+
         self._notes.styles.height = len(notes)
-        self._notes.show(*(([(note,)], ()) for note in notes))
+        left_sides = [[(note,)] for note in notes]
+        self._notes.show(*((left, ()) for left in left_sides))
         super().show()
 
+    def _format_error(self, listing: EngineListing) -> list[Span]:
+        """Wrap an engine's error to at most three lines. The third holds all the rest."""
+        message = listing.error
+        if listing.time is not None:
+            age = text.age(self.context.clock() - listing.time)
+            message += f" (last reply {age} ago)"
+        wrapped = text.wrap(text.plain(message), max(8, self.size.width - 2))
+        lines = [*wrapped[:2], " ".join(wrapped[2:])]
+        return [(line, "warning") for line in lines if line]
+
     def search_text(self, row: EngineNodeRow) -> str:
-        flags = "closed " * bool(row.closed) + "stale " * row.stale + "gpus " * bool(row.node.gpus)
+        """Return the text in which the filter searches for a row."""
+        flags = ""
+        if row.closed:
+            flags += "closed "
+        if row.stale:
+            flags += "stale "
+        if row.node.gpus:
+            flags += "gpus "
         return f"{row.node.name} {row.node.engine} {row.state} {flags}{row.closed} {row.labels}"
 
     def default_detail(self) -> list[StyledText]:
         row = self.table.selected
         if row is None:
             return []
-        ids = " ".join(map(str, row.jobs[:5])) + " …" * (len(row.jobs) > 5)
+        jobs = ""
+        if row.jobs:
+            jobs = "our jobs: " + " ".join(map(str, row.jobs[:MAX_DETAIL_JOBS]))
+        if len(row.jobs) > MAX_DETAIL_JOBS:
+            jobs += " …"
         spans = (
             (row.node.name, "strong"),
             _format_state(row),
             (row.closed, "warning"),
-            (ids and f"our jobs: {ids}", "accent"),
+            (jobs, "accent"),
             (row.labels, "dim"),
         )
         return [((text.plain(content), role),) for content, role in spans if content]
@@ -289,11 +385,13 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         row = self.table.selected
         if action == "open":
             return row is not None and (bool(row.jobs) or row.node.name in self.context.fleet.nodes)
-        return row is not None or action != "drain"
+        if action == "drain":
+            return row is not None
+        return True
 
     @on(Lines.Chosen)
     def action_open(self) -> None:
-        """A node outside the inventory has no page, so offer its jobs."""
+        """Open the selected node. A node outside the inventory has no page, so offer its jobs instead."""
         row = self.table.selected
         navigator = self.context.navigator
         if row is None:

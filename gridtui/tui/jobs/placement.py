@@ -1,4 +1,8 @@
-"""Explain why a job waits: one sentence, and a table of nodes and reasons."""
+"""Explain why a job waits: one sentence, and a table of nodes and reasons.
+
+The dispatcher is the process that places queued jobs on nodes. A job's `where` is the selection of nodes that it may
+use. An engine runs the jobs: gridtui itself over SSH, or a scheduler such as Slurm.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ ANSWERS: Mapping[str, Span] = {
     "no": ("✖ no", "warning"),
     "excluded": ("· no", "dim"),
 }
-"""In display order."""
+"""The label and style for each answer to the question whether a job fits on a node, in display order."""
 MAX_CLAUSES = 2
 """The sentence has this many parts of the dispatcher's reason."""
 _VERBS = {AfterCondition.OK: "succeed", AfterCondition.ANY: "end", AfterCondition.FAILED: "fail"}
@@ -36,6 +40,7 @@ class PlacementRow:
     reason: str
     nodes: Sequence[str]
     folded: str
+    """The nodes in short form, such as `web[1-3]`."""
 
 
 COLUMNS: Sequence[TableColumn[PlacementRow]] = (
@@ -49,40 +54,74 @@ COLUMNS: Sequence[TableColumn[PlacementRow]] = (
 def group_nodes(
     explanations: Iterable[NodeExplanation], where: str, fold: Callable[[Iterable[str]], str]
 ) -> list[PlacementRow]:
-    """Eligible nodes by score, then the most common obstacles. Nodes outside `where` form the last row, whatever else they lack."""
+    """Build the table's rows, one for each group of nodes with the same answer and reason.
+
+    The nodes that can run the job come first, the best score at the top. Then come the obstacles, the most common at
+    the top. Nodes outside `where` form the last row, whatever else they lack. `fold` shortens a list of node names.
+    """
     mismatch = f"does not match `{where}`"
     groups: dict[tuple[str, str], list[str]] = {}
     for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
-        key = (explanation.answer, explanation.reason) if explanation._is_selected else ("excluded", mismatch)
+        key: tuple[str, str] = (explanation.answer, explanation.reason)
+        if not explanation._is_selected:
+            key = ("excluded", mismatch)
         groups.setdefault(key, []).append(explanation.node)
+
     rows = [PlacementRow(answer, reason, nodes, fold(nodes)) for (answer, reason), nodes in groups.items()]
-    return sorted(rows, key=lambda row: (list(ANSWERS).index(row.answer), -len(row.nodes) * (row.answer == "no")))
+    return sorted(rows, key=_rank_row)
+
+
+def _rank_row(row: PlacementRow) -> tuple[int, int]:
+    """Return a key that sorts rows by their answer, and obstacles also by their number of nodes, largest first."""
+    answer_rank = list(ANSWERS).index(row.answer)
+    if row.answer == "no":
+        return answer_rank, -len(row.nodes)
+    return answer_rank, 0
 
 
 def list_eligible(rows: Iterable[PlacementRow]) -> list[str]:
-    return [node for row in rows if row.answer in ("chosen", "could") for node in row.nodes]
+    """Return the nodes that can start the job now."""
+    nodes: list[str] = []
+    for row in rows:
+        if row.answer in ("chosen", "could"):
+            nodes += row.nodes
+    return nodes
 
 
-def describe_wait(shown: JobDetails, dispatched: bool, release_key: str) -> str:
-    """The first obstacle of a job that has not ended. `release_key` is empty in read-only mode."""
-    job = shown.job
-    in_engine = notable_engine(job.engine) and shown.attempts and shown.attempts[-1].ended is None
-    if in_engine and job.state in (JobState.QUEUED, JobState.HELD):
+def describe_wait(details: JobDetails, dispatched: bool, release_key: str) -> str:
+    """Return a sentence about the first obstacle of a job that has not ended.
+
+    `dispatched` says whether a dispatcher is running. `release_key` is the key that releases a held job, and is empty
+    in read-only mode.
+    """
+    job = details.job
+    has_open_attempt = bool(details.attempts) and details.attempts[-1].ended is None
+    is_in_scheduler = notable_engine(job.engine) and has_open_attempt
+    if is_in_scheduler and job.state in (JobState.QUEUED, JobState.HELD):
+        verb = "Held in" if job.state is JobState.HELD else "Waiting for"
         reason = f": {job.why}" if job.why else ""
         outdated = "" if dispatched else " This may be outdated: no dispatcher is running."
-        return f"{'Held in' if job.state is JobState.HELD else 'Waiting for'} {job.engine}{reason}.{outdated}"
+        return f"{verb} {job.engine}{reason}.{outdated}"
+
     if job.state is JobState.HELD:
-        return "Held until it is released" + (f": press {release_key}." if release_key else ".")
+        hint = f": press {release_key}" if release_key else ""
+        return f"Held until it is released{hint}."
     if job.state is not JobState.QUEUED:
         return f"Placed on {job.node}; the table shows where it would fit now."
-    if not dispatched and shown.attempts and shown.attempts[-1].ended is None:
-        return f"Handed over to {job.node}, which starts it when there is room."
     if not dispatched:
+        if has_open_attempt:
+            return f"Handed over to {job.node}, which starts it when there is room."
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."
-    pending = [dependency.after for dependency in shown.after if dependency.met is None]
+
+    pending = [dependency.after for dependency in details.after if dependency.met is None]
     if pending:
-        more = f", and for {text.plural(len(pending) - 1, 'other job')}" if pending[1:] else ""
-        return f"Waiting for job {pending[0].id} to {_VERBS[pending[0].how]}{more}."
+        first, *others = pending
+        sentence = f"Waiting for job {first.id} to {_VERBS[first.how]}"
+        if others:
+            sentence += ", and for " + text.plural(len(others), "other job")
+        return f"{sentence}."
     if job.why:
-        return f"Waiting: {'; '.join(job.why.split('; ')[:MAX_CLAUSES])}."
+        clauses = job.why.split("; ")
+        reason = "; ".join(clauses[:MAX_CLAUSES])
+        return f"Waiting: {reason}."
     return "Waiting for the dispatcher to choose a node."

@@ -1,4 +1,10 @@
-"""The jobs screen: submissions or the elements of one array, with CPU usage and the dispatcher's status."""
+"""The jobs screen: submissions or the elements of one array, with CPU usage and the dispatcher's status.
+
+A submission is a single job or an array of jobs (its elements). The dispatcher is the process that places queued jobs
+on nodes. Each tab shows some segments of the list, such as the running and the waiting jobs. A `StyledText` is a
+sequence of texts, each with the name of its style; a summary line consists of several such "chunks". Marks select nodes
+for later actions, on all screens.
+"""
 
 from __future__ import annotations
 
@@ -49,13 +55,12 @@ MAX_FAILED_JOBS = 500
 
 
 def _format_cpus(value: float | None) -> str:
-    return (
-        text.UNKNOWN
-        if value is None or value != value
-        else f"{value:.0f}"
-        if value >= 10
-        else f"{value:.1f}".removesuffix(".0")
-    )
+    """Format a number of CPUs, with one decimal only below 10."""
+    if value is None or math.isnan(value):
+        return text.UNKNOWN
+    if value >= 10:
+        return f"{value:.0f}"
+    return f"{value:.1f}".removesuffix(".0")
 
 
 class JobsScreen(JobPage):
@@ -72,9 +77,11 @@ class JobsScreen(JobPage):
         self._selected_id: JobId | None = None
         queue = context.queue
         clock = context.clock
-        self._list: JobListSource = (
-            SubmissionSource(queue, clock) if number is None else ElementSource(queue, clock, number)
-        )
+        self._list: JobListSource
+        if number is None:
+            self._list = SubmissionSource(queue, clock)
+        else:
+            self._list = ElementSource(queue, clock, number)
         self._pages = PagedRows(self._list.load)
         self._lines = JobLines(self._pages, self._list, id="list")
 
@@ -133,11 +140,15 @@ class JobsScreen(JobPage):
         lines = self._lines
         pages = self._pages
         self._selected_id = None if lines.row is None else self._list.id(lines.row)
-        view = self._list.views[self._tab]
-        pages.reset([(segment, self._list.size(segment)) for segment in view.segments])
+        self._reset_pages()
         pages.load_range(*lines.prefetch_range())
         lines.reload_lines(pages.count)
-        pages.load_range(*lines.prefetch_range())
+        pages.load_range(*lines.prefetch_range())  # following the job may have scrolled the list
+
+    def _reset_pages(self) -> None:
+        """Discard the cached rows, and give the cache the segment sizes of the current tab."""
+        tab = self._list.views[self._tab]
+        self._pages.reset([(segment, self._list.size(segment)) for segment in tab.segments])
 
     @on(JobLines.Wanted)
     def _wanted(self) -> None:
@@ -152,69 +163,93 @@ class JobsScreen(JobPage):
         self.show()
 
     def show(self) -> None:
-        queue = self.context.queue
         now = self.context.clock()
-        first, second = self._array_summary(now) if self.number is not None else self._queue_summary(now)
-        self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
-        sizes = [sum(map(self._list.size, view.segments)) for view in self._list.views]
-        before: list[StyledText] = [(("filter ", "dim"), (self._filter_text, "accent"))] if self._list.words else []
-        marked = len(self.context.marks)
-        if marked:
-            before.append(((f"{marked} marked", "accent"),))
-        self.query_one("#tabs", TextLine).show(
-            ([*before, *job_text.format_tabs(self._list.views, self._tab, sizes)], ())
-        )
         if self.number is None:
-            used, free, step = queue.usage.chart(now, 2 * max(1, self.size.width - MARGIN))
-            plot = self.query_one("#use", Plot)
-            plot.set_class(not any(queue.counts.values()), "-unused")
-            curves = [Curve("free", Track(free, free), "second"), Curve("used by jobs", Track(used, used))]
-            plot.show(curves, TimeAxis(Window.ending(now, step * len(used), len(used) // 2, 2)))
+            first_line, second_line = self._queue_summary(now)
+        else:
+            first_line, second_line = self._array_summary(now)
+        self.query_one("#summary", TextLine).show((first_line, self.status_chunks()), (second_line, ()))
+
+        self._show_tabs()
+        if self.number is None:
+            self._show_usage(now)
         self._lines.placeholder = ((self._empty_message(), "dim"),)
         self.show_detail()
         self.show_keys()
 
-    def _queue_summary(self, now: float) -> tuple[list[StyledText], list[StyledText]]:
+    def _show_tabs(self) -> None:
+        """Draw the line above the list: the filter, the number of marked nodes, and the tabs."""
+        chunks: list[StyledText] = []
+        if self._list.words:
+            chunks.append((("filter ", "dim"), (self._filter_text, "accent")))
+        marked = len(self.context.marks)
+        if marked:
+            chunks.append(((f"{marked} marked", "accent"),))
+
+        tabs = self._list.views
+        sizes = [sum(map(self._list.size, tab.segments)) for tab in tabs]
+        chunks += job_text.format_tabs(tabs, self._tab, sizes)
+        self.query_one("#tabs", TextLine).show((chunks, ()))
+
+    def _show_usage(self, now: float) -> None:
+        """Draw the chart of the free CPUs and those that jobs use."""
         queue = self.context.queue
-        first: list[StyledText] = [(("jobs", "title"),), *job_text.format_counts(queue.counts)]
-        second = job_text.format_dispatcher(
+        points_per_cell = 2
+        cells = max(1, self.size.width - MARGIN)
+        used, free, seconds_per_point = queue.usage.chart(now, points_per_cell * cells)
+
+        plot = self.query_one("#use", Plot)
+        plot.set_class(not any(queue.counts.values()), "-unused")
+        curves = [Curve("free", Track(free, free), "second"), Curve("used by jobs", Track(used, used))]
+        window = Window.ending(now, seconds_per_point * len(used), cells, points_per_cell)
+        plot.show(curves, TimeAxis(window))
+
+    def _queue_summary(self, now: float) -> tuple[list[StyledText], list[StyledText]]:
+        """Return the two summary lines for the whole queue: the job counts, and the dispatcher with any obstacles."""
+        queue = self.context.queue
+        first_line: list[StyledText] = [(("jobs", "title"),), *job_text.format_counts(queue.counts)]
+        second_line = job_text.format_dispatcher(
             queue.holder, os.getpid(), now, self.context.dispatcher.error, self.context.dispatch_disabled
         )
+
         feed = self.context.feed
-        waiting = [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]
-        if waiting:
-            second.insert(0, ((f"no news from {text.plain(feed.fleet.fold(waiting))}: needs login", "warning"),))
+        needing_login = [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]
+        if needing_login:
+            nodes = text.plain(feed.fleet.fold(needing_login))
+            second_line.insert(0, ((f"no news from {nodes}: needs login", "warning"),))
+
         excluded = [name for name, restriction in queue.availability.items() if restriction.closed(now)]
         if excluded:
-            second.append(
-                ((f"{len(excluded)} excluded: ", "warning"), (text.plain(self.context.fleet.fold(excluded)), "accent"))
-            )
-        return first, second
+            nodes = text.plain(self.context.fleet.fold(excluded))
+            second_line.append(((f"{len(excluded)} excluded: ", "warning"), (nodes, "accent")))
+        return first_line, second_line
 
     def _array_summary(self, now: float) -> tuple[list[StyledText], list[StyledText]]:
+        """Return the two summary lines for an array: its name and job counts, and its progress and origin."""
         array = self._list
         assert isinstance(array, ElementSource)
         progress = array.progress
         if progress is None:
             return [((f"job {self.number}[]", "strong"),)], []
-        first: list[StyledText] = [
+        first_line: list[StyledText] = [
             ((f"job {self.number}[] ", "strong"), (text.plain(progress.name), "title")),
             *job_text.format_counts(progress.counts),
         ]
+
+        bar_width = max(8, min(40, self.size.width // 4))
+        bar = job_text.progress_bar(progress.counts, bar_width)
         share = text.percent(job_text.percent_ended(progress.counts))
-        second: list[StyledText] = [
-            (*job_text.progress_bar(progress.counts, max(8, min(40, self.size.width // 4))), (f" {share}", "strong"))
-        ]
-        left = job_text.estimate_remaining(progress, now)
-        if left is not None:
-            second.append(((f"about {text.age(left)} left", "text"),))
-        second += [
-            (("by ", "dim"), (text.plain(progress.user), "text")),
-            *([(("priority ", "dim"), (str(progress.priority), "text"))] if progress.priority else []),
-            ((f"{text.age(now - progress.submitted)} ago", "dim"),),
-            ((array.command, "dim"),),
-        ]
-        return first, second
+        second_line: list[StyledText] = [(*bar, (f" {share}", "strong"))]
+        remaining = job_text.estimate_remaining(progress, now)
+        if remaining is not None:
+            second_line.append(((f"about {text.age(remaining)} left", "text"),))
+        second_line.append((("by ", "dim"), (text.plain(progress.user), "text")))
+        if progress.priority:
+            second_line.append((("priority ", "dim"), (str(progress.priority), "text")))
+        age = text.age(now - progress.submitted)
+        second_line.append(((f"{age} ago", "dim"),))
+        second_line.append(((array.command, "dim"),))
+        return first_line, second_line
 
     def default_detail(self) -> list[StyledText]:
         """Describe the row under the cursor."""
@@ -226,35 +261,45 @@ class JobsScreen(JobPage):
             return []
         if isinstance(row, SubmissionRow):
             return self._describe_submission(row.progress, row.job)
-        words, role = job_text.describe_job(row)
-        state = row.state
-        return [
-            ((f"{job_text.GLYPHS[state]} {row.id} {state}", job_text.ROLES[state]),),
-            *([((words, role),)] if words else []),
-            *([((text.plain(row.item), "accent"),)] if row.item else []),
-            *job_text.format_engine_id(row),
-        ]
+        return self._describe_element(row)
+
+    def _describe_element(self, job: Job) -> list[StyledText]:
+        """Return the detail line for one element of an array."""
+        state = job.state
+        chunks: list[StyledText] = [((f"{job_text.GLYPHS[state]} {job.id} {state}", job_text.ROLES[state]),)]
+        description, role = job_text.describe_job(job)
+        if description:
+            chunks.append(((description, role),))
+        if job.item:
+            chunks.append(((text.plain(job.item), "accent"),))
+        return chunks + job_text.format_engine_id(job)
 
     def _empty_message(self) -> str:
-        word = self._list.views[self._tab].label
+        """Return the text that an empty list shows."""
+        tab = self._list.views[self._tab].label
         if self.number is not None:
-            return f"no elements in `{word}`"
+            return f"no elements in `{tab}`"
         if self._list.words:
-            return f"no job in `{word}` matches: {self._filter_text}"
-        if word != "all":
-            return f"no jobs in `{word}`"
-        return "no jobs yet" + ("" if self.context.read_only else f": press {self.context.key('submit')} to submit one")
+            return f"no job in `{tab}` matches: {self._filter_text}"
+        if tab != "all":
+            return f"no jobs in `{tab}`"
+        if self.context.read_only:
+            return "no jobs yet"
+        key = self.context.key("submit")
+        return f"no jobs yet: press {key} to submit one"
 
     def _describe_submission(self, progress: SubmissionProgress, job: Job | None) -> list[StyledText]:
+        """Return the detail line for a submission. `job` is None for an array."""
         state = overall_state(progress.counts)
-        title = f"{progress.number}{'[]' if progress.array else ''} {text.plain(progress.name)}".rstrip()
+        brackets = "[]" if progress.array else ""
+        title = f"{progress.number}{brackets} {text.plain(progress.name)}".rstrip()
         chunks: list[StyledText] = [((f"{job_text.GLYPHS[state]} ", job_text.ROLES[state]), (title, "strong"))]
         if job is not None:
-            words, role = job_text.describe_job(job)
+            description, role = job_text.describe_job(job)
             return [
                 *chunks,
                 ((str(job.state), job_text.ROLES[job.state]),),
-                ((words, role),),
+                ((description, role),),
                 *job_text.format_engine_id(job),
             ]
         chunks += job_text.format_counts(progress.counts)
@@ -284,6 +329,7 @@ class JobsScreen(JobPage):
 
     @on(Input.Changed, "#filter")
     def _typing(self, event: Input.Changed) -> None:
+        """Apply the filter after a delay, so that not every letter causes a query."""
         value = event.value
         self.set_timer(LARGE_FILTER_DELAY, lambda: self._typed(value))
 
@@ -297,7 +343,7 @@ class JobsScreen(JobPage):
         self._close_filter()
 
     def _clear_filter(self) -> None:
-        """Clear the filter and add it to the forward history."""
+        """Clear the filter, and add it to the forward history, from which the user can restore it."""
         self._close_filter()
         if self._list.words:
             words = " ".join(self._list.words)
@@ -336,10 +382,13 @@ class JobsScreen(JobPage):
 
     def selected_states(self) -> Collection[JobState]:
         row = self._lines.row
-        return row.progress.counts if isinstance(row, SubmissionRow) else super().selected_states()
+        if isinstance(row, SubmissionRow):
+            return row.progress.counts  # its keys are the states
+        return super().selected_states()
 
     @on(Lines.Moved)
     def _moved(self) -> None:
+        """Redraw after the cursor has moved. If it is now on another job, clear the last message."""
         row = self._lines.row
         selected = None if row is None else self._list.id(row)
         if selected != self._selected_id:  # otherwise the job moved and the cursor only followed
@@ -365,7 +414,7 @@ class JobsScreen(JobPage):
         """Show another tab or filter from the top."""
         self.set_message("")
         lines = self._lines
-        self._pages.reset([(segment, self._list.size(segment)) for segment in self._list.views[self._tab].segments])
+        self._reset_pages()
         lines.reload_lines(self._pages.count, 0)
         lines.scroll_to(y=0, animate=False)
         self.show()
@@ -389,10 +438,13 @@ class JobsScreen(JobPage):
         return row.id, row.name, row.priority
 
     def describe_id(self, id: JobId) -> str:
+        """Return the name of a job in confirmation dialogs. It says so if a whole array is meant."""
         row = self._lines.row
         if id.index is None and isinstance(row, SubmissionRow) and row.progress.array:
             return f"all of {id}[], {row.progress.jobs:,} jobs,"
-        return f"all of {id}[]" if id.index is None and self.number is not None else f"job {id}"
+        if id.index is None and self.number is not None:
+            return f"all of {id}[]"
+        return f"job {id}"
 
     def selected_job(self) -> Job | None:
         row = self._lines.row
@@ -401,7 +453,7 @@ class JobsScreen(JobPage):
     # ---- marks ----
 
     def action_mark(self) -> None:
-        name = self._node()
+        name = self._require_node()
         if name is not None:
             self.context.marks.toggle(name)
             self._lines.action_down()
@@ -409,6 +461,7 @@ class JobsScreen(JobPage):
             self.show()
 
     def action_mark_failed(self) -> None:
+        """Mark the nodes on which the selected submission has failed, in place of the current marks."""
         row = self._lines.row
         queue = self.context.queue
         # The lines of an array may not have been read yet.
@@ -419,7 +472,8 @@ class JobsScreen(JobPage):
             jobs = queue.jobs.list(
                 numbers=[number], states=sorted(job_text.FAILED_STATES), limit=MAX_FAILED_JOBS, newest=True
             )
-            names = list(dict.fromkeys(job.node for job in jobs if job.node in self.context.fleet.nodes))
+            failed_nodes = dict.fromkeys(job.node for job in jobs)  # in order, without duplicates
+            names = [name for name in failed_nodes if name in self.context.fleet.nodes]
             if names:
                 self.context.marks.set(names)
                 self._lines.refresh()

@@ -1,7 +1,10 @@
 """The dashboard's view of the job queue, its CPU usage history, and the background dispatcher.
 
-Each read is a short transaction on the event loop and delays key presses. So reads cover only one page or stored totals, happen at most
-once a second, and become rarer if they are slow, as on a busy disk.
+Each read is a short transaction on the event loop and delays key presses. So reads cover only one page or stored
+totals, happen at most once a second, and become rarer if they are slow, as on a busy disk.
+
+The dispatcher places queued jobs on nodes. Only the process that holds the queue's lease may dispatch. The usage
+history divides time into steps of `USAGE_STEP` seconds, which are numbered from the Unix epoch.
 """
 
 from __future__ import annotations
@@ -32,11 +35,17 @@ USAGE_STEP = 10
 USAGE_STEPS = 360
 """One hour."""
 CHART_MINUTES = (2, 3, 5, 10, 15, 20, 30, 45, 60)
+"""The periods that the chart chooses from."""
 MAX_QUERY_STEPS = 30
-FAST_QUERY, SLOW_QUERY = 0.0015, 0.005
-"""Query times in seconds below which the next query covers twice as many steps, and above which it covers fewer."""
+FAST_QUERY = 0.0015
+"""After a query that took fewer seconds than this, the next one covers twice as many steps."""
+SLOW_QUERY = 0.005
+"""After a query that took more seconds than this, the next one covers fewer steps."""
 MAX_SLOW_QUERIES = 3
-"""Consecutive slow single-step queries after which older steps are given up. At 100 jobs a second they are too expensive."""
+"""After this many slow queries of a single step in a row, older steps are given up.
+
+At 100 jobs a second, they are too expensive to read.
+"""
 
 READ_INTERVAL = 1.0
 """Minimum seconds between two reads."""
@@ -57,11 +66,17 @@ def free_cpus(statuses: Iterable[Status]) -> float:
     for status in statuses:
         sample = status.sample
         facts = status.facts
-        if status.reach.up and sample is not None and facts is not None and facts.cpus:
-            load = sample.metrics.get("load")
-            if load is not None:
-                free += max(0.0, facts.cpus - load)
+        if not status.reach.up or sample is None or facts is None or not facts.cpus:
+            continue
+        load = sample.metrics.get("load")
+        if load is not None:
+            free += max(0.0, facts.cpus - load)
     return free
+
+
+def _step_at(moment: float) -> int:
+    """Return the number of the step that contains a moment."""
+    return int(moment // USAGE_STEP)
 
 
 class CpuUsageHistory:
@@ -74,33 +89,49 @@ class CpuUsageHistory:
         self._used: dict[int, float] = {}
         self._free: dict[int, float] = {}
         self._query_steps = 1
+        """How many steps the next query may cover."""
         self._slow_queries = 0
         self._floor = 0
         """The oldest step that may be queried."""
 
     def due(self, now: float) -> bool:
         """Whether `record_free` should be called."""
-        return int(now // USAGE_STEP) - 1 not in self._free
+        last_complete_step = _step_at(now) - 1
+        return last_complete_step not in self._free
 
     def record_free(self, now: float, cpus: float) -> None:
         """Record the free CPUs for the last complete step, in line with the usage by jobs."""
-        _store_steps(self._free, now, [(int(now // USAGE_STEP) - 1, cpus)])
+        last_complete_step = _step_at(now) - 1
+        _store_steps(self._free, now, [(last_complete_step, cpus)])
 
     def missing(self, now: float) -> tuple[int, int] | None:
-        """The newest range of complete steps (end exclusive) whose usage is not known yet."""
-        end = int(now // USAGE_STEP)
-        last = next((step for step in range(end - 1, end - 1 - USAGE_STEPS, -1) if step not in self._used), None)
-        if last is None or last < self._floor:
+        """Return the steps to query next, as the first step and the end (exclusive), or None if there are none.
+
+        They are the newest complete steps whose usage is not known yet.
+        """
+        current = _step_at(now)
+        oldest = current - USAGE_STEPS
+        for last in reversed(range(oldest, current)):
+            if last not in self._used:
+                break
+        else:
             return None
+        if last < self._floor:
+            return None
+
+        # Extend the range backwards over unknown steps, as far as one query may go.
+        end = last + 1
+        earliest = max(oldest, end - self._query_steps)
         first = last
-        while first - 1 not in self._used and first - 1 >= end - USAGE_STEPS and last - first + 1 < self._query_steps:
+        while first > earliest and first - 1 not in self._used:
             first -= 1
-        return first, last + 1
+        return first, end
 
     def adapt_query_size(self, first: int, seconds: float) -> None:
         """Adapt the query size to the duration of the query that started at step `first`."""
         if seconds > SLOW_QUERY:
-            self._slow_queries += self._query_steps == 1
+            if self._query_steps == 1:
+                self._slow_queries += 1
             self._query_steps = max(1, self._query_steps // 4)
             if self._slow_queries >= MAX_SLOW_QUERIES:
                 self._floor = first
@@ -110,11 +141,11 @@ class CpuUsageHistory:
 
     def record_used(self, now: float, first: int, cpus: Sequence[float]) -> None:
         """Record the CPUs that jobs used, starting at step `first`."""
-        _store_steps(self._used, now, ((first + at, value) for at, value in enumerate(cpus)))
+        _store_steps(self._used, now, enumerate(cpus, start=first))
 
     def curves(self, now: float) -> tuple[list[float], list[float]]:
         """The used and the free CPUs per complete step, oldest first; NaN if unknown."""
-        end = int(now // USAGE_STEP)
+        end = _step_at(now)
         steps = range(end - USAGE_STEPS, end)
         return (
             [self._used.get(step, math.nan) for step in steps],
@@ -122,26 +153,39 @@ class CpuUsageHistory:
         )
 
     def chart(self, now: float, points: int) -> tuple[list[float], list[float], float]:
-        """Like `curves`, but from the first use by jobs and resampled to `points` values. Also returns the seconds per value."""
+        """Return the used and the free CPUs as `points` values each, and the seconds that one value covers.
+
+        The period is the shortest of `CHART_MINUTES` that goes back to the first use by jobs.
+        """
         used, free = self.curves(now)
-        age = next((USAGE_STEPS - at for at, value in enumerate(used) if value > 0), 0) * USAGE_STEP
-        seconds = next(60 * minutes for minutes in CHART_MINUTES if 60 * minutes >= age)
+        first_used_index = next((index for index, cpus in enumerate(used) if cpus > 0), USAGE_STEPS)
+        seconds_since_first_use = (USAGE_STEPS - first_used_index) * USAGE_STEP
+        minutes = min(minutes for minutes in CHART_MINUTES if 60 * minutes >= seconds_since_first_use)
+
+        seconds = 60 * minutes
         steps = seconds // USAGE_STEP
         return _resample(used[-steps:], points), _resample(free[-steps:], points), seconds / points
 
 
 def _resample(values: Sequence[float], points: int) -> list[float]:
-    """Stretch or shrink a curve. Peaks and the last value are preserved."""
-    edges = [at * len(values) // points for at in range(points)]
-    return [*(max(values[first : max(first + 1, end)]) for first, end in pairwise(edges)), values[-1]]
+    """Stretch or shrink a curve to `points` values. Peaks and the last value are preserved."""
+    starts = [point * len(values) // points for point in range(points)]
+    resampled = []
+    for start, next_start in pairwise(starts):
+        end = max(start + 1, next_start)  # when stretching, several points start at the same value
+        resampled.append(max(values[start:end]))
+    resampled.append(values[-1])
+    return resampled
 
 
 def _store_steps(history: dict[int, float], now: float, values: Iterable[tuple[int, float]]) -> None:
+    """Add (step, value) pairs to a history, and drop the steps that are too old."""
     history.update(values)
-    oldest = int(now // USAGE_STEP) - USAGE_STEPS - 1
+    oldest = _step_at(now) - USAGE_STEPS - 1
     # Also drop future steps, which remain after the clock was set back.
-    newest = int(now // USAGE_STEP) + 1
-    for step in [step for step in history if not oldest <= step <= newest]:
+    newest = _step_at(now) + 1
+    expired = [step for step in history if not oldest <= step <= newest]
+    for step in expired:
         del history[step]
 
 
@@ -160,22 +204,28 @@ class QueueSnapshot:
         self.counts: Mapping[JobState, int] = {}
         self.groups: Mapping[SubmissionStage, int] = {}
         self.holder: DispatcherInfo | None = None
+        """The dispatcher that holds the lease, or None if none is running."""
         self.availability: Mapping[str, NodeRestriction] = {}
+        """The restrictions of nodes, such as being drained."""
         self.usage = CpuUsageHistory()
-        self._cluster: tuple[object, bool] = None, False
+        self._has_cluster = False
+        self._checked_nodes: object = None
+        """The inventory's nodes for which `_has_cluster` was computed."""
 
     def has_cluster(self, fleet: FleetSource) -> bool:
         """Whether an engine other than `ssh` is configured. Computed once per inventory, without the queue."""
-        if self._cluster[0] is not fleet.nodes:
+        if self._checked_nodes is not fleet.nodes:
             engines = configured_engines(fleet.settings.jobs, fleet.nodes)
-            self._cluster = fleet.nodes, any(map(is_scheduler, engines))
-        return self._cluster[1]
+            self._has_cluster = any(map(is_scheduler, engines))
+            self._checked_nodes = fleet.nodes
+        return self._has_cluster
 
     @property
     def jobs(self) -> Jobs:
         return self._jobs()
 
     def due(self) -> bool:
+        """Return whether it is time for the next read."""
         return time.monotonic() >= self._next_read
 
     def invalidate(self) -> None:
@@ -184,7 +234,10 @@ class QueueSnapshot:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Wrap every read in this: it adds up the time and stores a failure in `error` instead of raising it."""
+        """Measure the time of a read, and store its failure in `error` instead of raising it.
+
+        Wrap every read of the queue in this.
+        """
         started = time.monotonic()
         try:
             yield
@@ -200,19 +253,35 @@ class QueueSnapshot:
         self.error = ""
         with self.reading():
             jobs = self.jobs
-            self.counts, self.groups = jobs.counts(), jobs.groups()
-            self.holder, self.availability = jobs.dispatcher_info(), jobs.node_restrictions()
-        span = self.usage.missing(now := self._clock())
-        if span is not None:
-            first, end = span
-            before = time.perf_counter()
-            with self.reading():
-                self.usage.record_used(now, first, self.jobs.usage(first * USAGE_STEP, end * USAGE_STEP, USAGE_STEP))
-            self.usage.adapt_query_size(first, time.perf_counter() - before)
+            # Each pair is stored only after both of its reads have succeeded.
+            counts = jobs.counts()
+            groups = jobs.groups()
+            self.counts = counts
+            self.groups = groups
+
+            holder = jobs.dispatcher_info()
+            availability = jobs.node_restrictions()
+            self.holder = holder
+            self.availability = availability
+        self._read_usage()
         return True
 
+    def _read_usage(self) -> None:
+        """Fill the newest gap in the usage history, with at most one query."""
+        now = self._clock()
+        gap = self.usage.missing(now)
+        if gap is None:
+            return
+
+        first, end = gap
+        started = time.perf_counter()
+        with self.reading():
+            cpus = self.jobs.usage(first * USAGE_STEP, end * USAGE_STEP, USAGE_STEP)
+            self.usage.record_used(now, first, cpus)
+        self.usage.adapt_query_size(first, time.perf_counter() - started)
+
     def schedule_next_read(self) -> None:
-        """Call after the last read of a refresh."""
+        """Set the time of the next read by how long this one took. Call it after the last read of a refresh."""
         self._next_read = time.monotonic() + max(READ_INTERVAL, READ_BACKOFF * self._read_seconds)
 
     def read_node(self, name: str) -> None:
@@ -234,11 +303,12 @@ class BackgroundDispatcher:
     """Dispatches jobs while the dashboard runs. Start it after the fleet, and stop it before the fleet closes."""
 
     def __init__(self, jobs: Callable[[], Jobs], on_demand: bool = False) -> None:
-        """`on_demand` leaves the queue to others while it has no jobs."""
+        """Prepare the dispatcher. With `on_demand`, it leaves the queue to other processes while that has no jobs."""
         self._jobs = jobs
         self._on_demand = on_demand
         self._task: asyncio.Task[None] | None = None
         self._stop = Stop()
+        """Counts the requests to stop: the first is graceful, and the second forces it."""
         self._stopping = asyncio.Event()
         self.error = ""
 
@@ -263,6 +333,7 @@ class BackgroundDispatcher:
             await task
 
     async def _run(self) -> None:
+        """Dispatch until stopped, and try again after a pause whenever dispatching ends or fails."""
         while not self._stop.count:
             pause = LEASE_RETRY_DELAY
             try:
@@ -271,9 +342,11 @@ class BackgroundDispatcher:
                 elif self._jobs().has_active_jobs():
                     await self._jobs().dispatch(stop=self._stop, until_done=True)
                 self.error = ""
-            except LockedError:
+            except LockedError:  # another process dispatches
                 self.error = ""
             except GridtuiError as error:
-                self.error, pause = str(error), pause if isinstance(error, UsageError) else ERROR_RETRY_DELAY
+                self.error = str(error)
+                if not isinstance(error, UsageError):
+                    pause = ERROR_RETRY_DELAY
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), pause)

@@ -1,6 +1,10 @@
 """Format job rows, progress bars, totals and the dispatcher's status.
 
 Every state has its own glyph, in bars too, so that colour is never the only cue.
+
+A submission is a single job or an array of jobs (its elements). The dispatcher is the process that places queued jobs
+on nodes. A `Span` is a text with its role, which names a style such as "dim". A `StyledText` is a sequence of spans: a
+whole line, or a "chunk" of a summary line. Widths are in terminal cells.
 """
 
 from __future__ import annotations
@@ -46,6 +50,12 @@ STALE_HEARTBEAT = 15.0
 """Seconds without a heartbeat after which the dispatcher is shown with a warning."""
 
 _COUNTS = (("RUN", PLACED), ("WAIT", WAITING), ("FAIL", FAILED_STATES), ("DONE", frozenset({JobState.SUCCEEDED})))
+"""The title of each count column, and the states that it counts."""
+_GLYPH_WIDTH = 2
+"""The width of a state column that has room only for the glyph."""
+_PERCENT_WIDTH = 6
+"""The width of the percentage after a progress bar."""
+_MIN_ENDED_FOR_ESTIMATE = 3
 PENDING: StyledText = ((text.UNKNOWN, "faint"),)
 """The placeholder for a row that is not loaded."""
 
@@ -87,42 +97,67 @@ def count_states(counts: Mapping[JobState, int], states: frozenset[JobState]) ->
 
 
 def percent_ended(counts: Mapping[JobState, int]) -> float | None:
+    """Return the percentage of jobs that have ended, or None if there are no jobs."""
     job_count = total(counts)
     return 100.0 * count_states(counts, ENDED) / job_count if job_count else None
 
 
 def progress_bar(counts: Mapping[JobState, int], cells: int) -> StyledText:
-    """`━` succeeded, `×` failed, `╍` on a node, `─` waiting or cancelled. Each of the first three gets at least one cell if present."""
+    """Draw a bar of job states: `━` succeeded, `×` failed, `╍` on a node, `─` waiting or cancelled.
+
+    Each of the first three gets at least one cell if it has any jobs.
+    """
     job_count = total(counts)
     if not job_count or cells <= 0:
         return ((" " * max(0, cells), "track"),)
-    kinds = (
-        ("━", "ok", counts.get(JobState.SUCCEEDED, 0)),
-        ("×", "critical", count_states(counts, FAILED_STATES)),
-        ("╍", "accent", count_states(counts, PLACED)),
-    )
-    wide = [max(1, int(cells * count / job_count)) if count else 0 for _, _, count in kinds]
-    if sum(count for _, _, count in kinds) == job_count:
-        wide[max(range(3), key=lambda at: kinds[at][2])] += cells - sum(wide)
-    while sum(wide) > cells:
-        wide[wide.index(max(wide))] -= 1
-    parts = [(glyph * width, role) for (glyph, role, _), width in zip(kinds, wide, strict=True) if width]
-    rest = cells - sum(wide)
-    return (*parts, ("─" * rest, "track")) if rest else tuple(parts)
+
+    styles = (("━", "ok"), ("×", "critical"), ("╍", "accent"))
+    sizes = (counts.get(JobState.SUCCEEDED, 0), count_states(counts, FAILED_STATES), count_states(counts, PLACED))
+    widths = _divide_bar(sizes, job_count, cells)
+    parts = []
+    for (glyph, role), width in zip(styles, widths, strict=True):
+        if width:
+            parts.append((glyph * width, role))
+
+    rest = cells - sum(widths)
+    if rest:
+        parts.append(("─" * rest, "track"))
+    return tuple(parts)
+
+
+def _divide_bar(sizes: Sequence[int], job_count: int, cells: int) -> list[int]:
+    """Return the width of each part of a bar. `sizes` says how many of all `job_count` jobs each part stands for."""
+    widths = []
+    for size in sizes:
+        share = int(cells * size / job_count)
+        widths.append(max(1, share) if size else 0)
+
+    # If the parts stand for all jobs, they must fill the bar. The largest makes up for the rounding.
+    if sum(sizes) == job_count:
+        largest = sizes.index(max(sizes))
+        widths[largest] += cells - sum(widths)
+    # The minimum of one cell can make the bar too long.
+    while sum(widths) > cells:
+        widest = widths.index(max(widths))
+        widths[widest] -= 1
+    return widths
 
 
 def estimate_remaining(progress: SubmissionProgress, now: float) -> float | None:
     """The remaining seconds at the average rate so far; None without enough data."""
     ended = count_states(progress.counts, ENDED)
     rest = total(progress.counts) - ended
-    if progress.started is None or not rest or not count_states(progress.counts, PLACED) or ended < 3:
+    if progress.started is None or not rest:
         return None
-    return (now - progress.started) / ended * rest
+    if not count_states(progress.counts, PLACED) or ended < _MIN_ENDED_FOR_ESTIMATE:
+        return None
+    seconds_per_job = (now - progress.started) / ended
+    return seconds_per_job * rest
 
 
 @dataclass(frozen=True, slots=True)
 class SubmissionLayout:
-    """Column widths in cells. 0 hides a column."""
+    """The widths of the columns in the list of submissions. 0 hides a column."""
 
     state: int
     job: int
@@ -137,27 +172,46 @@ class SubmissionLayout:
 
 
 def submission_layout(width: int) -> SubmissionLayout:
-    """The reason gets the space that is left, and the counts yield to it."""
-    state = 12 if width >= 70 else 2
+    """Choose the column widths for a line of `width` cells.
+
+    The note gets the space that is left. So that this is enough, only very wide lines have the count columns.
+    """
+    state = 12 if width >= 70 else _GLYPH_WIDTH
     job = 8 if width >= 50 else 6
-    name = 28 if width >= 150 else 16 if width >= 100 else 12
     user = 9 if width >= 110 else 0
-    bar = 22 if width >= 180 else 12 if width >= 100 else 6
     counts = 7 if width >= 150 else 0
     priority = 6 if width >= 100 else 0
     age = 9 if width >= 60 else 0
-    note = width - state - job - name - user - bar - 6 - counts * len(_COUNTS) - priority - age
-    return SubmissionLayout(state, job, name, user, bar, counts, priority, age, max(0, note))
+
+    if width >= 150:
+        name = 28
+    elif width >= 100:
+        name = 16
+    else:
+        name = 12
+
+    if width >= 180:
+        bar = 22
+    elif width >= 100:
+        bar = 12
+    else:
+        bar = 6
+
+    used = state + job + name + user + bar + _PERCENT_WIDTH + counts * len(_COUNTS) + priority + age
+    return SubmissionLayout(state, job, name, user, bar, counts, priority, age, note=max(0, width - used))
 
 
 def submission_titles(layout: SubmissionLayout) -> StyledText:
+    count_titles = []
+    if layout.counts:
+        count_titles = [(text.fit(title, layout.counts - 1, right=True) + " ", "header") for title, _ in _COUNTS]
     return (
-        (text.fit("STATE" if layout.state > 2 else "", layout.state), "header"),
+        (text.fit("STATE" if layout.state > _GLYPH_WIDTH else "", layout.state), "header"),
         (text.fit("JOB", layout.job), "header"),
         (text.fit("NAME", layout.name), "header"),
         (text.fit("USER", layout.user), "header"),
-        (text.fit("PROGRESS", layout.bar + 6), "header"),
-        *((text.fit(title, layout.counts - 1, right=True) + " ", "header") for title, _ in _COUNTS if layout.counts),
+        (text.fit("PROGRESS", layout.bar + _PERCENT_WIDTH), "header"),
+        *count_titles,
         (text.fit("PRIO ", layout.priority, right=True), "header"),
         (text.fit("AGE  ", layout.age, right=True), "header"),
         (text.fit("DETAIL", layout.note), "header"),
@@ -167,62 +221,103 @@ def submission_titles(layout: SubmissionLayout) -> StyledText:
 def format_submission(
     progress: SubmissionProgress, job: Job | None, now: float, layout: SubmissionLayout
 ) -> StyledText:
-    """`job` is None for an array. A single job has its run time in place of the bar and the counts."""
+    """Format the row of a submission.
+
+    `job` is None for an array. A single job has its run time in place of the bar and the counts.
+    """
     counts = progress.counts
     state = overall_state(counts)
     label = f"{progress.number}[]" if progress.array else str(progress.number)
     parts: list[Span] = [
-        (text.fit(f"{GLYPHS[state]} {state}" if layout.state > 2 else GLYPHS[state], layout.state), ROLES[state]),
+        _format_state_cell(state, layout.state),
         (text.fit(label, layout.job - 1) + " ", "dim"),
         (text.fit(progress.name, layout.name - 1) + " ", "strong"),
     ]
     if layout.user:
         parts.append((text.fit(progress.user, layout.user - 1) + " ", "dim"))
+
     if job is None:
         parts += progress_bar(counts, layout.bar)
-        parts.append((text.fit(text.percent(percent_ended(counts)), 5, right=True) + " ", "text"))
+        parts.append(_format_number_cell(text.percent(percent_ended(counts)), _PERCENT_WIDTH, "text"))
     else:
-        seconds = run_time(job, now)
-        ran = "" if seconds is None else f"{'for' if state in PLACED else 'took'} {text.age(seconds)}"
-        parts.append((text.fit(ran, layout.bar + 6), "dim"))
-    for _, states in _COUNTS if layout.counts else ():
-        number = count_states(counts, states) if job is None else 0
-        role = "critical" if states is FAILED_STATES else "text"
-        parts.append((text.fit(str(number or ""), layout.counts - 1, right=True) + " ", role))
+        parts.append((text.fit(_describe_run_time(job, state, now), layout.bar + _PERCENT_WIDTH), "dim"))
+
+    if layout.counts:
+        for _title, states in _COUNTS:
+            number = count_states(counts, states) if job is None else 0
+            role = "critical" if states is FAILED_STATES else "text"
+            parts.append(_format_number_cell(str(number or ""), layout.counts, role))
     if layout.priority:
-        parts.append((text.fit(str(progress.priority or ""), layout.priority - 1, right=True) + " ", "dim"))
+        parts.append(_format_number_cell(str(progress.priority or ""), layout.priority, "dim"))
     if layout.age:
-        parts.append((text.fit(text.age(now - progress.submitted), layout.age - 2, right=True) + "  ", "dim"))
+        age = text.age(now - progress.submitted)
+        parts.append((text.fit(age, layout.age - 2, right=True) + "  ", "dim"))
     if layout.note:
-        content, role = describe_job(job) if job else (_describe_array(progress, now, not layout.counts), "dim")
-        if job and notable_engine(job.engine):
-            content = f"{content} ({job.engine})".lstrip()
-        parts.append((text.fit(content, layout.note), role))
+        parts.append(_format_note_cell(progress, job, now, layout))
     return tuple(parts)
 
 
+def _format_state_cell(state: JobState, width: int) -> Span:
+    """Return a state's glyph, with its name if there is room."""
+    label = f"{GLYPHS[state]} {state}" if width > _GLYPH_WIDTH else GLYPHS[state]
+    return text.fit(label, width), ROLES[state]
+
+
+def _format_number_cell(content: str, width: int, role: str) -> Span:
+    """Align a text to the right, with one space after it."""
+    return text.fit(content, width - 1, right=True) + " ", role
+
+
+def _describe_run_time(job: Job, state: JobState, now: float) -> str:
+    """Return `for 5m` while a job is on a node, `took 5m` afterwards, or "" if it has not run."""
+    seconds = run_time(job, now)
+    if seconds is None:
+        return ""
+    verb = "for" if state in PLACED else "took"
+    return f"{verb} {text.age(seconds)}"
+
+
+def _format_note_cell(progress: SubmissionProgress, job: Job | None, now: float, layout: SubmissionLayout) -> Span:
+    """Return the last cell of a submission's row. `job` is None for an array."""
+    if job is None:
+        note = _describe_array(progress, now, with_counts=not layout.counts)
+        return text.fit(note, layout.note), "dim"
+    note, role = describe_job(job)
+    if notable_engine(job.engine):
+        note = f"{note} ({job.engine})".lstrip()
+    return text.fit(note, layout.note), role
+
+
 def _describe_array(progress: SubmissionProgress, now: float, with_counts: bool) -> str:
+    """Return why an array waits, or else its remaining time and, if `with_counts`, its jobs in each state."""
     if progress.why and progress.group is SubmissionStage.WAITING:
         return progress.why
-    rest = estimate_remaining(progress, now)
-    parts = [] if rest is None else [f"{text.age(rest)} left"]
-    parts += [f"{progress.counts[state]:,} {state}" for state in GLYPHS if with_counts and progress.counts.get(state)]
+
+    parts = []
+    remaining = estimate_remaining(progress, now)
+    if remaining is not None:
+        parts.append(f"{text.age(remaining)} left")
+    if with_counts:
+        parts += [f"{progress.counts[state]:,} {state}" for state in GLYPHS if progress.counts.get(state)]
     return ", ".join(parts)
 
 
 def describe_job(job: Job) -> Span:
     """A job's node or the reason for its state, and a style role."""
     if job.state in PLACED:
-        return f"on {text.plain(job.node)}" + (f", {text.plain(job.why)}" if job.why else ""), "dim"
+        reason = f", {text.plain(job.why)}" if job.why else ""
+        return f"on {text.plain(job.node)}{reason}", "dim"
     if job.why:
         return text.plain(job.why), "critical" if job.state in FAILED_STATES else "dim"
     if job.state in FAILED_STATES and job.exit is not None:
         return f"exit {job.exit} on {text.plain(job.node)}", "critical"
-    return (f"on {text.plain(job.node)}" if job.node else ""), "dim"
+    if job.node:
+        return f"on {text.plain(job.node)}", "dim"
+    return "", "dim"
 
 
 def format_engine_id(job: Job) -> list[StyledText]:
-    """A chunk such as `slurm 41_7`; none for `ssh`."""
+    """Return one chunk with a job's scheduler and its id there, such as `slurm 41_7`, or none for `ssh`."""
     engine = format_engine(job)
     return [((text.plain(engine), "text"),)] if engine else []
 
@@ -232,7 +327,7 @@ def format_engine_id(job: Job) -> list[StyledText]:
 
 @dataclass(frozen=True, slots=True)
 class ElementLayout:
-    """Column widths in cells. 0 hides a column."""
+    """The widths of the columns in the list of an array's elements. 0 hides a column."""
 
     state: int
     job: int
@@ -244,20 +339,27 @@ class ElementLayout:
 
 
 def element_layout(width: int) -> ElementLayout:
-    state = 12 if width >= 60 else 2
+    """Choose the column widths for a line of `width` cells. The note gets the space that is left."""
+    state = 12 if width >= 60 else _GLYPH_WIDTH
     job = 14 if width >= 50 else 10
-    node = 24 if width >= 110 else 14 if width >= 60 else 9
     attempt = 5 if width >= 70 else 0
     exit = 6 if width >= 50 else 0
     elapsed = 9 if width >= 60 else 0
-    return ElementLayout(
-        state, job, node, attempt, exit, elapsed, max(0, width - state - job - node - attempt - exit - elapsed)
-    )
+
+    if width >= 110:
+        node = 24
+    elif width >= 60:
+        node = 14
+    else:
+        node = 9
+
+    used = state + job + node + attempt + exit + elapsed
+    return ElementLayout(state, job, node, attempt, exit, elapsed, note=max(0, width - used))
 
 
 def element_titles(layout: ElementLayout) -> StyledText:
     return (
-        (text.fit("STATE" if layout.state > 2 else "", layout.state), "header"),
+        (text.fit("STATE" if layout.state > _GLYPH_WIDTH else "", layout.state), "header"),
         (text.fit("JOB", layout.job), "header"),
         (text.fit("NODE", layout.node), "header"),
         (text.fit("TRY ", layout.attempt, right=True), "header"),
@@ -268,40 +370,52 @@ def element_titles(layout: ElementLayout) -> StyledText:
 
 
 def format_element(job: Job, now: float, layout: ElementLayout) -> StyledText:
-    state = job.state
-    seconds = run_time(job, now)
+    """Format the row of one element of an array."""
     parts: list[Span] = [
-        (text.fit(f"{GLYPHS[state]} {state}" if layout.state > 2 else GLYPHS[state], layout.state), ROLES[state]),
+        _format_state_cell(job.state, layout.state),
         (text.fit(str(job.id), layout.job - 1) + " ", "strong"),
         (text.fit(job.node, layout.node - 1) + " ", "text"),
     ]
-    for content, width, role in (
-        (str(job.attempt) if job.attempt else "", layout.attempt, "warning" if job.attempt > 1 else "dim"),
-        ("" if job.exit is None else str(job.exit), layout.exit, "critical" if job.exit else "dim"),
-        ("" if seconds is None else text.age(seconds), layout.elapsed, "dim"),
-    ):
-        if width:
-            parts.append((text.fit(content, width - 1, right=True) + " ", role))
+    if layout.attempt:
+        role = "warning" if job.attempt > 1 else "dim"
+        parts.append(_format_number_cell(str(job.attempt or ""), layout.attempt, role))
+    if layout.exit:
+        status = "" if job.exit is None else str(job.exit)
+        parts.append(_format_number_cell(status, layout.exit, "critical" if job.exit else "dim"))
+    if layout.elapsed:
+        seconds = run_time(job, now)
+        elapsed = "" if seconds is None else text.age(seconds)
+        parts.append(_format_number_cell(elapsed, layout.elapsed, "dim"))
+
     reason = text.plain(job.why)
-    content = "  ".join(part for part in (text.plain(job.item), reason) if part)
-    parts.append((text.fit(content, layout.note), "critical" if state in FAILED_STATES and reason else "dim"))
+    note = "  ".join(part for part in (text.plain(job.item), reason) if part)
+    role = "critical" if job.state in FAILED_STATES and reason else "dim"
+    parts.append((text.fit(note, layout.note), role))
     return tuple(parts)
 
 
 def run_time(job: Job, now: float) -> float | None:
-    """The seconds that a job's newest attempt has run."""
+    """Return the seconds that a job's newest attempt has run, or None if that is not known."""
     if job.started is None:
         return None
     if job.state in PLACED:
         return now - job.started
-    return job.ended - job.started if job.ended is not None and job.ended >= job.started else None
+    if job.ended is None or job.ended < job.started:
+        return None
+    return job.ended - job.started
+
+
+def format_cpu_count(cpus: float) -> str:
+    """Return `1 CPU`, `4 CPUs` or `0.5 CPUs`."""
+    noun = "CPU" if cpus == 1 else "CPUs"
+    return f"{cpus:g} {noun}"
 
 
 # ---- summary lines ----
 
 
 def format_counts(counts: Mapping[JobState, int]) -> list[StyledText]:
-    """`▸ 12 running  ○ 400 queued  ✖ 2 failed`, as chunks."""
+    """Return a chunk for each state that has jobs, as in `▸ 12 running`, `✖ 2 failed` and `○ 400 queued`."""
     return [
         ((f"{glyph} {counts[state]:,} {state}", ROLES[state]),) for state, glyph in GLYPHS.items() if counts.get(state)
     ]
@@ -309,27 +423,37 @@ def format_counts(counts: Mapping[JobState, int]) -> list[StyledText]:
 
 def format_tabs(views: Sequence[JobTab], chosen: int, sizes: Sequence[int]) -> list[StyledText]:
     """The tabs with their row counts. Brackets mark the selected one."""
-    return [
-        ((f"[{view.label} {size:,}]", "title") if at == chosen else (f" {view.label} {size:,} ", "dim"),)
-        for at, (view, size) in enumerate(zip(views, sizes, strict=True))
-    ]
+    chunks: list[StyledText] = []
+    for index, (view, size) in enumerate(zip(views, sizes, strict=True)):
+        label = f"{view.label} {size:,}"
+        if index == chosen:
+            chunks.append(((f"[{label}]", "title"),))
+        else:
+            chunks.append(((f" {label} ", "dim"),))
+    return chunks
 
 
 def format_dispatcher(
     dispatcher: DispatcherInfo | None, own_pid: int, now: float, error: str, disabled: str
 ) -> list[StyledText]:
-    """The dispatcher and a warning if its heartbeat is late. `disabled` is the reason why this dashboard does not dispatch."""
-    if dispatcher is not None:
-        age = now - dispatcher.beat
-        process = (
-            "this dashboard"
-            if dispatcher.pid == own_pid
-            else f"process {dispatcher.pid} on {text.plain(dispatcher.host)}"
-        )
-        late: list[StyledText] = [((f"no heartbeat for {text.age(age)}", "warning"),)] if age > STALE_HEARTBEAT else []
-        return [(("dispatched by ", "dim"), (process, "text")), *late]
-    reason = error or disabled
-    return [((f"no dispatcher{': ' if reason else ''}{text.plain(reason)}", "warning"),)]
+    """Say which process dispatches, with a warning if its heartbeat is late, or say why none does.
+
+    `error` is the last failure of this dashboard's dispatcher, and `disabled` the reason why it does not run.
+    """
+    if dispatcher is None:
+        reason = error or disabled
+        message = f"no dispatcher: {text.plain(reason)}" if reason else "no dispatcher"
+        return [((message, "warning"),)]
+
+    if dispatcher.pid == own_pid:
+        process = "this dashboard"
+    else:
+        process = f"process {dispatcher.pid} on {text.plain(dispatcher.host)}"
+    chunks: list[StyledText] = [(("dispatched by ", "dim"), (process, "text"))]
+    silence = now - dispatcher.beat
+    if silence > STALE_HEARTBEAT:
+        chunks.append(((f"no heartbeat for {text.age(silence)}", "warning"),))
+    return chunks
 
 
 # ---- node screen ----
@@ -338,18 +462,23 @@ def format_dispatcher(
 def format_node_jobs(jobs: Sequence[Job], standing: NodeRestriction | None, now: float, width: int) -> list[StyledText]:
     """A node's jobs, preceded by the reason if it accepts no new ones."""
     lines: list[StyledText] = []
-    if standing is not None and (closed := standing.closed(now)):
-        lines.append((("no new jobs  ", "warning"), (text.fit(closed, max(0, width - 13)), "text")))
+    reason = "" if standing is None else standing.closed(now)
+    if reason:
+        label = "no new jobs  "
+        lines.append(((label, "warning"), (text.fit(reason, max(0, width - len(label))), "text")))
+
+    name_width = max(8, min(30, width - 52))  # the other columns need 52 cells
     for job in jobs:
         seconds = run_time(job, now)
+        elapsed = "" if seconds is None else text.age(seconds)
         lines.append(
             (
                 (text.fit(f"{GLYPHS[job.state]} {job.state}", 12), ROLES[job.state]),
                 (text.fit(str(job.id), 13) + " ", "strong"),
-                (text.fit(job.name, max(8, min(30, width - 52))) + " ", "text"),
+                (text.fit(job.name, name_width) + " ", "text"),
                 (text.fit(job.user, 9) + " ", "dim"),
-                (text.fit(f"{job.cpus:g} CPU{'' if job.cpus == 1 else 's'}", 8), "dim"),
-                (text.fit("" if seconds is None else text.age(seconds), 7, right=True), "dim"),
+                (text.fit(format_cpu_count(job.cpus), 8), "dim"),
+                (text.fit(elapsed, 7, right=True), "dim"),
             )
         )
     return lines
