@@ -1,4 +1,8 @@
-"""The keys and commands that acknowledge and silence alerts and start maintenance. They work on every page."""
+"""The keys and commands that acknowledge and silence alerts and start maintenance. They work on every page.
+
+All three create a mute, which keeps a node's problems from raising alerts. An acknowledgement lasts until the problem
+resolves or gets worse, a silence for a given time, and maintenance for a given time or until it is unmuted.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +18,15 @@ _NO_TARGET = "no node is selected or marked"
 
 
 class MuteControls:
+    """The handlers that mute and unmute nodes: `action_…` for keys, and `command_…` for typed commands."""
+
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self._app = context.app
 
     @property
     def targets(self) -> list[str]:
+        """The nodes that an action applies to: those that the page names, or else the marked ones."""
         screen = self._app.screen
         return screen.targets if isinstance(screen, Page) else self._context.marks.names
 
@@ -54,7 +61,8 @@ class MuteControls:
 
         def answered(answer: tuple[float | None, str] | None) -> None:
             if answer is not None:
-                self._start(self._mute(names, kind, *answer))
+                seconds, reason = answer
+                self._start(self._mute(names, kind, seconds, reason))
 
         if names:
             self._app.push_screen(MuteScreen(kind, names), answered)
@@ -62,6 +70,7 @@ class MuteControls:
             self._app.notify(_NO_TARGET)
 
     def _command(self, kind: MuteKind, arguments: str) -> None:
+        """Mute the targets without a dialog. `arguments` has the duration and reason, as in `1h new fans`."""
         from .text import parse_mute
 
         names = self.targets
@@ -72,41 +81,52 @@ class MuteControls:
         self._start(self._mute(names, kind, seconds, reason))
 
     def _refuse_other_nodes(self, reason: str, targets: Sequence[str]) -> None:
-        """Raise UsageError for `:maintenance web2`, which would mute the selected node with the reason `web2`."""
+        """Raise UsageError if the reason begins with a name for other nodes than the targets.
+
+        Otherwise `:maintenance web2` would mute the selected node, with the reason `web2`.
+        """
         from ...exec.misplaced import names_nodes
 
         fleet = self._context.fleet
-        word = reason.partition(" ")[0]
-        if not word or not names_nodes(word, fleet.inventory, conditions=False):
+        first_word = reason.partition(" ")[0]
+        if not first_word or not names_nodes(first_word, fleet.inventory, conditions=False):
             return
-        if set(fleet.selector.select(word)) != set(targets):
+        if set(fleet.selector.select(first_word)) != set(targets):
             raise UsageError(
                 f"this would mute {fleet.fold(targets)}",
-                hint=f"mark {clean(word, 40)} first, or begin the reason with another word",
+                hint=f"mark {clean(first_word, 40)} first, or begin the reason with another word",
             )
 
     def _start(self, change: Awaitable[str]) -> None:
+        """Run a change in the background, and show the message that it returns, or its error."""
+
         async def report() -> None:
             try:
-                self._app.notify(clean(await change, 300), timeout=4)
+                message = await change
+                self._app.notify(clean(message, 300), timeout=4)
             except GridtuiError as error:
                 self._app.warn(clean(str(error), 300))
 
         self._app.run_worker(report(), group="mutes")
 
     async def _mute(self, names: Sequence[str], kind: MuteKind, seconds: float | None, reason: str) -> str:
+        """Mute the nodes, and return a message for the user."""
         mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason)
         if mutes:
             return self._record(describe_mute(mutes[0], self._context.clock()), mutes)
         return "no alert to acknowledge"
 
     async def _unmute(self, names: Sequence[str]) -> str:
+        """End the mutes of the nodes, and return a message for the user."""
         mutes = await self._context.fleet.alerts.unmute(names)
-        if mutes:
-            return self._record(f"unmuted (was {', '.join(sorted({str(mute.kind) for mute in mutes}))})", mutes)
-        return "nothing to unmute"
+        if not mutes:
+            return "nothing to unmute"
+        kinds = {str(mute.kind) for mute in mutes}
+        listed_kinds = ", ".join(sorted(kinds))
+        return self._record(f"unmuted (was {listed_kinds})", mutes)
 
     def _record(self, change: str, mutes: Sequence[Mute]) -> str:
+        """Add a change to the activity log, and return it as a message that names the nodes."""
         names = list(dict.fromkeys(mute.node for mute in mutes))
         self._context.activity.record_change(change, names)
         return f"{self._context.fleet.fold(names)}: {change}"

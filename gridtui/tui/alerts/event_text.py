@@ -1,4 +1,8 @@
-"""Format events for the event log and the node screen."""
+"""Format events for the event log and the node screen.
+
+A verdict is the monitor's judgement of a node's health. A `Span` is a text with its role, which names a style such as
+"dim", and a `StyledText` is a sequence of spans.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +40,12 @@ def format_kind(event: Event) -> Span:
     """The new state, or the kind of event."""
     if isinstance(event, VerdictChanged):
         return format_verdict(event.after)
-    return label_event(event), "warning" if isinstance(event, NodeRebooted) else "critical" if is_alarm(
-        event
-    ) else "dim"
+    label = label_event(event)
+    if isinstance(event, NodeRebooted):
+        return label, "warning"
+    if is_alarm(event):
+        return label, "critical"
+    return label, "dim"
 
 
 def explain(event: Event, now: float, full: bool = False) -> str:
@@ -46,16 +53,25 @@ def explain(event: Event, now: float, full: bool = False) -> str:
     return text.plain(explain_event(event, now, format_cause if full else shorten_cause))
 
 
-def format_verdict(value: Verdict) -> Span:
+def format_verdict(verdict: Verdict) -> Span:
     """A short label for a verdict, and its style role."""
-    is_quiet = value.maintenance or value.mute is not None or (value.layer is not None and value.blamed is not None)
-    role = "dim" if is_quiet else "critical" if value.layer is not None else STATE_ROLES[value.state]
-    return text.plain(label_verdict(value)), role
+    is_down = verdict.layer is not None  # `layer` is the step at which the connection fails
+    is_down_behind_parent = is_down and verdict.blamed is not None
+    if verdict.maintenance or verdict.mute is not None or is_down_behind_parent:
+        role = "dim"
+    elif is_down:
+        role = "critical"
+    else:
+        role = STATE_ROLES[verdict.state]
+    return text.plain(label_verdict(verdict)), role
 
 
 def format_time(event: Event, now: float) -> str:
+    """Return the local time of an event, with the date if that is not today."""
     then = event_time(event)
     moment = time.localtime(then)
     today = time.localtime(now)
     clock = time.strftime("%H:%M:%S", moment)
-    return clock if moment[:3] == today[:3] else time.strftime("%m-%d ", moment) + clock
+    if (moment.tm_year, moment.tm_yday) == (today.tm_year, today.tm_yday):
+        return clock
+    return time.strftime("%m-%d ", moment) + clock

@@ -30,8 +30,8 @@ class EventsScreen(TablePage[Event]):
             TableColumn("BEFORE", lambda event: (label_before(event), "faint"), optional=True),
             TableColumn("WHY", lambda event: (event_text.explain(event, self._now), "text"), min_width=36),
         ]
-        super().__init__(columns, id)
-        self._alarms = False
+        super().__init__(columns, id)  # a row's key is the identity of its event
+        self._alerts_only = False
         self._now = 0.0
 
     @property
@@ -46,20 +46,32 @@ class EventsScreen(TablePage[Event]):
         if not changed and self.rows:
             self.show()
             return
-        events = list(filter(is_alarm if self._alarms else event_text.is_listed, self.context.fleet.live.log()))
-        follow = self.table.cursor >= self.table.count - 1
-        empty = "no alerts in the log" if self._alarms else "no events yet: changes of state and reboots appear here"
-        self.set_rows(events, empty, len(events) if follow else None)
+
+        log = self.context.fleet.live.log()
+        if self._alerts_only:
+            events = list(filter(is_alarm, log))
+            empty_message = "no alerts in the log"
+        else:
+            events = list(filter(event_text.is_listed, log))
+            empty_message = "no events yet: changes of state and reboots appear here"
+
+        is_on_last_line = self.table.cursor >= self.table.count - 1
+        cursor = len(events) if is_on_last_line else None
+        self.set_rows(events, empty_message, cursor)
 
     def summary(self) -> list[StyledText]:
-        return [(("event log", "title"),), ((plural(self.table.count, "alert" if self._alarms else "event"), "dim"),)]
+        noun = "alert" if self._alerts_only else "event"
+        return [(("event log", "title"),), ((plural(self.table.count, noun), "dim"),)]
 
     def default_detail(self) -> list[StyledText]:
         event = self.table.selected
         return [((event_text.explain(event, self._now, full=True), "text"),)] if event else []
 
     def copy_choices(self) -> list[tuple[str, str]]:
-        return [("details", detail[0][0]) for detail in self.default_detail()]
+        event = self.table.selected
+        if not event:
+            return []
+        return [("details", event_text.explain(event, self._now, full=True))]
 
     @property
     def selected_time(self) -> float | None:
@@ -69,10 +81,16 @@ class EventsScreen(TablePage[Event]):
     @property
     def selected_nodes(self) -> list[str]:
         event = self.table.selected
-        return [event.node] if event and event.node and event.node in self.context.fleet.nodes else []
+        if event and event.node and event.node in self.context.fleet.nodes:
+            return [event.node]
+        return []
 
     def applies(self, action: str) -> bool:
-        return bool(self.selected_nodes) if action == "open" else action != "filter_lines" or bool(self.rows)
+        if action == "open":
+            return bool(self.selected_nodes)
+        if action == "filter_lines":
+            return bool(self.rows)
+        return True
 
     @on(Lines.Chosen)
     def action_open(self) -> None:
@@ -80,5 +98,5 @@ class EventsScreen(TablePage[Event]):
             self.context.navigator.open_node(name)
 
     def action_alerts_only(self) -> None:
-        self._alarms = not self._alarms
+        self._alerts_only = not self._alerts_only
         self.update_view(True)

@@ -1,4 +1,7 @@
-"""The dialog that asks for the duration and the reason of a mute."""
+"""The dialog that asks for the duration and the reason of a mute.
+
+A mute keeps a node's problems from raising alerts. It is an acknowledgement, a silence or maintenance.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from . import text as alerts_text
 
 
 class MuteScreen(Dialog[tuple[float | None, str] | None]):
-    """Returns the duration in seconds and the reason, or None if cancelled."""
+    """The dialog for a new mute. Its result is the duration in seconds and the reason, or None if cancelled."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("muting")]
 
@@ -40,18 +43,18 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):
             yield Panel("", id="words")
-            yield Input(
-                value=f"{alerts_text.DURATIONS[1]} " if self._kind is MuteKind.SILENCED else "",
-                id="typed",
-                select_on_focus=False,
-            )
+            suggestion = f"{alerts_text.DEFAULT_SILENCE} " if self._kind is MuteKind.SILENCED else ""
+            yield Input(value=suggestion, id="typed", select_on_focus=False)
             yield Panel("", id="preview")
 
     def on_mount(self) -> None:
         frame = self.query_one("#box")
-        frame.border_title = f"{alerts_text.MUTE_TITLES[self._kind]} {plural(len(self._names), 'node')}"
-        frame.border_subtitle = Text(f"Enter confirm  {self.context.key('cancel_mute')} cancel")
+        nodes = plural(len(self._names), "node")
+        cancel_key = self.context.key("cancel_mute")
+        frame.border_title = f"{alerts_text.MUTE_TITLES[self._kind]} {nodes}"
+        frame.border_subtitle = Text(f"Enter confirm  {cancel_key} cancel")
         self.query_one("#words", Panel).show(self._description)
+
         box = self.query_one("#typed", Input)
         box.placeholder = "reason" if self._kind is MuteKind.ACKNOWLEDGED else "1h  reason"
         box.cursor_position = len(box.value)
@@ -59,13 +62,13 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         self._preview()
 
     def _description(self, width: int) -> list[StyledText]:
+        """Return the lines above the input: the nodes, what the mute does, and the suggested durations."""
         node_set = self.context.fleet.fold(self._names)
         lines = wrap_styled(text.plain(node_set), width, "strong")
         if self._kind is MuteKind.ACKNOWLEDGED:
-            return [
-                *lines,
-                *wrap_styled("The alert returns if the problem gets worse or a new one appears.", width, "dim"),
-            ]
+            effect = "The alert returns if the problem gets worse or a new one appears."
+            return [*lines, *wrap_styled(effect, width, "dim")]
+
         keys = " ".join(map(self.context.key, ("shorter", "longer")))
         suggestions: StyledText = (
             ("  ".join(alerts_text.DURATIONS), "accent"),
@@ -73,14 +76,12 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         )
         if self._kind is MuteKind.SILENCED:
             return [*lines, suggestions]
-        return [
-            *lines,
-            *wrap_styled("Still monitored, but no alerts and no new jobs. The duration is optional.", width, "dim"),
-            suggestions,
-        ]
+        effect = "Still monitored, but no alerts and no new jobs. The duration is optional."
+        return [*lines, *wrap_styled(effect, width, "dim"), suggestions]
 
     @on(Input.Changed, "#typed")
     def _preview(self) -> None:
+        """Show below the input which mute it would create, or what is wrong with it."""
         value = self.query_one("#typed", Input).value
         now = self.context.clock()
         self.query_one("#preview", Panel).show(
@@ -104,6 +105,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         self._cycle_duration(-1)
 
     def _cycle_duration(self, step: int) -> None:
+        """Replace the duration in the input with the next (1) or previous (-1) suggestion."""
         box = self.query_one("#typed", Input)
         box.value = alerts_text.cycle_duration(self._kind, box.value, step)
         box.cursor_position = len(box.value)
@@ -114,4 +116,8 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
 
 
 def _wrap_spans(spans: StyledText, width: int) -> list[StyledText]:
-    return [part for value, role in spans for part in wrap_styled(value, width, role)]
+    """Wrap each span to lines of its own."""
+    lines: list[StyledText] = []
+    for content, role in spans:
+        lines += wrap_styled(content, width, role)
+    return lines

@@ -17,7 +17,10 @@ BELL_INTERVAL = 5.0
 
 
 class AlertNotifier:
-    """Call `update` with all nodes whenever a verdict may have changed."""
+    """Counts the alerts and announces new ones.
+
+    Call `update` with all nodes whenever a verdict (the monitor's judgement of a node's health) may have changed.
+    """
 
     def __init__(
         self, ring: Callable[[], object] | None, title: Callable[[str], object] | None, name: str = "gridtui"
@@ -29,14 +32,19 @@ class AlertNotifier:
         self._title = title
         self._name = name
         self._active: frozenset[str] = frozenset()
+        """The nodes that had an alert at the last update."""
         self._known: frozenset[str] = frozenset()
+        """The nodes that had a verdict at the last update."""
         self._last_bell = -BELL_INTERVAL
         self._last_title = ""
 
     def update(
         self, statuses: Iterable[Status], clock: Callable[[], float] = time.monotonic, controller: Verdict | None = None
     ) -> None:
-        """Count the alerts and ring if one is new. A node's first verdict never rings. `controller` is the controller's own alert."""
+        """Count the alerts, ring if one is new, and update the title.
+
+        A node's first verdict never rings. `controller` is the alert of the machine that runs gridtui, if it has one.
+        """
         active = [controller.node] if controller else []
         known = [CONTROLLER]
         for status in statuses:
@@ -47,13 +55,22 @@ class AlertNotifier:
                 known.append(verdict.node)
                 if verdict.alert:
                     active.append(verdict.node)
-        now = frozenset(active)
-        new = (now - self._active) & self._known
-        self._active, self._known, self.count = now, frozenset(known), len(now)
-        if new and self._ring is not None and clock() - self._last_bell >= BELL_INTERVAL:
+
+        now_active = frozenset(active)
+        new_alerts = (now_active - self._active) & self._known
+        self._active = now_active
+        self._known = frozenset(known)
+        self.count = len(now_active)
+
+        if new_alerts and self._ring is not None and clock() - self._last_bell >= BELL_INTERVAL:
             self._last_bell = clock()
             self._ring()
-        title = f"{self._name}: {plural(self.count, 'alert')}" if self.count else self._name
+        self._update_title()
+
+    def _update_title(self) -> None:
+        title = self._name
+        if self.count:
+            title += ": " + plural(self.count, "alert")
         if self._title is not None and title != self._last_title:
             self._last_title = title
             self._title(title)

@@ -1,4 +1,9 @@
-"""The alerts screen: active, muted and recently resolved alerts."""
+"""The alerts screen: active, muted and recently resolved alerts.
+
+A mute (an acknowledgement, a silence or maintenance) keeps a node's problems from raising alerts. A node is "behind" a
+parent, such as its gateway, if it is unreachable because that parent is. The controller is the machine that runs
+gridtui; it can have an alert too. Marks select nodes for later actions, on all screens.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +14,9 @@ from textual import on
 from textual.app import ComposeResult
 from textual.binding import BindingType
 
-from ...model import Mute, MuteKind
+from ...model import Mute, MuteKind, Reason
 from ...monitor.health import CONTROLLER
-from ...monitor.health.report import Alert, AlertGroups
-from ...monitor.health.report import group_alerts as grouped
+from ...monitor.health.report import Alert, AlertGroups, group_alerts
 from ..actions import bindings
 from ..kit.bars import KeyBar, TextLine, key_bar_actions
 from ..kit.lines import MARK, Lines
@@ -35,9 +39,12 @@ class AlertLines(Lines):
         self._resolved: Sequence[ResolvedAlert] = ()
         self._rows: Sequence[AlertRow] = ()
         self._opened: set[str] = set()
+        """The parents whose dependent nodes are listed."""
         self._folded: set[str] = set()
+        """The keys of the sections whose rows are hidden."""
         self._now = 0.0
-        self._column = 10
+        self._name_width = 10
+        """The width of the column of node names. It grows, but never shrinks."""
         self.placeholder = (("● no active, muted or recently resolved alerts", "ok"),)
 
     def set_alerts(
@@ -56,10 +63,10 @@ class AlertLines(Lines):
 
     def _rebuild_rows(self) -> None:
         self._rows = build_rows(self._alerts, self._mutes, self._resolved, self._opened, self._folded)
-        names = (width(row.node) for row in self._rows if not isinstance(row, AlertSection))
-        column = min(24, max(names, default=0) + 2)
-        if column > self._column:
-            self._column = column
+        widths = [width(row.node) for row in self._rows if not isinstance(row, AlertSection)]
+        needed_width = min(24, max(widths, default=0) + 2)  # some rows indent the name by 2 cells
+        if needed_width > self._name_width:
+            self._name_width = needed_width
             self.refresh()
         self.reload_lines(len(self._rows))
 
@@ -74,11 +81,17 @@ class AlertLines(Lines):
     @property
     def node(self) -> str | None:
         """The node under the cursor; None on a heading or on the controller's alert."""
-        subject = row_key(self.row) if self.removed_key is None and self.row is not None else self.removed_key
-        if subject is None:
+        # If the selected row has only just disappeared, a key press still means that row.
+        key = self.removed_key
+        if key is None:
+            if self.row is None:
+                return None
+            key = cast("Hashable", row_key(self.row))
+
+        row_type, name, _ = cast("RowKey", key)
+        if row_type is AlertSection or name == CONTROLLER:
             return None
-        kind, name, _ = cast("RowKey", subject)
-        return None if kind is AlertSection or name == CONTROLLER else name
+        return name
 
     @property
     def names(self) -> list[str]:
@@ -97,16 +110,16 @@ class AlertLines(Lines):
         return row.node if isinstance(row, Alert) and row.behind else None
 
     def fold(self) -> None:
-        """Fold or unfold the entry under the cursor."""
-        at = self.foldable
-        if at is None:
+        """Fold or unfold the section or the parent at the cursor. The cursor moves to that parent."""
+        key = self.foldable
+        if key is None:
             return
-        if at.startswith("\n"):
-            self._folded ^= {at}
+        if key.startswith(text.SECTION_PREFIX):
+            self._folded ^= {key}
         else:
-            self._opened ^= {at}
+            self._opened ^= {key}
             for index, row in enumerate(self._rows):
-                if isinstance(row, Alert) and row.node == at:
+                if isinstance(row, Alert) and row.node == key:
                     self.move_cursor(index)
         self._rebuild_rows()
 
@@ -127,25 +140,28 @@ class AlertLines(Lines):
         row = self._rows[index]
         width = max(1, self.scrollable_content_region.width - 2)
         if isinstance(row, AlertSection):
-            return format_row(row, self._column, self._now, width, opened=row.key not in self._folded)
-        return format_row(row, self._column, self._now, width, row.node in self._opened)
+            return format_row(row, self._name_width, self._now, width, opened=row.key not in self._folded)
+        return format_row(row, self._name_width, self._now, width, row.node in self._opened)
 
     def heading(self, y: int) -> StyledText:
-        return (("  ", "header"), *text.format_titles(self._column, self.scrollable_content_region.width - 2))
+        return (("  ", "header"), *text.format_titles(self._name_width, self.scrollable_content_region.width - 2))
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """Return the title and the full text of each value in a row, for the clipboard."""
         return text.list_cells(self._rows[index], self._now)
 
     def marker(self, index: int) -> str:
+        """Return the character at the left edge of a row, which shows whether its node is marked."""
         row = self._rows[index]
         return MARK if not isinstance(row, AlertSection) and self._marked(row.node) else " "
 
     def surface(self, index: int) -> str:
+        """Return the name of a row's background style."""
         return "group" if isinstance(self._rows[index], AlertSection) else "base"
 
 
 class AlertsScreen(Page):
-    """Nodes behind an unreachable parent are listed under that parent."""
+    """The screen that lists the alerts. Nodes behind an unreachable parent are listed under that parent."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("alerts")]
 
@@ -190,6 +206,7 @@ class AlertsScreen(Page):
         return name if name in self.context.fleet.nodes else None
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense for the current selection."""
         match action:
             case "open" | "mark" | "retry":
                 return self.node is not None
@@ -204,41 +221,60 @@ class AlertsScreen(Page):
             case "acknowledge":
                 return any(self.context.feed.status(name).verdict.alert for name in self.targets)
             case "unmute":
-                return not {mute.node for mute in self._mutes}.isdisjoint(self.targets)
+                muted_nodes = {mute.node for mute in self._mutes}
+                return any(name in muted_nodes for name in self.targets)
+
         needs_nodes = action in ("silence", "maintenance") or hasattr(NodeActions, f"action_{action}")
-        return not needs_nodes or bool(self.node or len(self.context.marks))
+        if needs_nodes:
+            return self.node is not None or len(self.context.marks) > 0
+        return True
 
     def update_view(self, changed: bool) -> None:
+        """Rebuild the list if a node's state or a mute has changed, and otherwise update only the ages."""
         context = self.context
         now = context.clock()
         mutes = [mute for mute in context.fleet.alerts.mutes() if mute.kind is not MuteKind.ASLEEP]
         if changed or mutes != self._mutes:
-            status = context.feed.status
-            controller = context.fleet.live.controller
-            self._alerts = grouped(
-                [*([controller] if controller else []), *(status(name).verdict for name in context.fleet.nodes)]
-            )
+            self._alerts = self._collect_alerts()
             self._mutes = mutes
+            resolved = text.find_resolved(context.fleet.live.log())
             self._resolved = [
-                alert
-                for alert in text.find_resolved(context.fleet.live.log())
-                if alert.node in context.fleet.nodes or alert.node == CONTROLLER
+                alert for alert in resolved if alert.node in context.fleet.nodes or alert.node == CONTROLLER
             ]
             self.rows.set_alerts(self._alerts, mutes, self._resolved, now)
         else:
             self.rows.tick(now)
         self._show_summary(now)
 
-    def _show_summary(self, now: float) -> None:
+    def _collect_alerts(self) -> AlertGroups:
+        """Return the active and the muted alerts of the controller and all nodes."""
         context = self.context
-        counts = text.format_summary(self._alerts, self._mutes, len(self._resolved))
-        marked: list[StyledText] = [((f"{len(context.marks)} marked", "accent"),)] if len(context.marks) else []
-        self.query_one("#summary", TextLine).show(([(("alerts", "title"),), *marked, *counts], self.status_chunks()))
-        detail = self.query_one("#detail", TextLine)
+        feed = context.feed
+        controller = context.fleet.live.controller
+        verdicts = [controller] if controller else []
+        verdicts += [feed.status(name).verdict for name in context.fleet.nodes]
+        return group_alerts(verdicts)
+
+    def _show_summary(self, now: float) -> None:
+        """Draw the counts above the list, and the explanation of the selected row below it."""
+        chunks: list[StyledText] = [(("alerts", "title"),)]
+        marked = len(self.context.marks)
+        if marked:
+            chunks.append(((f"{marked} marked", "accent"),))
+        chunks += text.format_summary(self._alerts, self._mutes, len(self._resolved))
+        self.query_one("#summary", TextLine).show((chunks, self.status_chunks()))
+        self._show_explanation(now)
+
+    def _show_explanation(self, now: float) -> None:
+        """Explain the selected row in one line, or in three on a tall screen. The last line holds all the rest."""
         row = self.rows.row
-        lines = wrap("" if row is None else text.explain(row, now), max(10, self.size.width - 2))
+        explanation = "" if row is None else text.explain(row, now)
+        wrapped = wrap(explanation, max(10, self.size.width - 2))
         last = 2 if self.has_class("-tall") else 0
-        detail.show(*(([((line, "text"),)], ()) for line in (*lines[:last], " ".join(lines[last:]))))
+        lines = [*wrapped[:last], " ".join(wrapped[last:])]
+
+        left_sides = [[((line, "text"),)] for line in lines]
+        self.query_one("#detail", TextLine).show(*((left, ()) for left in left_sides))
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -251,17 +287,28 @@ class AlertsScreen(Page):
         self.action_open()
 
     def action_open(self) -> None:
+        """Open the selected node, or what fills its disk if that is the problem. On a heading, fold or unfold."""
         node = self.node
         if node is None:
             self.rows.fold()
             return
-        row = self.rows.row
-        reasons = row.reasons if isinstance(row, Alert) and not row.verdict.layer else ()
-        full = next((reason for reason in reasons if reason.rule in ("disk", "disk.inodes")), None)
-        if full and self.context.feed.replay is None and not self.context.browser_refusal("du"):
-            self.context.navigator.open_space(node, full.object, by_files=full.rule == "disk.inodes")
+
+        context = self.context
+        full_disk = self._find_full_disk()
+        if full_disk and context.feed.replay is None and not context.browser_refusal("du"):
+            context.navigator.open_space(node, full_disk.object, by_files=full_disk.rule == "disk.inodes")
         else:
-            self.context.navigator.open_node(node)
+            context.navigator.open_node(node)
+
+    def _find_full_disk(self) -> Reason | None:
+        """Return the selected alert's first reason that is a lack of disk space or inodes, unless the node is down."""
+        row = self.rows.row
+        if not isinstance(row, Alert) or row.verdict.layer:
+            return None
+        for reason in row.reasons:
+            if reason.rule in ("disk", "disk.inodes"):
+                return reason
+        return None
 
     def action_fold(self) -> None:
         self.rows.fold()

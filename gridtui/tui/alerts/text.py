@@ -1,4 +1,13 @@
-"""Build and format the rows of the alert list, and parse the input of the mute dialog."""
+"""Build and format the rows of the alert list, and parse the input of the mute dialog.
+
+A verdict is the monitor's judgement of a node's health. Its `layer` is the step at which the connection fails if the
+node is down, and `blamed` is the parent, such as a gateway, whose outage explains that. A soft reason is a problem that
+is still pending. A mute keeps a node's problems from raising alerts. Its `hush` is its kind: an acknowledgement, a
+silence or maintenance.
+
+A `Span` is a text with its role, which names a style such as "dim", and a `StyledText` is a sequence of spans. Widths
+are in terminal cells.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +30,11 @@ from ..kit.text import Span, StyledText, plural
 MAX_RESOLVED = 100
 DURATIONS = ("15m", "1h", "8h", "1d")
 """The durations that the mute dialog suggests."""
+DEFAULT_SILENCE = "1h"
+SECTION_PREFIX = "\n"
+"""The start of a section's key. No node name contains it."""
+_MIN_WIDTH_FOR_STATE = 60
+_MIN_WIDTH_FOR_SINCE = 100
 
 _KINDS = {
     State.CRITICAL: StateKind.CRITICAL,
@@ -60,8 +74,8 @@ class AlertSection:
 
     @property
     def key(self) -> str:
-        """The fold key. The newline keeps it distinct from node names."""
-        return f"\n{self.title}"
+        """The key under which the list remembers that this section is folded."""
+        return SECTION_PREFIX + self.title
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,137 +90,205 @@ AlertRow = Alert | DependentNode | Mute | ResolvedAlert | AlertSection
 
 
 def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
-    """The resolved alerts, newest first. If monitoring was off, an alert resolves when its node is next found healthy."""
+    """Return the latest resolved alerts, newest first.
+
+    If monitoring was off, an alert resolves when its node is next found healthy.
+    """
     alerts = []
-    last = dict[str, Verdict]()
+    last_known: dict[str, Verdict] = {}
     for event in events:
-        if isinstance(event, VerdictChanged):
-            before = event.before if event.before.known else last.get(event.node, event.before)
-            if event.after.state is State.OK is not before.state and before.known and before.blamed is None:
-                alerts.append(ResolvedAlert(before, event.time))
-            last[event.node] = event.after if event.after.known else before
-    return alerts[: -MAX_RESOLVED - 1 : -1]
+        if not isinstance(event, VerdictChanged):
+            continue
+        before = event.before
+        if not before.known:
+            before = last_known.get(event.node, before)
+
+        has_recovered = event.after.state is State.OK and before.state is not State.OK
+        if has_recovered and before.known and before.blamed is None:
+            alerts.append(ResolvedAlert(before, event.time))
+        last_known[event.node] = event.after if event.after.known else before
+    return list(reversed(alerts[-MAX_RESOLVED:]))
 
 
 def build_rows(
     groups: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], opened: Set[str], folded: Set[str]
 ) -> list[AlertRow]:
-    """`opened` holds the expanded parents, `folded` the keys of the collapsed sections."""
-    lines: list[AlertRow] = _entries(groups.active, opened)
+    """Return the rows of the list: the active alerts, a section of muted nodes, and one of resolved alerts.
+
+    `opened` holds the parents whose dependent nodes are listed, and `folded` the keys of the collapsed sections.
+    """
+    rows = _list_with_dependents(groups.active, opened)
+
+    healthy_mutes = _list_healthy_mutes(groups, mutes)
+    muted_section = AlertSection(MUTED_TITLE, len(groups.muted) + len(healthy_mutes))
+    if muted_section.count:
+        rows.append(muted_section)
+        if muted_section.key not in folded:
+            rows += _list_with_dependents(groups.muted, opened)
+            rows += healthy_mutes
+
+    resolved_section = AlertSection(RESOLVED_TITLE, len(resolved))
+    if resolved_section.count:
+        rows.append(resolved_section)
+        if resolved_section.key not in folded:
+            rows += resolved
+    return rows
+
+
+def _list_healthy_mutes(groups: AlertGroups, mutes: Sequence[Mute]) -> list[Mute]:
+    """Return the mutes of the nodes that have neither an active nor a muted alert."""
     unhealthy = {alert.node for alert in (*groups.active, *groups.muted)}
-    healthy = [mute for mute in mutes if mute.node not in unhealthy]
-    parts: Sequence[tuple[AlertSection, Sequence[AlertRow]]] = (
-        (AlertSection(MUTED_TITLE, len(groups.muted) + len(healthy)), [*_entries(groups.muted, opened), *healthy]),
-        (AlertSection(RESOLVED_TITLE, len(resolved)), resolved),
-    )
-    for heading, part in parts:
-        if heading.count:
-            lines += [heading, *(part if heading.key not in folded else ())]
-    return lines
+    return [mute for mute in mutes if mute.node not in unhealthy]
 
 
-def _entries(alerts: Iterable[Alert], opened: Set[str]) -> list[AlertRow]:
-    lines: list[AlertRow] = []
+def _list_with_dependents(alerts: Iterable[Alert], opened: Set[str]) -> list[AlertRow]:
+    """Return the alerts, each followed by the nodes behind it if its node is in `opened`."""
+    rows: list[AlertRow] = []
     for alert in alerts:
-        lines.append(alert)
+        rows.append(alert)
         if alert.node in opened:
-            lines += [DependentNode(name, alert.node) for name in alert.behind]
-    return lines
+            rows += [DependentNode(name, alert.node) for name in alert.behind]
+    return rows
 
 
 RowKey = tuple[type[AlertRow], str, float]
+"""A row's class, its node or section key, and the time of a resolved alert, of which a node can have several."""
 
 
 def row_key(row: AlertRow) -> RowKey:
     """Identify a row across updates of the list."""
     if isinstance(row, AlertSection):
         return type(row), row.key, 0.0
-    return type(row), row.node, row.time if isinstance(row, ResolvedAlert) else 0.0
+    if isinstance(row, ResolvedAlert):
+        return type(row), row.node, row.time
+    return type(row), row.node, 0.0
 
 
 def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
-    """The numbers of active, muted and resolved alerts."""
-    # The total is in the corner, as on every screen.
-    first: list[StyledText] = [] if groups.active else [(("no alerts", "strong"),)]
-    kinds = Counter(_kind(alert.verdict) for alert in groups.active)
-    first += [
-        ((f"{GLYPHS[kind]} {kinds[kind]} {STATE_LABELS[kind]}", ROLES[kind]),) for kind in StateKind if kinds[kind]
-    ]
+    """Return the numbers of active, muted and resolved alerts, by kind.
+
+    The total is left out, because it is in the corner of every screen.
+    """
+    chunks: list[StyledText] = []
+    if not groups.active:
+        chunks.append((("no alerts", "strong"),))
+    active_counts = Counter(_kind(alert.verdict) for alert in groups.active)
+    for kind in StateKind:
+        count = active_counts[kind]
+        if count:
+            chunks.append(((f"{GLYPHS[kind]} {count} {STATE_LABELS[kind]}", ROLES[kind]),))
+
     behind = sum(len(alert.behind) for alert in (*groups.active, *groups.muted))
     if behind:
-        first.append(((f"{GLYPHS[StateKind.EXPLAINED]} {behind} {STATE_LABELS[StateKind.EXPLAINED]}", "dim"),))
-    counts = dict.fromkeys(MuteKind, 0)
-    unhealthy = {alert.node for alert in (*groups.active, *groups.muted)}
-    for alert in groups.muted:
-        counts[alert.verdict.mute.hush if alert.verdict.mute else MuteKind.MAINTENANCE] += 1
-    for mute in mutes:
-        counts[mute.hush] += mute.node not in unhealthy
-    second: list[StyledText] = [
-        ((f"{MUTE_GLYPHS[kind]} {number} {kind}", "dim"),) for kind, number in counts.items() if number
-    ]
+        chunks.append(((f"{GLYPHS[StateKind.EXPLAINED]} {behind} {STATE_LABELS[StateKind.EXPLAINED]}", "dim"),))
+    for mute_kind, count in _count_mutes(groups, mutes).items():
+        if count:
+            chunks.append(((f"{MUTE_GLYPHS[mute_kind]} {count} {mute_kind}", "dim"),))
     if resolved:
-        second.append(((f"{resolved} {RESOLVED_TITLE}", "dim"),))
-    return [*first, *second]
+        chunks.append(((f"{resolved} {RESOLVED_TITLE}", "dim"),))
+    return chunks
+
+
+def _count_mutes(groups: AlertGroups, mutes: Sequence[Mute]) -> dict[MuteKind, int]:
+    """Count the muted alerts and the mutes of healthy nodes, by kind."""
+    counts = dict.fromkeys(MuteKind, 0)
+    for alert in groups.muted:
+        kind = alert.verdict.mute.hush if alert.verdict.mute else MuteKind.MAINTENANCE
+        counts[kind] += 1
+    for mute in _list_healthy_mutes(groups, mutes):
+        counts[mute.hush] += 1
+    return counts
 
 
 # ---- lines ----
 
 
-def _join_columns(name: int, width: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
-    """The columns before WHY. Narrow screens show only the glyph of the state."""
+def _join_columns(name_width: int, width: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
+    """Fit the columns before WHY into a line of `width` cells. Narrow screens show only the glyph of the state."""
+    node_text, node_role = node
+    state_text, state_role = state
+    age_text, age_role = age
+    since_text, since_role = since
+
+    glyph = state_text[0]
+    state_cell = text.fit(state_text, 14) if width >= _MIN_WIDTH_FOR_STATE else glyph
+    since_width = 13 if width >= _MIN_WIDTH_FOR_SINCE else 0
     return (
-        (text.fit(node[0], name) + "  ", node[1]),
-        (state[0][0] if width < 60 else text.fit(state[0], 14), state[1]),
-        (text.fit(age[0], 8, right=True) + "  ", age[1]),
-        (text.fit(since[0], 13 if width >= 100 else 0), since[1]),
+        (text.fit(node_text, name_width) + "  ", node_role),
+        (state_cell, state_role),
+        (text.fit(age_text, 8, right=True) + "  ", age_role),
+        (text.fit(since_text, since_width), since_role),
     )
 
 
-def format_titles(name: int, width: int) -> StyledText:
-    titles = ("NODE", "STATE" if width >= 60 else " ", "AGE", "SINCE")
-    return (*_join_columns(name, width, *((title, "header") for title in titles)), ("WHY", "header"))
+def format_titles(name_width: int, width: int) -> StyledText:
+    """Format the column titles for a line of `width` cells."""
+    state = "STATE" if width >= _MIN_WIDTH_FOR_STATE else " "
+    titles = [(title, "header") for title in ("NODE", state, "AGE", "SINCE")]
+    return (*_join_columns(name_width, width, *titles), ("WHY", "header"))
 
 
-def format_row(row: AlertRow, name: int, now: float, width: int, opened: bool = False) -> StyledText:
-    """Format a row for a width of `cells`, with `name` cells for the node name."""
-    fold = "▾" if opened else "▸"
+def format_row(row: AlertRow, name_width: int, now: float, width: int, opened: bool = False) -> StyledText:
+    """Format a row for a line of `width` cells. `opened` says whether the rows that belong to it are shown."""
+    arrow = "▾" if opened else "▸"
     if isinstance(row, AlertSection):
-        return ((f"{fold} {row.title}  ", "title"), (str(row.count), "dim"))
+        return ((f"{arrow} {row.title}  ", "title"), (str(row.count), "dim"))
     if isinstance(row, DependentNode):
-        values = (f"  {row.node}", f"{GLYPHS[StateKind.EXPLAINED]} {STATE_LABELS[StateKind.EXPLAINED]}", "", "")
-        return (
-            *_join_columns(name, width, *((value, "dim") for value in values)),
-            (text.plain(f"behind {row.parent}"), "dim"),
-        )
-    role = _role(row.verdict) if isinstance(row, Alert) and row.verdict.alert else "dim"
-    active = role != "dim"
-    parts = _join_columns(
-        name,
+        return _format_dependent_node(row, name_width, width)
+
+    state_role = "dim"
+    if isinstance(row, Alert) and row.verdict.alert:
+        state_role = ROLES[_kind(row.verdict)]
+    is_active = state_role != "dim"
+    since = _since(row)
+    columns = _join_columns(
+        name_width,
         width,
-        (row.node, "strong") if active else (f"  {row.node}", "text"),
-        (_state(row), role),
-        (text.age(now - _since(row)), "dim"),
-        (_clock(_since(row), now), "dim"),
+        node=(row.node, "strong") if is_active else (f"  {row.node}", "text"),
+        state=(_format_state(row), state_role),
+        age=(text.age(now - since), "dim"),
+        since=(_format_time(since, now), "dim"),
     )
-    behind = f"  {fold} {plural(len(row.behind), 'node')} behind it" if isinstance(row, Alert) and row.behind else ""
-    why = fit_causes(_list_causes(row), max(20, width - text.total_width(parts) - len(behind)))
+
+    behind = ""
+    if isinstance(row, Alert) and row.behind:
+        nodes = plural(len(row.behind), "node")
+        behind = f"  {arrow} {nodes} behind it"
+    room = width - text.total_width(columns) - len(behind)
+    why = fit_causes(_list_causes(row), max(20, room))
     note = _format_note(row, now)
-    return (*parts, (why, "text" if active else "dim"), (behind, "accent"), (note and f"; {note}", "dim"))
+    if note:
+        note = f"; {note}"
+    return (*columns, (why, "text" if is_active else "dim"), (behind, "accent"), (note, "dim"))
+
+
+def _format_dependent_node(row: DependentNode, name_width: int, width: int) -> StyledText:
+    state = f"{GLYPHS[StateKind.EXPLAINED]} {STATE_LABELS[StateKind.EXPLAINED]}"
+    blank = ("", "dim")
+    columns = _join_columns(name_width, width, (f"  {row.node}", "dim"), (state, "dim"), age=blank, since=blank)
+    return (*columns, (text.plain(f"behind {row.parent}"), "dim"))
 
 
 def _list_causes(row: Alert | Mute | ResolvedAlert) -> list[str]:
+    """Return the texts for the WHY column. Pending problems are left out."""
     if isinstance(row, Mute):
         return ["healthy"]
-    return [
-        format_cause(reason.text) + " (acknowledged)" * (reason.key in row.verdict.acknowledged)
-        for reason in row.verdict.reasons
-        if not reason.soft
-    ] or ["no data"]
+    causes = []
+    for reason in row.verdict.reasons:
+        if reason.soft:
+            continue
+        cause = format_cause(reason.text)
+        if reason.key in row.verdict.acknowledged:
+            cause += " (acknowledged)"
+        causes.append(cause)
+    return causes or ["no data"]
 
 
 def _format_note(row: Alert | Mute | ResolvedAlert, now: float) -> str:
+    """Return how long a resolved alert lasted, or describe the row's mute. It is "" for an unmuted alert."""
     if isinstance(row, ResolvedAlert):
-        return f"was {_plain_state(row.verdict)} for {text.age(row.time - row.verdict.since)}"
+        duration = text.age(row.time - row.verdict.since)
+        return f"was {_plain_state(row.verdict)} for {duration}"
     mute = row if isinstance(row, Mute) else row.verdict.mute
     return "" if mute is None else text.plain(describe_mute(mute, now))
 
@@ -217,33 +299,49 @@ def explain(row: AlertRow, now: float) -> str:
         return ""
     if isinstance(row, DependentNode):
         return f"behind {text.plain(row.parent)}: no separate alert"
-    causes = [
-        f"{format_cause(reason.text)} (rule {text.plain(reason.key)}{', pending' if reason.soft else ''})"
-        for reason in (() if isinstance(row, Mute) else row.verdict.reasons)
-    ]
-    return "; ".join(filter(None, (*causes, _format_note(row, now))))
+
+    parts = []
+    if not isinstance(row, Mute):
+        for reason in row.verdict.reasons:
+            rule = text.plain(reason.key)
+            pending = ", pending" if reason.soft else ""
+            parts.append(f"{format_cause(reason.text)} (rule {rule}{pending})")
+    note = _format_note(row, now)
+    if note:
+        parts.append(note)
+    return "; ".join(parts)
 
 
 def list_cells(row: AlertRow, now: float) -> list[tuple[str, str]]:
     """The full values of a row, for the clipboard."""
     if isinstance(row, AlertSection):
         return []
-    more = [] if isinstance(row, DependentNode) else [("state", _state(row)[2:]), ("since", _clock(_since(row), now))]
-    return [("node", text.plain(row.node)), *more, ("why", explain(row, now))]
+    cells = [("node", text.plain(row.node))]
+    if not isinstance(row, DependentNode):
+        state = _format_state(row)[2:]  # without the glyph and the space after it
+        cells.append(("state", state))
+        cells.append(("since", _format_time(_since(row), now)))
+    cells.append(("why", explain(row, now)))
+    return cells
 
 
-def _clock(when: float, now: float) -> str:
+def _format_time(when: float, now: float) -> str:
+    """Format a local time: with seconds if it is today, and otherwise with the date."""
     then = time.localtime(when)
-    return time.strftime("%H:%M:%S" if then[:3] == time.localtime(now)[:3] else "%m-%d %H:%M", then)
+    today = time.localtime(now)
+    is_today = (then.tm_year, then.tm_yday) == (today.tm_year, today.tm_yday)
+    return time.strftime("%H:%M:%S" if is_today else "%m-%d %H:%M", then)
 
 
 def _since(row: Alert | Mute | ResolvedAlert) -> float:
+    """Return when the problem or the mute began, or when the alert was resolved."""
     if isinstance(row, Alert):
         return row.verdict.problem_since
     return row.since if isinstance(row, Mute) else row.time
 
 
-def _state(row: Alert | Mute | ResolvedAlert) -> str:
+def _format_state(row: Alert | Mute | ResolvedAlert) -> str:
+    """Return the text for the STATE column: a glyph, a space and the state."""
     if isinstance(row, ResolvedAlert):
         return f"{GLYPHS[StateKind.UP]} resolved"
     mute = row if isinstance(row, Mute) else row.verdict.mute
@@ -256,15 +354,13 @@ def _state(row: Alert | Mute | ResolvedAlert) -> str:
 
 
 def _plain_state(verdict: Verdict) -> str:
+    """Return a verdict's state without a glyph, as in `critical` or `down: icmp`."""
     return f"down: {verdict.layer}" if verdict.layer is not None else STATE_LABELS[_kind(verdict)]
 
 
 def _kind(verdict: Verdict) -> StateKind:
+    """Return the kind of state that decides a verdict's glyph, label and style."""
     return StateKind.DOWN if verdict.layer is not None else _KINDS[verdict.state]
-
-
-def _role(verdict: Verdict) -> str:
-    return ROLES[_kind(verdict)]
 
 
 # ---- mute input ----
@@ -278,26 +374,34 @@ def parse_mute(kind: MuteKind, value: str) -> tuple[float | None, str]:
     value = value.strip()
     if kind is MuteKind.ACKNOWLEDGED:
         return None, value
-    found = amounts.split_duration(value, most=MAX_MUTE_DURATION)
-    if found:
-        return found
+    seconds_and_reason = amounts.split_duration(value, most=MAX_MUTE_DURATION)
+    if seconds_and_reason:
+        return seconds_and_reason
     if kind is MuteKind.SILENCED:
-        raise UsageError("a silence needs a duration", hint=f"try {', '.join(f'`{span}`' for span in DURATIONS)}")
+        examples = ", ".join(f"`{duration}`" for duration in DURATIONS)
+        raise UsageError("a silence needs a duration", hint=f"try {examples}")
     return None, value
 
 
 def cycle_duration(kind: MuteKind, value: str, step: int) -> str:
-    """Replace the duration in the input with the next or previous suggestion."""
+    """Replace the duration in the input `value` with the next (1) or previous (-1) suggestion.
+
+    A duration that is not among the suggestions becomes the first of them.
+    """
     if kind is MuteKind.ACKNOWLEDGED:
         return value
-    choices = DURATIONS if kind is MuteKind.SILENCED else ("", *DURATIONS)
     try:
-        seconds, rest = amounts.split_duration(value) or (0.0, value.strip())
-    except UsageError:
-        seconds, rest = 0.0, value.strip().partition(" ")[2]
-    known = [amounts.parse_duration(span or "0") for span in choices]
-    at = (known.index(seconds) + step) % len(choices) if seconds in known else 0
-    return f"{choices[at]} {rest}".lstrip()
+        seconds, reason = amounts.split_duration(value) or (0.0, value.strip())
+    except UsageError:  # the first word is an invalid duration
+        seconds = 0.0
+        _, _, reason = value.strip().partition(" ")
+
+    choices = DURATIONS if kind is MuteKind.SILENCED else ("", *DURATIONS)  # maintenance needs no duration
+    choice_seconds = [amounts.parse_duration(choice or "0") for choice in choices]
+    index = 0
+    if seconds in choice_seconds:
+        index = (choice_seconds.index(seconds) + step) % len(choices)
+    return f"{choices[index]} {reason}".lstrip()
 
 
 def preview_mute(kind: MuteKind, value: str, now: float) -> StyledText:
@@ -309,7 +413,8 @@ def preview_mute(kind: MuteKind, value: str, now: float) -> StyledText:
     until = None if seconds is None else now + seconds
     preview = describe_mute(Mute(kind, "", now, until, why=reason), now)
     if kind is MuteKind.ACKNOWLEDGED:
-        preview += "" if reason else ", until it resolves or gets worse"
+        if not reason:
+            preview += ", until it resolves or gets worse"
     elif until is None:
         preview += " until unmuted"
     return ((text.plain(preview), "accent"),)

@@ -1,4 +1,8 @@
-"""One line about what happened since the user last saw the dashboard."""
+"""One line about what happened since the user last saw the dashboard.
+
+It is read from the recording, whose timeline has the periods in which each node was watched, and marks for reboots and
+alerts. A `Span` is a text with the name of its style, and a `StyledText` is a sequence of spans.
+"""
 
 from __future__ import annotations
 
@@ -15,32 +19,37 @@ from ...monitor.history import Presence
 from ...monitor.timeline import MarkKind, Timeline, Window
 from ..feed import FleetSource, StatusFeed
 from ..kit.storage import DashboardStorage
-from ..kit.text import StyledText, plain, plural
+from ..kit.text import Span, StyledText, plain, plural
 
 MIN_ABSENCE = 600.0
 """Seconds. After a shorter absence, the line appears only if something happened."""
 MIN_PAUSE = 60.0
 """Seconds by which the clock must jump to count as a closed laptop or a suspended program."""
 MIN_UNWATCHED = 70.0
-"""Seconds. The last minute of another monitor is not written yet."""
+"""Seconds of missing recording that are not reported, because another monitor has not written its last minute yet."""
 TICK = 5.0
+"""Seconds between two looks at the clock."""
 SAVE_TICKS = 60
 READS = 6
-"""One in each tick: the first logins find reboots and problems that nobody saw."""
+"""How often an absence is read, once in each tick. The first logins find reboots and problems that nobody saw."""
 MAX_INVENTORIES = 20
 
 
 class Absence:
+    """Notices when the user has been away, and keeps the line about that time in `chunks`."""
+
     def __init__(self, feed: StatusFeed, storage: DashboardStorage) -> None:
         self._feed = feed
         self._storage = storage
         self.chunks: Sequence[StyledText] = ()
-        """Empty without an absence, and once it is dismissed."""
+        """The line to show. It is empty without an absence, and once it is dismissed."""
         self._reads = 0
+        """How many more times the current absence is read."""
         self._is_following = False
 
     @property
     def _key(self) -> str:
+        """The key under which the time of the last visit is stored: the inventory's paths."""
         return ":".join(str(source.absolute()) for source in self._feed.fleet.inventory.sources)
 
     def dismiss(self) -> None:
@@ -49,37 +58,46 @@ class Absence:
 
     def save(self) -> None:
         """Remember that the user has seen this inventory until now."""
-        if self._is_following:
-            others = [item for item in self._storage.get("seen").items() if item[0] != self._key]
-            self._storage.put("seen", dict([*others[-MAX_INVENTORIES:], (self._key, self._feed.wall_clock())]))
+        if not self._is_following:
+            return
+        # The entries are in the order of their last use, so the oldest are dropped.
+        others = [(key, moment) for key, moment in self._storage.get("seen").items() if key != self._key]
+        last_seen = dict(others[-MAX_INVENTORIES:])
+        last_seen[self._key] = self._feed.wall_clock()
+        self._storage.put("seen", last_seen)
 
     async def follow(self) -> None:
-        """Run while the dashboard is open."""
+        """Watch for absences for as long as the dashboard is open.
+
+        The time since the last visit is an absence, and so is every later jump of the clock.
+        """
         fleet = self._feed.fleet
         clock = self._feed.wall_clock
-        seen = self._storage.get("seen").get(self._key)
+        last_seen = self._storage.get("seen").get(self._key)
         self._is_following = True
         for tick in itertools.count():
             now = clock()
-            if isinstance(seen, float | int) and 0 < seen < now - MIN_PAUSE * bool(tick):
-                period = (seen, now)
+            min_gap = 0.0 if tick == 0 else MIN_PAUSE
+            if isinstance(last_seen, float | int) and 0 < last_seen < now - min_gap:
+                period = (last_seen, now)
                 self._reads = READS
-            if not tick % SAVE_TICKS:
+            if tick % SAVE_TICKS == 0:
                 self.save()
             if self._reads:
                 with suppress(GridtuiError):  # the recorder and the queue report their own errors
                     chunks = await asyncio.to_thread(
                         _read_absence, fleet, list(fleet.nodes), fleet.live.log(), *period, now
                     )
-                    self.chunks = chunks if self._reads else ()
+                    self.chunks = chunks if self._reads else ()  # it may have been dismissed during the read
                 self._reads = max(0, self._reads - 1)
-            seen = now
+            last_seen = now
             await asyncio.sleep(TICK)
 
 
 def _read_absence(
     fleet: FleetSource, names: Sequence[str], log: Sequence[Event], since: float, until: float, now: float
 ) -> list[StyledText]:
+    """Read and describe what happened to the nodes `names` between `since` and `until`. Blocks."""
     from ...jobs.queue.timeline import count_ended_jobs  # too slow for the first paint
     from ...monitor.recorder.timeline import read_timeline
 
@@ -89,45 +107,77 @@ def _read_absence(
 
 
 def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) -> list[StyledText]:
-    """`since Mon 18:02: web1 down for 12 min; db2 rebooted; …`, the worst first. `jobs` have succeeded and failed."""
+    """Return the line about an absence, such as `since Mon 18:02: web1 down for 12 min; db2 rebooted`.
+
+    The absence lasts from the start of the timeline to `until`. `jobs` has the numbers of jobs that have succeeded and
+    failed. The result is empty after a short absence in which nothing happened.
+    """
     since = timeline.window.since
-    news = []
-    down = {}
+    absent = until - since
+    downtimes, watched = _measure_periods(timeline, until)
+    news = _list_news(timeline, downtimes, jobs)
+    if not news and absent < MIN_ABSENCE:
+        return []
+
+    unwatched = absent - watched
+    if unwatched > max(MIN_UNWATCHED, absent / 20):
+        gap = "nobody watched"
+        if watched > MIN_UNWATCHED:
+            gap += f" for {duration(unwatched)}"
+        news.append((gap, "dim"))
+    if not news:
+        news.append(("no outage, reboot or alert", "text"))
+
+    is_weekday_clear = absent < 6 * 86400
+    start = time.strftime("%a %H:%M" if is_weekday_clear else "%b %-d", time.localtime(since))
+    spans = [(f"since {start}: ", "strong"), news[0]]
+    for item in news[1:]:
+        spans += [("; ", "dim"), item]
+    return [tuple(spans)]
+
+
+def _measure_periods(timeline: Timeline, until: float) -> tuple[dict[str, float], float]:
+    """Return the seconds for which each node with an outage was down, and the longest time any node was watched."""
+    downtimes = {}
     watched = 0.0
     for name, node in timeline.nodes.items():
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
         watched = max(watched, sum(seconds for _, seconds in lengths))
-        seconds = sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)
-        if seconds >= 1:
-            down[name] = seconds
-    if down:
-        news.append(
-            (
-                f"{_name_nodes(list(down))} down for {'up to ' * (len(down) > 1)}{duration(max(down.values()))}",
-                "critical",
-            )
-        )
+        downtime = sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)
+        if downtime >= 1:
+            downtimes[name] = downtime
+    return downtimes, watched
+
+
+def _list_news(timeline: Timeline, downtimes: dict[str, float], jobs: tuple[int, int]) -> list[Span]:
+    """Return what happened, the worst first: outages, failed jobs, reboots, alerts and successful jobs."""
     succeeded, failed = jobs
-    news += [(f"{plural(failed, 'job')} failed", "warning")] * bool(failed)
+    news = []
+    if downtimes:
+        nodes = _name_nodes(list(downtimes))
+        longest = duration(max(downtimes.values()))
+        if len(downtimes) > 1:
+            longest = f"up to {longest}"
+        news.append((f"{nodes} down for {longest}", "critical"))
+    if failed:
+        news.append((plural(failed, "job") + " failed", "warning"))
+
     rebooted = [mark.node for mark in timeline.marks if mark.kind is MarkKind.REBOOT]
     if rebooted:
         news.append((f"{_name_nodes(rebooted)} rebooted", "warning"))
+
     alerts = [mark for mark in timeline.marks if mark.kind is MarkKind.ALERT]
     if alerts:
         total = plural(sum(mark.total for mark in alerts), "alert")
-        news.append((f"{total} on {_name_nodes([mark.node for mark in alerts])}", "warning"))
-    news += [(f"{plural(succeeded, 'job')} succeeded", "text")] * bool(succeeded)
-    if not news and until - since < MIN_ABSENCE:
-        return []
-    unwatched = until - since - watched
-    if unwatched > max(MIN_UNWATCHED, (until - since) / 20):
-        news.append(("nobody watched" + f" for {duration(unwatched)}" * (watched > MIN_UNWATCHED), "dim"))
-    start = time.strftime("%a %H:%M" if until - since < 6 * 86400 else "%b %-d", time.localtime(since))
-    spans = [part for span in news or [("no outage, reboot or alert", "text")] for part in (span, ("; ", "dim"))]
-    return [((f"since {start}: ", "strong"), *spans[:-1])]
+        nodes = _name_nodes([mark.node for mark in alerts])
+        news.append((f"{total} on {nodes}", "warning"))
+    if succeeded:
+        news.append((plural(succeeded, "job") + " succeeded", "text"))
+    return news
 
 
 def _name_nodes(names: Sequence[str]) -> str:
+    """Return the nodes in short form, such as `web[1-3]`, or only their number if that is too long."""
     from ...inventory import fold
 
     text = plain(fold(names))

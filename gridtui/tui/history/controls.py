@@ -1,4 +1,10 @@
-"""Switch between the live fleet and a replay, and control playback. The playhead is the bar that shows position, speed and alerts."""
+"""Switch between the live fleet and a replay of its recording, and control playback.
+
+The playhead is the bar that shows the position, speed and alerts of a replay. The feed gives all screens their data,
+from the live fleet or from a replay. A replay's `since` and `until` are the ends of its recording, `time` is the moment
+that it shows, and `target` is the moment to which it was last told to go. A `Span` is a text with the name of its
+style.
+"""
 
 from __future__ import annotations
 
@@ -33,31 +39,44 @@ SPEEDS = (1, 2, 5, 10, 30, 60, 300, 1800)
 TICK = 0.5
 """Seconds between frames during playback."""
 JUMP_STEPS = 30
+MIN_TIMELINE_WIDTH = 4
 REPLAY_KEYS: frozenset[str] = frozenset(action.name for action in actions_for("replay"))
 
 
 def timeline_cell(width: int, since: float, until: float, when: float) -> int:
-    return max(0, min(width - 1, round((when - since) / max(1.0, until - since) * (width - 1))))
+    """Return the cell for the moment `when` on a timeline of `width` cells that runs from `since` to `until`."""
+    fraction = (when - since) / max(1.0, until - since)
+    last_cell = width - 1
+    return max(0, min(last_cell, round(fraction * last_cell)))
 
 
 def draw_timeline(width: int, head: int, marks: Container[int]) -> list[Span]:
-    """The timeline: `━` past, `●` current position, `─` future, `!` alerts."""
+    """Draw the timeline: `━` past, `●` the cell `head`, `─` future, `!` the cells with alerts (`marks`)."""
     parts: list[Span] = []
+    previous_role = ""
     for x in range(width):
         if x == head:
             cell = ("●", "accent")
         elif x in marks:
             cell = ("!", "critical")
+        elif x < head:
+            cell = ("━", "bar")
         else:
-            cell = ("━", "bar") if x < head else ("─", "track")
-        if parts and parts[-1][1] == cell[1]:
-            parts[-1] = (parts[-1][0] + cell[0], cell[1])
+            cell = ("─", "track")
+
+        glyph, role = cell
+        if role == previous_role:  # neighbours with the same style share a span
+            glyphs, _ = parts[-1]
+            parts[-1] = (glyphs + glyph, role)
         else:
             parts.append(cell)
+        previous_role = role
     return parts
 
 
 class PlaybackState(NamedTuple):
+    """All that the playhead shows. `alarms` are the times of the recording's alerts."""
+
     since: float = 0.0
     until: float = 1.0
     now: float = 0.0
@@ -85,22 +104,27 @@ class Playhead(Widget):
         super().__init__(id=id)
         self._state = PlaybackState()
         self._marks: frozenset[int] = frozenset()
-        self._marks_of: object = None
+        """The cells of the timeline that have an alert."""
+        self._marks_key: object = None
+        """The values for which `_marks` was computed."""
 
     def show(self, state: PlaybackState) -> None:
         if state != self._state:
             self._state = state
             self.refresh()
 
-    def _ends(self) -> tuple[list[Span], int, list[Span]]:
-        _, _, now, _, playing, speed, hints = self._state
-        moment = time.localtime(now)
-        wide = self.size.width >= 70
-        when = time.strftime("%Y-%m-%d %H:%M:%S" if wide else "%d. %H:%M:%S", moment)
-        left: list[Span] = [(" ▶ " if playing else " ‖ ", "ok" if playing else "warning"), (when, "strong")]
-        left += [(f" ×{speed:<4g} ", "text")]
+    def _lay_out(self) -> tuple[list[Span], int, list[Span]]:
+        """Return the text left of the timeline, the timeline's width, and the key hints that fit to its right."""
+        state = self._state
+        time_format = "%Y-%m-%d %H:%M:%S" if self.size.width >= 70 else "%d. %H:%M:%S"
+        left: list[Span] = [
+            (" ▶ ", "ok") if state.playing else (" ‖ ", "warning"),
+            (time.strftime(time_format, time.localtime(state.now)), "strong"),
+            (f" ×{state.speed:<4g} ", "text"),
+        ]
+
         right: list[Span] = [(" ", "dim")]
-        for keys, label in hints:
+        for keys, label in state.hints:
             hint = [(f" {keys}", "key"), (f" {label} ", "dim")]
             if text.total_width((*left, *right, *hint)) <= self.size.width * 0.75:  # the rest is for the timeline
                 right += hint
@@ -108,33 +132,41 @@ class Playhead(Widget):
         return left, max(0, self.size.width - used), right
 
     def render_line(self, y: int) -> Strip:
-        since, until, now, alarms, *_ = self._state
-        left, space, right = self._ends()
-        line: list[Span] = []
-        if space > 3:
-            key = (space, since, until, len(alarms))
-            if key != self._marks_of:  # cached: there may be 100,000 alerts
-                self._marks_of = key
-                self._marks = frozenset(timeline_cell(space, since, until, when) for when in alarms)
-            line = draw_timeline(space, timeline_cell(space, since, until, now), self._marks)
-        return strip((*left, *line, *right), palette(self.app), self.size.width, "raised")
+        state = self._state
+        since = state.since
+        until = state.until
+        left, width, right = self._lay_out()
+        timeline: list[Span] = []
+        if width >= MIN_TIMELINE_WIDTH:
+            key = (width, since, until, len(state.alarms))
+            if key != self._marks_key:  # cached: there may be 100,000 alerts
+                self._marks_key = key
+                self._marks = frozenset(timeline_cell(width, since, until, when) for when in state.alarms)
+            head = timeline_cell(width, since, until, state.now)
+            timeline = draw_timeline(width, head, self._marks)
+        return strip((*left, *timeline, *right), palette(self.app), self.size.width, "raised")
 
     def on_click(self, event: events.Click) -> None:
-        since, until, *_ = self._state
-        left, space, _ = self._ends()
-        at = event.x - text.total_width(left)
-        if space > 3 and 0 <= at < space:
-            self.post_message(self.Clicked(since + (until - since) * at / max(1, space - 1)))
+        """Turn a click on the timeline into a `Clicked` message with the moment at that place."""
+        state = self._state
+        left, width, _ = self._lay_out()
+        cell = event.x - text.total_width(left)
+        if width >= MIN_TIMELINE_WIDTH and 0 <= cell < width:
+            offset = (state.until - state.since) * cell / (width - 1)
+            self.post_message(self.Clicked(state.since + offset))
 
 
 class ReplayControls:
+    """The keys and commands that start, steer and end a replay."""
+
     def __init__(self, context: DashboardContext, home: FleetScreen) -> None:
         self._app = context.app
         self._feed = context.feed
         self._home = home
         self._view = context.time_view
         self.replay: Replay | None = None
-        self._playing = self._opening = False
+        self._playing = False
+        self._opening = False
         self._speed = 10.0
 
     @property
@@ -145,31 +177,42 @@ class ReplayControls:
     # ---- switching ----
 
     def action_history(self) -> None:
+        """Start a replay, or return from one to the live fleet."""
         if self._can_go_live:
             self._app.run_worker(self._go_live(), group="replay")
-        elif self.replay is not None:
+            return
+        if self.replay is not None:
             self._app.notify("cannot go live: only a recording is open", timeout=3)
-        elif (cursor := self._view.cursor) and isinstance(page := self._app.screen, Page) and page.plots:
+            return
+
+        screen = self._app.screen
+        cursor = self._view.cursor
+        if cursor and isinstance(screen, Page) and screen.plots:
             self._start_replay(lambda replay: cursor, playing=False)
+            return
+
+        event_time = screen.selected_time if isinstance(screen, Page) else None
+        if event_time is None:
+            self._start_replay(lambda replay: replay.until - DEFAULT_REWIND)
         else:
-            screen = self._app.screen
-            event = screen.selected_time if isinstance(screen, Page) else None
-            self._start_replay(
-                lambda replay: event - EVENT_LEAD if event is not None else replay.until - DEFAULT_REWIND
-            )
+            self._start_replay(lambda replay: event_time - EVENT_LEAD)
 
     def command_history(self, argument: str) -> None:
+        """Replay from the time that the user has typed."""
         parse_time(argument, self._feed.now())  # validate before opening the recording
 
-        def at(replay: Replay) -> float:
-            return parse_time(argument, replay.until if replay is self._feed.fleet else self._feed.wall_clock())
+        def choose_start(replay: Replay) -> float:
+            # Without a live fleet, a relative time counts from the end of the recording.
+            now = replay.until if replay is self._feed.fleet else self._feed.wall_clock()
+            return parse_time(argument, now)
 
         if self.replay is not None:
-            self.seek(at(self.replay))
+            self.seek(choose_start(self.replay))
         else:
-            self._start_replay(at)
+            self._start_replay(choose_start)
 
-    def _start_replay(self, at: Callable[[Replay], float], playing: bool = True) -> None:
+    def _start_replay(self, choose_start: Callable[[Replay], float], playing: bool = True) -> None:
+        """Open the recording in the background. `choose_start` gets the open replay and returns the first moment."""
         from ..replay import Replay
 
         try:
@@ -181,15 +224,14 @@ class ReplayControls:
             self._app.warn("no recording of these nodes yet")
         elif not self._opening:
             self._opening = True
-            self._app.run_worker(
-                self._open(Replay(path, self._feed.source.settings, self._feed.source.nodes), at, playing),
-                group="replay",
-            )
+            replay = Replay(path, self._feed.source.settings, self._feed.source.nodes)
+            self._app.run_worker(self._open(replay, choose_start, playing), group="replay")
 
-    async def _open(self, replay: Replay, at: Callable[[Replay], float], playing: bool) -> None:
+    async def _open(self, replay: Replay, choose_start: Callable[[Replay], float], playing: bool) -> None:
+        """Load a replay and show it. If that fails or is cancelled, close it again."""
         try:
             await replay.start()
-            await replay.seek(at(replay))
+            await replay.seek(choose_start(replay))
         except GridtuiError as error:
             await replay.close()
             self._app.warn(error)
@@ -215,11 +257,13 @@ class ReplayControls:
         self._ticker = self._app.set_interval(TICK, self._tick)
 
     async def _go_live(self) -> None:
+        """End the replay, and show the live fleet on all screens again."""
         replay = self.replay
         if replay is None:
             return
         self._ticker.stop()
-        self.replay = self._feed.replay = None
+        self.replay = None
+        self._feed.replay = None
         self._home.reload_nodes()
         self._playing = False
         await replay.close()
@@ -230,24 +274,28 @@ class ReplayControls:
         self._refresh_all()
 
     def _refresh_key_bars(self) -> None:
-        """A replay is read-only, so the key bars show different keys."""
+        """Redraw the key bars of all screens. They show other keys during a replay, which is read-only."""
         for screen in self._app.screen_stack:
             screen.query(KeyBar).refresh()
 
     # ---- playback ----
 
     def _tick(self) -> None:
+        """Advance a playing replay by one frame, and pause at its end."""
         replay = self.replay
         if replay is None or not self._playing:
             return
         wanted = replay.target + TICK * self._speed
-        if not replay.covers(wanted) and (start := replay.next_start(replay.target)) is not None:
-            wanted = max(wanted, start)  # skip gaps in the recording
+        if not replay.covers(wanted):  # skip a gap in the recording
+            end_of_gap = replay.next_start(replay.target)
+            if end_of_gap is not None:
+                wanted = max(wanted, end_of_gap)
         if wanted >= replay.until:
             self._playing = False
         self.seek(wanted)
 
     def seek(self, moment: float) -> None:
+        """Move the replay to a moment in the background, and then redraw."""
         replay = self.replay
         if replay is not None:
             self._app.run_worker(self._show_after_seek(replay, replay.seek(moment)), group="replay")
@@ -276,26 +324,38 @@ class ReplayControls:
         screen = self._app.screen_stack[-1] if self._app.screen_stack else None
         if replay is None or not isinstance(screen, Page) or not screen.is_mounted:
             return
-        bars = list(screen.query(Playhead))
-        if not bars:
-            bars = [Playhead()]
-            screen.mount(bars[0], before="#keys" if screen.query("#keys") else None)
-        hints = [
-            *([(self._format_keys("history"), "live")] if self._can_go_live else []),
-            (self._format_keys("play"), "pause" if self._playing else "play "),
-            (self._format_keys("step_back", "step_forward"), "step"),
-            *([(self._format_keys("previous_alert", "next_alert"), "alert")] if replay.alarms else []),
-            (self._format_keys("slower", "faster"), "speed"),
-        ]
-        state = (replay.since, replay.until, replay.time, replay.alarms, self._playing, self._speed)
-        bars[0].show(PlaybackState(*state, hints))
+
+        playheads = list(screen.query(Playhead))
+        if playheads:
+            playhead = playheads[0]
+        else:
+            playhead = Playhead()
+            screen.mount(playhead, before="#keys" if screen.query("#keys") else None)
+
+        hints = self._list_hints(replay)
+        state = PlaybackState(replay.since, replay.until, replay.time, replay.alarms, self._playing, self._speed, hints)
+        playhead.show(state)
+
+    def _list_hints(self, replay: Replay) -> list[tuple[str, str]]:
+        """Return the keys for the playhead with their labels, most important first."""
+        hints = []
+        if self._can_go_live:
+            hints.append((self._format_keys("history"), "live"))
+        hints.append((self._format_keys("play"), "pause" if self._playing else "play "))
+        hints.append((self._format_keys("step_back", "step_forward"), "step"))
+        if replay.alarms:
+            hints.append((self._format_keys("previous_alert", "next_alert"), "alert"))
+        hints.append((self._format_keys("slower", "faster"), "speed"))
+        return hints
 
     def _format_keys(self, *names: str) -> str:
+        """Return the keys that are bound to these actions, separated by spaces."""
         return " ".join(map(self._app.key, names))
 
     # ---- keys ----
 
     def action_play(self) -> None:
+        """Play or pause. At the end of the recording, play from its start."""
         if self.replay is not None:
             at_end = self.replay.target >= self.replay.until
             self._playing = not self._playing
@@ -318,7 +378,8 @@ class ReplayControls:
     def _step(self, steps: int, pause: bool = True) -> None:
         replay = self.replay
         if replay is not None:
-            self._playing = self._playing and not pause
+            if pause:
+                self._playing = False
             self.seek(replay.target + steps * replay.step)
 
     def action_next_alert(self) -> None:
@@ -328,6 +389,7 @@ class ReplayControls:
         self._seek_alert(self.replay.alarm_before(self.replay.target) if self.replay else None)
 
     def _seek_alert(self, moment: float | None) -> None:
+        """Pause, and go to the alert at `moment`. None means that there is no further alert."""
         self._playing = False
         if moment is None:
             self._app.notify("no more alerts in this direction", timeout=2)
@@ -342,6 +404,9 @@ class ReplayControls:
         self._change_speed(-1)
 
     def _change_speed(self, step: int) -> None:
-        at = min(range(len(SPEEDS)), key=lambda index: abs(SPEEDS[index] - self._speed)) + step
-        self._speed = float(SPEEDS[max(0, min(len(SPEEDS) - 1, at))])
+        """Choose the next faster (1) or slower (-1) of `SPEEDS`, if there is one."""
+        nearest = min(SPEEDS, key=lambda speed: abs(speed - self._speed))
+        index = SPEEDS.index(nearest) + step
+        index = max(0, min(len(SPEEDS) - 1, index))
+        self._speed = float(SPEEDS[index])
         self.show_playhead()

@@ -1,4 +1,9 @@
-"""Load the timeline for a page's plots in a thread, and zoom, pan and point at it."""
+"""Load the timeline for a page's plots in a thread, and zoom, pan and point at it.
+
+A timeline has the values of some series (metrics) for some nodes, in buckets of equal duration. It also has the nodes'
+presence (up, down or not watched) in each bucket, and marks for events such as reboots and alerts. A cell is one column
+of the terminal. The time view is the period and the cursor, which all pages share.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +24,14 @@ from ..kit.bars import TextLine
 from ..kit.chart import MARKS, PRESENCE_LABELS, TimeAxis, describe_period
 from ..kit.slices import batches
 from ..kit.text import StyledText, plain
-from .time_view import RANGE_LABELS, RANGES
+from .time_view import RANGE_LABELS, RANGES, TimeView
 
 MAX_INTERVAL = 60.0
 """Seconds between two loads of a long range. The recording is written that often."""
 BACKOFF_FACTOR = 100
-"""A load that took t seconds of CPU repeats by itself after this many times t at the earliest."""
+"""After a load, wait this many times its CPU time before repeating it unasked. That limits it to 1 % of a core."""
+DEFAULT_CELLS = 30
+"""The assumed width of a plot while the page requests none."""
 
 
 class PlotRequest(NamedTuple):
@@ -40,7 +47,10 @@ class PlotRequest(NamedTuple):
 
 
 class PagePlots:
-    """The page composes `bar`, calls `update` whenever its request may have changed, and draws in `on_draw`."""
+    """Loads the data for the plots of one page, and handles the keys that move through time.
+
+    The page puts `bar` among its widgets, calls `update` whenever its request may have changed, and draws in `on_draw`.
+    """
 
     def __init__(self, page: Screen[None], request: Callable[[], PlotRequest], on_draw: Callable[[], None]) -> None:
         self._page = page
@@ -49,11 +59,15 @@ class PagePlots:
         self.bar = TextLine("raised", cut=True, id="time")
         self.timeline = Timeline(Window(0, 0, 1.0))
         self.note = ""
-        """Stands in for missing values."""
+        """The text that a plot shows if it has no values."""
         self._shown: tuple[object, ...] = ()
+        """The request and the period of the latest load."""
         self._split = 2
         self._now = 0.0
-        self._due = self._rested = 0.0
+        self._due = 0.0
+        """The monotonic time at which the same request is loaded again."""
+        self._rested = 0.0
+        """The monotonic time at which the wait of `BACKOFF_FACTOR` ends."""
         self._error = ""
         self.is_loading = False
 
@@ -64,19 +78,33 @@ class PagePlots:
     # ---- loading ----
 
     def update(self, changed: bool = False) -> None:
-        """`changed`: a state has changed, which shows as soon as the last load is paid off."""
+        """Start a load if the request or the period has changed, or if the data is due for a refresh.
+
+        `changed` says that a node's state has changed. The refresh then waits only for the end of the backoff.
+        """
         context = self._context
         request = self._request()
         view = context.time_view
         replay = context.feed.replay
-        self._due = min(self._due, self._rested) if changed else self._due
-        wanted = (request, view.seconds, view.until, replay and replay.time * request.cells * 2 // view.seconds)
-        if request.cells and not self.is_loading and (wanted != self._shown or time.monotonic() >= self._due):
+        if changed:
+            self._due = min(self._due, self._rested)
+        if not request.cells or self.is_loading:
+            return
+
+        replay_position = None
+        if replay:  # counted in half cells, so that only a visible move causes a load
+            replay_position = replay.time * request.cells * 2 // view.seconds
+        wanted = (request, view.seconds, view.until, replay_position)
+        if wanted != self._shown or time.monotonic() >= self._due:
             self.is_loading = True
             self._shown = wanted
             self._page.run_worker(self._load(request), group="plots")
 
     async def _load(self, request: PlotRequest) -> None:
+        """Read the timeline from memory and from the recording, and draw it.
+
+        If the files cannot be read, the plots show what is in memory, and the bar shows the error.
+        """
         context = self._context
         view = context.time_view
         fleet = context.fleet
@@ -100,22 +128,35 @@ class PagePlots:
             for names in batches(request.nodes):
                 live |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
-            self.timeline = await asyncio.to_thread(read, True)
+            self.timeline = await asyncio.to_thread(read, has_files=True)
             self._error = ""
         except GridtuiError as error:
-            self.timeline, self._error = await asyncio.to_thread(read, False), plain(str(error))
+            self.timeline = await asyncio.to_thread(read, has_files=False)
+            self._error = plain(str(error))
         finally:
             self.is_loading = False
+
         self._split = request.split
         self._now = now
         self.note = "no values" if fleet.settings.history.on else "no values; history.on is false"
-        self._rested = time.monotonic() + min(MAX_INTERVAL, BACKOFF_FACTOR * (time.process_time() - started))
-        interval = MAX_INTERVAL if view.until else max(request.interval, min(window.step, MAX_INTERVAL))
-        self._due = max(self._rested if view.seconds > RANGES["5m"] else 0.0, time.monotonic() + interval)
+        self._schedule_refresh(view, request, window, cpu_seconds=time.process_time() - started)
         self.draw()
         self.update()
 
+    def _schedule_refresh(self, view: TimeView, request: PlotRequest, window: Window, cpu_seconds: float) -> None:
+        """Set when a load that took `cpu_seconds` is repeated. The shortest range does not wait for the backoff."""
+        now = time.monotonic()
+        self._rested = now + min(MAX_INTERVAL, BACKOFF_FACTOR * cpu_seconds)
+
+        # A period in the past hardly changes. One that follows the clock gets a new bucket after each step.
+        live_interval = max(request.interval, min(window.step, MAX_INTERVAL))
+        interval = MAX_INTERVAL if view.until else live_interval
+        self._due = now + interval
+        if view.seconds > RANGES["5m"]:
+            self._due = max(self._due, self._rested)
+
     def draw(self) -> None:
+        """Let the page draw its plots, once a timeline is loaded."""
         if self._page.is_attached and self.timeline.window.length:
             with self._page.app.batch_update():
                 self._on_draw()
@@ -125,59 +166,65 @@ class PagePlots:
     def build_axis(self, nodes: Sequence[str], selected: str | None = None) -> TimeAxis:
         """Return the axis with the outages of these nodes, or of the `selected` one, and describe it in the bar."""
         timeline = self.timeline
-        by_node = [timeline.list_presence(name) for name in ([selected] if selected else nodes)]
-        presence = [max(bucket) for bucket in zip(*by_node, strict=True)] or [Presence.UNSEEN] * timeline.window.length
+        names = [selected] if selected else nodes
+        by_node = [timeline.list_presence(name) for name in names]
+        presence = [max(bucket) for bucket in zip(*by_node, strict=True)]  # the worst of all nodes in each bucket
+        if not presence:
+            presence = [Presence.UNSEEN] * timeline.window.length
+
         axis = TimeAxis(timeline.window, presence, timeline.marks, self._context.time_view.cursor)
         self.bar.show((self._describe(axis, nodes, selected), self._list_hints()))
         return axis
 
     def _describe(self, axis: TimeAxis, nodes: Sequence[str], selected: str | None) -> list[StyledText]:
+        """Return the left side of the bar: the range, and what happened at the cursor or else in the whole period."""
         view = self._context.time_view
-        timeline = self.timeline
         chunks: list[StyledText] = [((RANGE_LABELS[view.seconds], "title"),)]
         if self._error:
             chunks.append(((self._error, "warning"),))
-        if view.cursor and (cell := axis.locate_cursor(self._split)):
-            chunks.append(((_format_moment(view.cursor, view.seconds), "accent"),))
-            presence = max(axis.presence[cell])
-            if presence in PRESENCE_LABELS:
-                chunks.append(((PRESENCE_LABELS[presence], "critical" if presence is Presence.DOWN else "dim"),))
-            marks = [mark for mark in axis.marks if cell.start <= axis.window.locate(mark.time) < cell.stop]
-            if marks:
-                mark = min(marks, key=lambda mark: (mark.time != view.cursor, list(MARKS).index(mark.kind)))
-                more = sum(other.total for other in marks) - 1
-                chunks.append(
-                    (
-                        MARKS[mark.kind],
-                        (f" +{more}" * bool(more), "dim"),
-                        (f" {plain(mark.node)}: {plain(mark.text)}", "text"),
-                    )
-                )
-            return chunks
+
+        if view.cursor:
+            buckets = axis.locate_cursor(self._split)
+            if buckets:
+                chunks.append(((_format_moment(view.cursor, view.seconds), "accent"),))
+                return chunks + _describe_cursor(axis, buckets, view.cursor)
+
         if view.until:
-            chunks.append(((f"until {_format_moment(view.until, view.seconds)}", "accent"),))
-        return chunks + describe_period(timeline, axis, nodes, self._now, selected)
+            end = _format_moment(view.until, view.seconds)
+            chunks.append(((f"until {end}", "accent"),))
+        return chunks + describe_period(self.timeline, axis, nodes, self._now, selected)
 
     def _list_hints(self) -> list[StyledText]:
+        """Return the right side of the bar: the keys that apply now, with their labels."""
         context = self._context
-        hints = [
-            ("zoom_out zoom_in", "zoom"),
-            ("pan_back pan_forward", "pan"),
-            ("cursor_back cursor_forward", "cursor"),
-        ]
-        if context.time_view.cursor:
-            hints = [("history", "replay"), ("logs", "logs"), ("previous_mark next_mark", "marks"), *hints]
-        if context.time_view.until:
-            hints.insert(0, ("back", "now"))
         if context.feed.replay:
             return [((":zoom", "key"),)]
-        return [((" ".join(map(context.key, names.split())), "key"), (f" {label}", "dim")) for names, label in hints]
+
+        def format_hint(label: str, *actions: str) -> StyledText:
+            keys = " ".join(map(context.key, actions))
+            return (keys, "key"), (f" {label}", "dim")
+
+        hints = []
+        if context.time_view.until:
+            hints.append(format_hint("now", "back"))
+        if context.time_view.cursor:
+            hints.append(format_hint("replay", "history"))
+            hints.append(format_hint("logs", "logs"))
+            hints.append(format_hint("marks", "previous_mark", "next_mark"))
+        hints.append(format_hint("zoom", "zoom_out", "zoom_in"))
+        hints.append(format_hint("pan", "pan_back", "pan_forward"))
+        hints.append(format_hint("cursor", "cursor_back", "cursor_forward"))
+        return hints
 
     # ---- keys ----
 
     def _apply(self) -> None:
+        """Update the page after a change of the time view, and remember on which page the user left the present."""
         view = self._context.time_view
-        view.paused_by = (view.paused_by or self._page) if view.until else None
+        if not view.until:
+            view.paused_by = None
+        elif not view.paused_by:
+            view.paused_by = self._page
         getattr(self._page, "update_view")(False)  # noqa: B009 - pages import this module
         if not self.is_loading:
             self.draw()
@@ -193,13 +240,18 @@ class PagePlots:
 
     def command_zoom(self, name: str) -> None:
         if name not in RANGES:
-            raise UsageError(f"unknown range `{plain(name)}`", hint=f"try {', '.join(RANGES)}")
+            choices = ", ".join(RANGES)
+            raise UsageError(f"unknown range `{plain(name)}`", hint=f"try {choices}")
         self._context.time_view.zoom(RANGES[name], self._context.clock())
         self._apply()
 
     def _zoom(self, step: int) -> None:
-        at = list(RANGES.values()).index(self._context.time_view.seconds) + step
-        self.command_zoom(list(RANGES)[max(0, min(len(RANGES) - 1, at))])
+        """Choose the next longer (1) or shorter (-1) range, if there is one."""
+        names = list(RANGES)
+        lengths = list(RANGES.values())
+        index = lengths.index(self._context.time_view.seconds) + step
+        index = max(0, min(len(names) - 1, index))
+        self.command_zoom(names[index])
 
     def action_zoom_in(self) -> None:
         self._zoom(-1)
@@ -218,19 +270,25 @@ class PagePlots:
         self._pan(1)
 
     def point_at(self, moment: float) -> None:
+        """Put the cursor on a moment. A replay has no cursor."""
         view = self._context.time_view
         if self._context.feed.replay is None:
             view.point_at(moment, self._context.clock(), self._measure_cell())
             self._apply()
 
     def _measure_cell(self) -> float:
-        return self._context.time_view.seconds / (self._request().cells or 30)
+        """Return the seconds that one cell of the plots covers."""
+        return self._context.time_view.seconds / (self._request().cells or DEFAULT_CELLS)
 
     def _move_cursor(self, cells: int) -> None:
+        """Move the cursor by some cells, to the middle of a cell. A new cursor appears at the end of the period."""
         view = self._context.time_view
-        step = self._measure_cell()
+        seconds_per_cell = self._measure_cell()
         start = view.cursor or view.until or self._context.clock()
-        self.point_at((math.floor(start / step) + 0.5 + cells * bool(view.cursor)) * step)
+        cell = math.floor(start / seconds_per_cell)
+        if view.cursor:
+            cell += cells
+        self.point_at((cell + 0.5) * seconds_per_cell)
 
     def action_cursor_back(self) -> None:
         self._move_cursor(-1)
@@ -239,12 +297,21 @@ class PagePlots:
         self._move_cursor(1)
 
     def _go_to_mark(self, direction: int) -> None:
-        start = self._context.time_view.cursor or -direction * math.inf
-        times = [mark.time * direction for mark in self.timeline.marks if mark.time * direction > start * direction]
-        if times:
-            self.point_at(min(times) * direction)
+        """Put the cursor on the next (1) or previous (-1) mark. Without a cursor, that is the first or the last one."""
+        cursor = self._context.time_view.cursor
+        times = [mark.time for mark in self.timeline.marks]
+        if direction > 0:
+            later = [moment for moment in times if not cursor or moment > cursor]
+            target = min(later, default=None)
         else:
-            self._page.app.notify(f"no {'later' if direction > 0 else 'earlier'} mark in this range", timeout=2)
+            earlier = [moment for moment in times if not cursor or moment < cursor]
+            target = max(earlier, default=None)
+
+        if target is None:
+            side = "later" if direction > 0 else "earlier"
+            self._page.app.notify(f"no {side} mark in this range", timeout=2)
+        else:
+            self.point_at(target)
 
     def action_previous_mark(self) -> None:
         self._go_to_mark(-1)
@@ -253,5 +320,28 @@ class PagePlots:
         self._go_to_mark(1)
 
 
-def _format_moment(moment: float, seconds: float) -> str:
-    return time.strftime("%a %b %-d %H:%M" + ":%S" * (seconds <= RANGES["1h"]), time.localtime(moment))
+def _describe_cursor(axis: TimeAxis, buckets: slice, cursor: float) -> list[StyledText]:
+    """Describe the `buckets` under the cursor: an outage or a gap, and the most important mark."""
+    chunks: list[StyledText] = []
+    presence = max(axis.presence[buckets])
+    if presence in PRESENCE_LABELS:
+        role = "critical" if presence is Presence.DOWN else "dim"
+        chunks.append(((PRESENCE_LABELS[presence], role),))
+
+    marks = [mark for mark in axis.marks if buckets.start <= axis.window.locate(mark.time) < buckets.stop]
+    if marks:
+        exact_marks = [mark for mark in marks if mark.time == cursor]
+        kinds_by_importance = list(MARKS)
+        mark = min(exact_marks or marks, key=lambda mark: kinds_by_importance.index(mark.kind))
+        other_count = sum(other.total for other in marks) - 1
+        others = f" +{other_count}" if other_count else ""
+        chunks.append((MARKS[mark.kind], (others, "dim"), (f" {plain(mark.node)}: {plain(mark.text)}", "text")))
+    return chunks
+
+
+def _format_moment(moment: float, range_seconds: float) -> str:
+    """Format a local date and time, with seconds if the plots show an hour or less."""
+    time_format = "%a %b %-d %H:%M"
+    if range_seconds <= RANGES["1h"]:
+        time_format += ":%S"
+    return time.strftime(time_format, time.localtime(moment))

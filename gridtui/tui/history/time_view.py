@@ -11,40 +11,53 @@ MAX_AGE = 3650 * 86400.0
 
 @dataclass(slots=True)
 class TimeView:
+    """The period that the plots show: `seconds` long, and ending at `until`. Times are Unix times."""
+
     seconds: float = RANGES["5m"]
     until: float | None = None
-    """None follows the clock."""
+    """The end of the period. None means the present, so that the plots follow the clock."""
     cursor: float | None = None
-    """Only while `until` is set."""
+    """The moment that the user points at. There is a cursor only while `until` is set."""
     paused_by: object = None
-    """The page on which going back returns to the present."""
+    """The page on which the user left the present. There, the back key returns to the present."""
 
     @property
     def is_default(self) -> bool:
         return self.until is None and self.seconds == RANGES["5m"]
 
     def resume(self) -> None:
-        self.until = self.cursor = self.paused_by = None
+        """Return to the present."""
+        self.until = None
+        self.cursor = None
+        self.paused_by = None
 
     def zoom(self, seconds: float, now: float) -> None:
-        """Keep the cursor, the middle or the present in view."""
-        middle = self.cursor or (self.until and self.until - self.seconds / 2)
+        """Change the length of the period, and keep the cursor, the old middle or the present in view."""
+        middle = self.cursor
+        if not middle and self.until:
+            middle = self.until - self.seconds / 2
         self.seconds = seconds
         if middle:
             self._end_at(middle + seconds / 2, now)
 
     def pan(self, direction: int, now: float) -> None:
-        before = self.until or now
-        self._end_at(before + direction * self.seconds / 2, now)
+        """Move the period and the cursor by half a period, forwards (1) or backwards (-1)."""
+        old_end = self.until or now
+        self._end_at(old_end + direction * self.seconds / 2, now)
         if self.cursor and self.until:
-            self.cursor = min(now, self.cursor + self.until - before)
+            self.cursor = min(now, self.cursor + self.until - old_end)
 
     def point_at(self, moment: float, now: float, margin: float = 0.0) -> None:
         """Move the cursor, and the period along with it if the cursor comes within `margin` seconds of its start."""
-        self.cursor = cursor = max(now - MAX_AGE, min(moment, now))
-        self._end_at(max(cursor, min(self.until or now, cursor + self.seconds - margin)), now)
+        cursor = max(now - MAX_AGE, min(moment, now))
+        self.cursor = cursor
+
+        end = self.until or now
+        latest_end = cursor + self.seconds - margin  # with a later end, the cursor would be too near the start
+        self._end_at(max(cursor, min(end, latest_end)), now)
 
     def _end_at(self, until: float, now: float) -> None:
+        """Set the end of the period, within the limits. At the present and without a cursor, follow the clock again."""
         self.until = max(now - MAX_AGE, min(until, now))
         if until >= now and self.cursor is None:
             self.resume()

@@ -156,7 +156,10 @@ async def test_resolved_alerts_are_listed_and_fold() -> None:
 
 @pytest.mark.parametrize("size", [(80, 24), (120, 40), (200, 60), (40, 10), (20, 5)])
 async def test_it_fits_every_terminal(size: tuple[int, int]) -> None:
-    """Textual crops whatever is too wide, so the screen's width proves nothing. A row that fits has a shortened reason, and still has its end."""
+    """Textual crops whatever is too wide, so the screen's width proves nothing.
+
+    A row that fits has a shortened reason, and still has its end.
+    """
     fleet = broken()
     fleet.fail("gate", Layer.TCP, "no answer" + " and again no answer" * 12)
     app = make_dashboard(fleet)
