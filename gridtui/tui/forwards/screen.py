@@ -1,4 +1,8 @@
-"""List, add and stop port forwards."""
+"""List, add and stop port forwards.
+
+A forward is a local port whose connections go through SSH to a port on a node. Its spec is `PORT`, `LOCAL:PORT` or
+`LOCAL:HOST:PORT`.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ MAX_NODES = 64
 
 
 def _format_state(forward: PortForward) -> Span:
+    """Return the label for a forward's state, and the name of its style."""
     if forward.connected:
         return ("▲ failing", "warning") if forward.error else ("● listening", "ok")
     return ("✖ reconnecting", "critical") if forward.error else ("○ connecting", "dim")
@@ -40,7 +45,10 @@ _COLUMNS: tuple[TableColumn[PortForward], ...] = (
 
 
 class ForwardsScreen(TablePage[PortForward]):
-    """New forwards go to `nodes` by default. With `spec`, they are added at once."""
+    """The screen that lists the port forwards.
+
+    New forwards go to `nodes` by default. If `spec` is given, they are added as soon as the screen opens.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("forwards")]
 
@@ -61,8 +69,11 @@ class ForwardsScreen(TablePage[PortForward]):
         self.update_view(False)
 
     def update_view(self, changed: bool) -> None:
-        hint = "" if self.context.read_only else f": press {self.context.key('add_forward')} to add one"
-        self.set_rows(list(self.context.feed.fleet.forwards), f"no forwards{hint}")
+        empty_message = "no forwards"
+        if not self.context.read_only:
+            key = self.context.key("add_forward")
+            empty_message += f": press {key} to add one"
+        self.set_rows(list(self.context.feed.fleet.forwards), empty_message)
 
     def summary(self) -> list[StyledText]:
         return [((text.plural(len(self.rows), "forward"), "title"),), (("kept alive until you quit", "dim"),)]
@@ -71,17 +82,21 @@ class ForwardsScreen(TablePage[PortForward]):
         forward = self.table.selected
         if forward is None:
             return []
-        return [((text.plain(forward.error), "warning") if forward.error else (f"http://{forward.address}/", "dim"),)]
+        if forward.error:
+            return [((text.plain(forward.error), "warning"),)]
+        return [((f"http://{forward.address}/", "dim"),)]
 
     def copy_choices(self) -> list[tuple[str, str]]:
         forward = self.table.selected
         return [("URL", f"http://{forward.address}/")] if forward else []
 
     def applies(self, action: str) -> bool:
-        return action not in ("stop_forward", "filter_lines") or bool(self.table.rows)
+        if action in ("stop_forward", "filter_lines"):
+            return bool(self.table.rows)
+        return True
 
     async def _add(self, nodes: Sequence[str], spec: str) -> None:
-        """Add a forward to every node, or to none."""
+        """Add a forward to each node. If one fails, remove those that were added, and raise its GridtuiError."""
         if not 0 < len(nodes) <= MAX_NODES:
             raise UsageError(f"cannot forward to {len(nodes)} nodes", hint=f"select 1 to {MAX_NODES}")
         forwards = self.context.fleet.forwards
@@ -97,6 +112,7 @@ class ForwardsScreen(TablePage[PortForward]):
         self.table.action_last()
 
     async def _add_requested(self) -> None:
+        """Add the forwards that the screen was opened with."""
         try:
             await self._add(self._default_nodes, self._spec)
         except GridtuiError as error:
@@ -104,9 +120,9 @@ class ForwardsScreen(TablePage[PortForward]):
 
     def action_add_forward(self) -> None:
         async def submit(values: FormValues) -> None:
-            await self._add(
-                self.context.fleet.selector.select(values["nodes"]) if values["nodes"] else (), values["port"]
-            )
+            selection = values["nodes"]
+            nodes = self.context.fleet.selector.select(selection) if selection else ()
+            await self._add(nodes, values["port"])
 
         fields = (
             FormField("port", hint="PORT, LOCAL:PORT or LOCAL:HOST:PORT"),
@@ -115,11 +131,13 @@ class ForwardsScreen(TablePage[PortForward]):
         self.app.push_screen(FormScreen("Forward a local port", fields, submit))
 
     def action_stop_forward(self) -> None:
+        """Stop the selected forward. If it has clients, ask first."""
         forward = self.table.selected
         if forward is None:
             return
         if forward.clients:
-            lines = [(f"This disconnects {text.plural(forward.clients, 'client')}.", "text")]
+            clients = text.plural(forward.clients, "client")
+            lines = [(f"This disconnects {clients}.", "text")]
             confirm(self.context.app, f"Stop {forward.address}?", lines, lambda: self.call_next(self._stop, forward))
         else:
             self.call_next(self._stop, forward)

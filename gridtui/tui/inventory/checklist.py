@@ -22,6 +22,8 @@ from ..kit.text import StyledText
 
 
 class ChecklistLines(Lines):
+    """The list of a `Checklist`. Each row has a name and a detail, and `ticked` holds indexes of rows."""
+
     def __init__(self, rows: Sequence[tuple[str, str]], ticked: set[int]) -> None:
         super().__init__()
         self._rows = rows
@@ -34,9 +36,11 @@ class ChecklistLines(Lines):
 
     def parts(self, index: int) -> StyledText:
         name, detail = self._rows[index]
-        cells = min(self._name_width, max(10, self.size.width - self._detail_width - 8))  # a fingerprint must be whole
+        # The name is cut first, because the detail may be a fingerprint, which must be whole.
+        room_for_name = max(10, self.size.width - self._detail_width - 8)
+        name_width = min(self._name_width, room_for_name)
         box = ("[x] ", "accent") if index in self.ticked else ("[ ] ", "dim")
-        return box, (text.fit(name, cells) + " ", "strong"), (text.plain(detail), "text")
+        return box, (text.fit(name, name_width) + " ", "strong"), (text.plain(detail), "text")
 
     def clicked(self, event: events.Click) -> None:
         index = event.y + self.scroll_offset.y
@@ -46,7 +50,11 @@ class ChecklistLines(Lines):
 
 
 class Checklist(Question[list[int] | None]):
-    """Returns the indexes of the ticked rows, or None. If rows are `ticked` from the start, a stray Enter does not accept them."""
+    """A dialog with rows to tick. Its result is the indexes of the ticked rows, or None if it was closed.
+
+    With `ticked`, all rows are ticked from the start. Then only the key of `accept_ticked` confirms, so that a stray
+    Enter accepts nothing. `verb` is the label of the confirming key.
+    """
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("checklist")]
     DEFAULT_CSS = "Checklist #keys { height: 1; } Checklist ChecklistLines { max-height: 50vh; }"
@@ -57,7 +65,8 @@ class Checklist(Question[list[int] | None]):
         self._note = text.plain(note)
         self._verb = verb
         self._takes_enter = not ticked
-        self._lines = ChecklistLines(rows, set(range(len(rows) * ticked)))
+        ticked_indexes = set(range(len(rows))) if ticked else set()
+        self._lines = ChecklistLines(rows, ticked_indexes)
         self._lines.styles.height = len(rows)
 
     def compose(self) -> ComposeResult:
@@ -84,14 +93,17 @@ class Checklist(Question[list[int] | None]):
         self._lines.advance()
 
     def action_tick_all(self) -> None:
-        every = set(range(self._lines.count))
-        self._lines.ticked = set() if self._lines.ticked == every else every
+        all_indexes = set(range(self._lines.count))
+        self._lines.ticked = set() if self._lines.ticked == all_indexes else all_indexes
         self._lines.update_lines()
 
     def action_use_ticked(self) -> None:
-        if self._takes_enter and self._lines.ticked:
+        """Handle Enter: confirm the ticked rows, or tick the current row if none is ticked."""
+        if not self._takes_enter:
+            return
+        if self._lines.ticked:
             self.answer(sorted(self._lines.ticked))
-        elif self._takes_enter:
+        else:
             self._toggle()
 
     def action_accept_ticked(self) -> None:

@@ -1,4 +1,9 @@
-"""Reload the inventory when its files change, and add, edit and remove nodes. Editors and dialogs are imported on first use."""
+"""Reload the inventory when its files change, and add, edit and remove nodes.
+
+A change goes through three steps: a form, a diff of the files (the patch) that the user confirms, and a reload. If
+gridtui cannot make the change itself, it offers to open the file in an editor. The banner is a short notice on the
+dashboard, such as "no inventory". Editors and dialogs are imported on first use.
+"""
 
 from __future__ import annotations
 
@@ -21,32 +26,50 @@ if TYPE_CHECKING:
     from ...inventory.patch import InventoryPatch
 
 MAX_UNDO = 20
+SLOW_REMOVAL = 2000
+"""If the removed nodes times all nodes exceed this, the diff takes about a second or more."""
 _DISCOVERED = "the nodes come from Prometheus; to edit them, save them with `gridtui inventory import`"
 _EMPTY_BANNERS = ("no inventory", "no machines")
 
 
+def _format_position(file: str, line: int | None) -> str:
+    return f"{file}:{line}" if line else file
+
+
+def _strip_position(warning: str) -> str:
+    """Remove `FILE:LINE: ` from a warning, because the line changes with every edit above it."""
+    _position, _, message = warning.partition(": ")
+    return message
+
+
 class InventoryControls:
+    """The handlers that reload and change the inventory: `action_…` for keys, `command_…` for typed commands."""
+
     def __init__(self, context: DashboardContext, navigator: Navigator) -> None:
         self._context = context
         self._app = context.app
         self._navigator = navigator
         self._fleet = context.feed.fleet
         self._banner = context.banner
+        """The banner that the dashboard started with."""
         self._error: GridtuiError | None = None
         """Why the last reload failed."""
         self._reloading = asyncio.Lock()
         self._editing = False
         self._written: list[tuple[InventoryPatch, Sequence[str]]] = []
+        """The changes that can be undone, each with the nodes that it concerns, the latest last."""
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
         self._fleet.live.on_members_changed = self.reload
         reader = self._fleet.prometheus
         if reader and reader.inventory:
-            self._discovered, reader.reload = True, self.reload
+            self._discovered = True
+            reader.reload = self.reload
 
     # ---- reloading ----
 
     async def follow(self) -> None:
+        """Reload the inventory whenever its files change. Runs until it is cancelled."""
         from ...inventory.reload import InventoryWatch
 
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
@@ -55,53 +78,77 @@ class InventoryControls:
     async def reload(
         self, sources: Sequence[Path] | None = None, *, always_report: bool = False, hint: str = ""
     ) -> None:
+        """Read the inventory again, or from the new `sources`, and tell the user what has changed or failed.
+
+        `always_report` notifies even if there is nothing new to say. `hint` is appended to the message of a success.
+        """
         context = self._context
         async with self._reloading:
             before = self._fleet.inventory
             try:
                 changes = await self._fleet.live.reload(sources)
             except GridtuiError as error:
-                if always_report or str(error) != str(self._error):
-                    text = f"{plain(str(error))}\n{context.key('edit_inventory')} opens the file."
-                    self._app.notify(text, title="Inventory not reloaded", severity="error", timeout=10)
-                self._error = error
-                file, line = self._locate(error)
-                context.banner = plain(f"invalid {Path(file).name}" + (f":{line}" if line else ""))
+                self._report_failure(error, always_report)
             else:
                 # No await before these calls: nothing may be drawn with the old nodes.
                 context.feed.reload_nodes()
                 context.marks.set_nodes(self._fleet.nodes)
                 self._navigator.home.reload_nodes()
-                if self._error or not (before.sources or self._discovered):  # their notices are outdated
+
+                had_inventory = before.sources or self._discovered
+                if self._error or not had_inventory:  # the notices about that are outdated now
                     self._app.clear_notifications()
                 if changes or always_report or self._error:
-                    self._app.notify(plain(f"{changes or 'no changes'}{hint}"), title="Inventory reloaded")
-                after = self._fleet.inventory
+                    summary = changes or "no changes"
+                    self._app.notify(plain(f"{summary}{hint}"), title="Inventory reloaded")
                 self._error = None
-                # Without the position, which moves with every edit above it.
-                known = {text.partition(": ")[2] for text in before.warnings}
-                warning = next((text for text in after.warnings if text.partition(": ")[2] not in known), "")
-                if warning:
-                    self._app.warn(plain(warning))
-                context.banner = (
-                    "" if self._banner in _EMPTY_BANNERS and after.sources and after.nodes else self._banner
-                )
+                self._show_new_warning(before.warnings)
+                self._restore_banner()
         self._app.post_message(DataChanged())
 
+    def _report_failure(self, error: GridtuiError, always_report: bool) -> None:
+        """Show in the banner that a reload failed, and in a notification unless the error is the same as before."""
+        if always_report or str(error) != str(self._error):
+            key = self._context.key("edit_inventory")
+            message = f"{plain(str(error))}\n{key} opens the file."
+            self._app.notify(message, title="Inventory not reloaded", severity="error", timeout=10)
+        self._error = error
+        file, line = self._locate(error)
+        self._context.banner = plain("invalid " + _format_position(Path(file).name, line))
+
+    def _show_new_warning(self, old_warnings: Sequence[str]) -> None:
+        """Show the first of the inventory's warnings that it did not have before the reload."""
+        known = {_strip_position(warning) for warning in old_warnings}
+        for warning in self._fleet.inventory.warnings:
+            if _strip_position(warning) not in known:
+                self._app.warn(plain(warning))
+                return
+
+    def _restore_banner(self) -> None:
+        """Show the first banner again, unless it says that there are no nodes and that is no longer true."""
+        inventory = self._fleet.inventory
+        is_outdated = self._banner in _EMPTY_BANNERS and inventory.sources and inventory.nodes
+        self._context.banner = "" if is_outdated else self._banner
+
     def _locate(self, error: GridtuiError | None) -> tuple[str, int | None]:
+        """Return the file and line of an error. If it names no file, return the inventory's first, without a line."""
         if isinstance(error, InventoryError) and error.file:
             return error.file, error.line
-        return str(next(iter(self._fleet.inventory.sources), "inventory")), None
+        sources = self._fleet.inventory.sources
+        file = str(sources[0]) if sources else "inventory"
+        return file, None
 
     def action_reload(self) -> None:
         if self._has_files():
             self._app.run_worker(self.reload(always_report=True), group="inventory")
 
     def _has_files(self) -> bool:
+        """Return whether the inventory comes from files. If it does not, tell the user what to do."""
         if self._discovered:
             self._app.warn(_DISCOVERED)
         elif not self._fleet.inventory.sources:
-            self._app.warn(f"no inventory file; press {self._context.key('add_node')} to add the first node")
+            key = self._context.key("add_node")
+            self._app.warn(f"no inventory file; press {key} to add the first node")
         return bool(self._fleet.inventory.sources)
 
     # ---- actions ----
@@ -119,8 +166,11 @@ class InventoryControls:
         self._open_form(NodeFields(), NodeFields(name, groups=groups))
 
     def _selected(self) -> list[str]:
+        """Return the nodes that are selected on the current page and are in the inventory."""
         page = self._navigator.page
-        return [name for name in page.selected_nodes if name in self._fleet.nodes] if page else []
+        if not page:
+            return []
+        return [name for name in page.selected_nodes if name in self._fleet.nodes]
 
     def action_edit_node(self) -> None:
         names = self._selected()
@@ -140,15 +190,21 @@ class InventoryControls:
         self.command_delete_node("")
 
     def command_delete_node(self, selection: str) -> None:
+        """Remove the nodes of a selection after a review. Without one, remove the marked or selected nodes."""
         from ...inventory.edit import plan_removal
 
         page = self._navigator.page
-        names = self._fleet.selector.select(selection) if selection else page.targets if page else []
+        names: Sequence[str] = []
+        if selection:
+            names = self._fleet.selector.select(selection)
+        elif page:
+            names = page.targets
 
         async def remove() -> None:
-            if len(names) * len(self._fleet.nodes) > 2000:  # takes about a second or more
+            if len(names) * len(self._fleet.nodes) > SLOW_REMOVAL:
                 self._app.notify("preparing the diff…")
-            await self._review(await asyncio.to_thread(plan_removal, self._fleet.inventory, names), names)
+            patch = await asyncio.to_thread(plan_removal, self._fleet.inventory, names)
+            await self._review(patch, names)
 
         if not names:
             self._app.warn("no node is selected")
@@ -171,14 +227,21 @@ class InventoryControls:
     # ---- steps of a change ----
 
     def _open_form(self, old: NodeFields, shown: NodeFields) -> None:
+        """Show the form for a node, and then the diff of the change.
+
+        `old` is the node as it is in the inventory, and is empty for a new node. `shown` has the values that the form
+        starts with.
+        """
         from ...inventory.edit import plan_node
         from .dialogs import build_form
 
+        # `plan` runs when the form is submitted, and leaves its result here. `proceed` runs when the form has closed.
         planned: list[tuple[NodeFields, InventoryPatch | InventoryError]] = []
 
         async def plan(new: NodeFields) -> None:
             try:
-                planned.append((new, await asyncio.to_thread(plan_node, self._fleet.inventory, old, new)))
+                patch = await asyncio.to_thread(plan_node, self._fleet.inventory, old, new)
+                planned.append((new, patch))
             except InventoryError as error:
                 planned.append((new, error))
 
@@ -198,7 +261,10 @@ class InventoryControls:
             self._app.push_screen(build_form(self._fleet.inventory, old, shown, plan), proceed)
 
     def _start(self, work: Callable[[], Awaitable[None]], back: Callable[[], None] = lambda: None) -> None:
-        """Run one change at a time. `back` returns to the form."""
+        """Run a step of a change in the background, unless one is already running.
+
+        If the inventory refuses the change, offer an editor. `back` returns to the form if the user declines that.
+        """
 
         async def run() -> None:
             try:
@@ -217,26 +283,41 @@ class InventoryControls:
     async def _review(
         self, patch: InventoryPatch, names: Sequence[str], back: Callable[[], None] = lambda: None, undo: bool = False
     ) -> None:
+        """Show the diff of a change to the nodes `names`, and write it if the user agrees. Otherwise call `back`.
+
+        `undo` says that the patch reverts the latest change.
+        """
         from .dialogs import PatchScreen, format_patch
 
         async def write() -> None:
             await asyncio.to_thread(patch.write, self._fleet.settings.guard)
-            self._written = self._written[:-1] if undo else [*self._written, (patch, names)][-MAX_UNDO:]
+            if undo:
+                self._written = self._written[:-1]
+                hint = ""
+            else:
+                self._written.append((patch, names))
+                self._written = self._written[-MAX_UNDO:]
+                key = self._context.key("undo_inventory")
+                hint = f"; {key} to undo"
             self._context.activity.record_change(f"inventory: {patch.description}", names)
-            hint = "" if undo else f"; {self._context.key('undo_inventory')} to undo"
             await self.reload(patch.sources, always_report=True, hint=hint)
+
+        def on_answer(is_confirmed: bool | None) -> None:
+            if is_confirmed:
+                self._start(write, back)
+            else:
+                back()
 
         if not patch.files:
             raise UsageError("nothing changed")
-        screen = PatchScreen(patch.description, await asyncio.to_thread(format_patch, patch))
-        self._app.push_screen(screen, lambda yes: self._start(write, back) if yes else back())
+        diff = await asyncio.to_thread(format_patch, patch)
+        self._app.push_screen(PatchScreen(patch.description, diff), on_answer)
 
     def _offer_editor(self, error: InventoryError, back: Callable[[], None]) -> None:
+        """Show an error, and ask whether to open its file in an editor. If the user declines, call `back`."""
         file, line = self._locate(error)
-        lines = [
-            ("; ".join(filter(None, (error.message, error.hint))), "warning"),
-            (file + (f":{line}" if line else ""), "dim"),
-        ]
+        problem = "; ".join(part for part in (error.message, error.hint) if part)
+        lines = [(problem, "warning"), (_format_position(file, line), "dim")]
         confirm(
             self._app,
             "Open the file in your editor?",
@@ -246,6 +327,7 @@ class InventoryControls:
         )
 
     async def _run_editor(self, error: GridtuiError | None) -> None:
+        """Open the inventory in the user's editor, at the place of `error` if there is one, and then reload it."""
         file, line = self._locate(error)
         await open_editor(self._context.shells, Path(file), line)
         await self.reload(always_report=True)

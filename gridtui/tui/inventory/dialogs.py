@@ -29,11 +29,20 @@ from ..kit.lines import Lines
 from ..kit.text import Span, StyledText, plain
 
 _ROLES = {"+": "ok", "-": "critical", "@": "accent", " ": "dim"}
+"""The style of a diff's line, by its first character."""
+_FRAME_HEIGHT = 3
+"""The lines that the diff's dialog needs for its border and its keys."""
 
 
 def build_form(
     inventory: Inventory, old: NodeFields, shown: NodeFields, submit: Callable[[NodeFields], Awaitable[None]]
 ) -> FormScreen:
+    """Return the form that adds or edits a node.
+
+    `old` is the node as it is in the inventory, and is empty for a new node. `shown` has the values that the form
+    starts with, and `submit` receives those that the user confirms.
+    """
+
     async def preview(values: FormValues) -> Sequence[Span]:
         new = parse_form(values)
         if not new.name:
@@ -41,9 +50,19 @@ def build_form(
         new.check(old, inventory)
         return [(f"new group: {group}", "warning") for group in new.groups if group not in inventory.groups]
 
-    nodes = inventory.nodes.values()
-    labels = {pair for node in nodes if "labels" not in node.encrypted for pair in node.labels.items()}
-    fields = [
+    title = f"Edit {old.name}" if old.name else "Add a node"
+    fields = _build_fields(inventory, old, shown)
+    return FormScreen(title, fields, lambda values: submit(parse_form(values)), preview)
+
+
+def _build_fields(inventory: Inventory, old: NodeFields, shown: NodeFields) -> list[FormField]:
+    """Return the fields of `build_form`. They complete the inventory's groups, labels and nodes."""
+    labels: set[tuple[str, str]] = set()
+    for node in inventory.nodes.values():
+        if "labels" not in node.encrypted:
+            labels.update(node.labels.items())
+
+    return [
         FormField("Name", shown.name, "required"),
         FormField("Address", shown.address, "default: the name"),
         FormField("User", shown.user, "default: from its groups or ssh_config"),
@@ -68,12 +87,10 @@ def build_form(
         ),
         FormField("Jump host", shown.jump_host, "connect through [USER@]HOST[:PORT]"),
     ]
-    title = f"Edit {old.name}" if old.name else "Add a node"
-    return FormScreen(title, fields, lambda values: submit(parse_form(values)), preview)
 
 
 def parse_form(values: FormValues) -> NodeFields:
-    """Raises UsageError."""
+    """Turn the texts of the form into a node's fields. Raises UsageError."""
     labels = (word.partition("=") for word in _split(values["Labels"]))
     return NodeFields(
         values["Name"],
@@ -88,6 +105,7 @@ def parse_form(values: FormValues) -> NodeFields:
 
 
 def _split(text: str) -> list[str]:
+    """Split a text at spaces and commas, with quoting as in a shell. Raises UsageError."""
     words = shlex.shlex(text, posix=True)
     words.whitespace = " ,"
     words.whitespace_split = True
@@ -99,30 +117,48 @@ def _split(text: str) -> list[str]:
 
 
 def _format_label(label: tuple[str, str]) -> str:
-    name = label[0]
-    value = shlex.quote(label[1])
-    return f"{name}='{value}'" if "," in value and value == label[1] else f"{name}={value}"
+    """Format a label as `NAME=VALUE`, quoted so that `_split` keeps it as one word."""
+    name, value = label
+    quoted = shlex.quote(value)
+    if quoted == value and "," in value:  # a shell needs no quotes for a comma, but `_split` does
+        quoted = f"'{value}'"
+    return f"{name}={quoted}"
 
 
 def _complete(words: Iterable[str], typed: str) -> list[Completion]:
+    """Complete the last word of `typed` from `words`, leaving out those that it already has."""
     head, space, last = typed.rpartition(" ")
     matches = sorted(word for word in words if word.startswith(last) and word not in head.split())
-    del matches[MAX_COMPLETIONS:-1]  # the last one limits the common prefix
+    # Keep the last match too. Without it, the others could have a longer common prefix than all matches have.
+    del matches[MAX_COMPLETIONS:-1]
     return [Completion(head + space + word, word) for word in matches]
 
 
 def format_patch(patch: InventoryPatch) -> list[Span]:
-    """Blocks for large files."""
+    """Return the diff of each file and then the patch's notes, as lines with their styles. Slow for large files."""
     lines: list[Span] = []
     for file in patch.files:
-        path = Path("~", file.path.relative_to(Path.home())) if file.path.is_relative_to(Path.home()) else file.path
-        state = " (new file)" if file.before is None else " (will be deleted)" if file.after is None else ""
-        lines += [(f"{path}{state}", "strong"), *((line, _ROLES[line[0]]) for line in file.diff()), ("", "text")]
-    return [*lines, *((note, "text") for note in patch.notes)]
+        path = file.path
+        if path.is_relative_to(Path.home()):
+            path = Path("~", path.relative_to(Path.home()))
+        heading = str(path)
+        if file.before is None:
+            heading += " (new file)"
+        elif file.after is None:
+            heading += " (will be deleted)"
+
+        lines.append((heading, "strong"))
+        lines += [(line, _ROLES[line[0]]) for line in file.diff()]
+        lines.append(("", "text"))
+    lines += [(note, "text") for note in patch.notes]
+    return lines
 
 
 class PatchLines(Lines):
-    """Wraps all but unchanged lines, because the change is often at the end of a long line."""
+    """The widget that shows a diff.
+
+    It wraps all but the unchanged lines, because the change is often at the end of a long line.
+    """
 
     def __init__(self, lines: Sequence[Span]) -> None:
         super().__init__()
@@ -131,12 +167,18 @@ class PatchLines(Lines):
 
     def on_resize(self, event: events.Resize) -> None:
         width = max(8, event.size.width - 5)
-        self._wrapped = [
-            ((line[:2] if at == 0 else "  ") + piece, role)
-            for line, role in self._source
-            for at, piece in enumerate(chop_cells(line[2:], width) if line and role != "dim" else [line[2:]])
-        ]
-        self.screen.query_one("#box").styles.height = len(self._wrapped) + 3
+        self._wrapped = []
+        for line, role in self._source:
+            is_unchanged = role == "dim"
+            if not line or is_unchanged:
+                self._wrapped.append((line, role))
+                continue
+            prefix = line[:2]  # the diff's sign and a space; further pieces are indented as far
+            for piece in chop_cells(line[2:], width):
+                self._wrapped.append((prefix + piece, role))
+                prefix = "  "
+
+        self.screen.query_one("#box").styles.height = len(self._wrapped) + _FRAME_HEIGHT
         self.reload_lines(len(self._wrapped))
 
     def parts(self, index: int) -> StyledText:
@@ -144,6 +186,8 @@ class PatchLines(Lines):
 
 
 class PatchScreen(Question[bool | None]):
+    """The dialog that shows a diff and asks whether to write it."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("confirm")]
 
     def __init__(self, description: str, lines: Sequence[Span]) -> None:
@@ -154,7 +198,7 @@ class PatchScreen(Question[bool | None]):
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:
             box.border_title = Content(plain(self._title))
-            box.styles.height = len(self._lines) + 3
+            box.styles.height = len(self._lines) + _FRAME_HEIGHT
             yield PatchLines(self._lines)
             yield KeyBar(actions_for("confirm"), get_context(self).keys, id="keys")
 

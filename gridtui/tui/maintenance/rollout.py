@@ -1,4 +1,9 @@
-"""Runs an operation that has a plan, such as an upgrade, for the dashboard. It goes on while other screens are shown."""
+"""Run an operation that has a plan, such as an upgrade, from the dashboard.
+
+Such a run is a rollout. The operation first makes a plan for each node, the user confirms the plans, and then the nodes
+that are due (that have something to do) are changed. The rollout goes on while other screens are shown. A `Span` is a
+text with its role, which names a style. `fold` shortens a list of nodes, as in `web[1-3]`.
+"""
 
 from __future__ import annotations
 
@@ -33,15 +38,16 @@ class RolloutViewer(Protocol):
 
 
 class Rollout:
-    """One at a time."""
+    """Runs one operation at a time, and holds its progress for the screens."""
 
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self.name = ""
-        """Of the run in progress, or empty."""
+        """The name of the run in progress, or "" if there is none."""
         self.operation: Operation[Any] | None = None
-        """Of the latest run."""
+        """The operation of the latest run."""
         self.waiting: set[str] = set()
+        """The nodes that have no result yet."""
         self.steps: dict[str, Span] = {}
         """What happens on each node, or how it ended."""
         self.outcomes: dict[str, Span] = {}
@@ -50,9 +56,12 @@ class Rollout:
 
     def upgrade(self, names: Sequence[str], *, security: bool = False, reboot: bool = False) -> None:
         operation = InstallUpdates(security=security, reboot=reboot)
-        title = "Upgrade and reboot" if reboot else "Upgrade"
         if security:
             title = "Install security updates"
+        elif reboot:
+            title = "Upgrade and reboot"
+        else:
+            title = "Upgrade"
         preview = partial(_preview_upgrade, operation, self._context.fleet.fold)
         self.start(operation, names, name="upgrade", title=title, preview=preview)
 
@@ -69,7 +78,11 @@ class Rollout:
         title: str = "",
         preview: Preview | None = None,
     ) -> None:
-        """Plan an operation, ask, and run it. The defaults show what the operation itself says."""
+        """Plan an operation, ask for confirmation, and run it, all in the background.
+
+        `name` appears in messages, and `title` and `preview` make the confirmation. By default, all three come from the
+        operation itself.
+        """
         if self.name:
             self._context.app.warn(f"the {self.name} is still running: stop it or wait")
         elif nodes:
@@ -83,6 +96,7 @@ class Rollout:
             self._context.app.run_worker(self._run(operation, nodes, title, preview), group="rollout")
 
     async def _run(self, operation: Operation[Any], nodes: Sequence[str], title: str, preview: Preview) -> None:
+        """Do the work of `start`. If nothing was confirmed, the screens keep only the plans or the error."""
         is_confirmed = False
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
@@ -94,7 +108,7 @@ class Rollout:
 
         name = self.name
         outcomes: Mapping[str, Outcome[Any]] = {}
-        self._announce(nodes[0], False)
+        self._announce(nodes[0], has_ended=False)
         try:
             outcomes = await self._context.feed.fleet.operations.run(
                 operation,
@@ -112,14 +126,18 @@ class Rollout:
         finally:
             self.name = ""
             self.waiting = set()
+
         if is_confirmed and outcomes:
             self._report(operation, name, outcomes)
             return
         self.steps = {}
+        # The plan of an upgrade has refreshed the package lists, so the screens must read the nodes again.
+        needs_reload = isinstance(operation, InstallUpdates)
         for node in nodes:
-            self._announce(node, isinstance(operation, InstallUpdates))  # its plan has refreshed the lists
+            self._announce(node, has_ended=needs_reload)
 
     async def _confirm(self, title: str, due: Sequence[str], lines: list[Span]) -> bool:
+        """Show the plan's `lines`, and return whether the user agrees. If no node is `due`, only say why."""
         context = self._context
         self.waiting = set(due)
         self.steps = dict.fromkeys(due, ("waiting for its turn", "dim"))
@@ -132,26 +150,30 @@ class Rollout:
         return await context.prompter.confirm(f"{title}: {context.marks.describe(due)}?", lines)
 
     def _announce(self, node: str, has_ended: bool) -> None:
+        """Tell all open screens that follow the rollout that a node has made progress."""
         for screen in self._context.app.screen_stack:
             if screen.is_mounted and isinstance(screen, RolloutViewer):
                 screen.show_progress(node, has_ended)
 
     def _show_step(self, node: str, step: str) -> None:
         self.steps[node] = step, "accent"
-        self._announce(node, False)
+        self._announce(node, has_ended=False)
 
     def _show_result(self, operation: Operation[Any], outcome: Outcome[Any]) -> None:
         self.waiting.discard(outcome.node)
         self.steps[outcome.node] = _describe(operation, outcome)
-        self._announce(outcome.node, True)
+        self._announce(outcome.node, has_ended=True)
 
     def _report(self, operation: Operation[Any], name: str, outcomes: Mapping[str, Outcome[Any]]) -> None:
+        """Show the final results, add them to the activity log, and sum them up in a notification."""
         context = self._context
         for outcome in outcomes.values():
             self._show_result(operation, outcome)
         errors = {node: operation.describe(outcome) for node, outcome in outcomes.items() if not outcome.ok}
         context.activity.record_change(name, outcomes, errors, audited=True)
         context.posture.invalidate(outcomes)
+
+        # Nodes on which there was nothing to do are not counted, unless that is true of all.
         concerned = [outcome for outcome in outcomes.values() if outcome.status is not Status.OK or not outcome.ok]
         nodes = plural(len(concerned) or len(outcomes), "node")
         head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
@@ -160,6 +182,7 @@ class Rollout:
 
 
 def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
+    """Return the text and the role for a node's plan or result."""
     if outcome.ok:
         role = "ok"
     elif outcome.status is Status.FAILED:
@@ -170,6 +193,7 @@ def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
 
 
 def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcome[Any]]) -> list[Span]:
+    """Return the confirmation's lines for any operation: each warning once, and then the plans."""
     lines = operation.describe_plans(plans, fold)
     warnings = dict.fromkeys(line.text for line in lines if line.kind is LineKind.WARNING)
     spans: list[Span] = [(f"▲ {text}", "critical") for text in warnings]
@@ -183,27 +207,33 @@ def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcom
 
 
 def _join_names(items: Sequence[PlanLine]) -> str:
-    """An item begins with its name."""
+    """List the names of a plan's items, such as packages, in one line. An item's name is its first word."""
     names = ", ".join(item.text.split()[0] for item in items[:MAX_NAMES])
     return f"{names} and {len(items) - MAX_NAMES} more" if len(items) > MAX_NAMES else names
 
 
 def _preview_reboot(operation: Reboot, fold: Fold, plans: Sequence[RebootOutcome]) -> list[Span]:
+    """Return the confirmation's lines for a reboot: the warnings, and then what happens to which nodes."""
     reasons = {plan.node: operation.describe_plan(plan) for plan in plans}
     lines: list[Span] = [(line, "text") for line in group_nodes(reasons, fold, MAX_LINES)]
     return _list_warnings(operation.list_due(plans), fold) + lines
 
 
 def _preview_upgrade(operation: InstallUpdates, fold: Fold, plans: Sequence[UpgradeOutcome]) -> list[Span]:
+    """Return the confirmation's lines for an upgrade: which nodes may reboot, and then the plans."""
     states = [plan.require_value() for plan in operation.list_due(plans)]
     reboots = [state.reboot for state in states if state.reboot]
     lines = _list_warnings(reboots, fold)
-    free = [reboot.node for reboot in reboots if reboot.ok]
-    if free:
-        lines.append((f"reboots if needed: {fold(free)}", "warning"))
+    may_reboot = [reboot.node for reboot in reboots if reboot.ok]
+    if may_reboot:
+        lines.append((f"reboots if needed: {fold(may_reboot)}", "warning"))
     return lines + _preview_plans(operation, fold, plans)
 
 
 def _list_warnings(reboots: Sequence[RebootOutcome], fold: Fold) -> list[Span]:
-    warnings = {reboot.node: reboot.value.warning for reboot in reboots if reboot.value and reboot.value.warning}
+    """Return the warnings of planned reboots. Nodes with the same warning share a line."""
+    warnings = {}
+    for reboot in reboots:
+        if reboot.value and reboot.value.warning:
+            warnings[reboot.node] = reboot.value.warning
     return [(f"▲ {line}", "critical") for line in group_nodes(warnings, fold, 2)]

@@ -17,6 +17,8 @@ from .rollout import Rollout
 
 
 class StepRow(NamedTuple):
+    """A node, and the text and style for what happens on it."""
+
     node: str
     step: Span
 
@@ -28,7 +30,7 @@ COLUMNS: tuple[TableColumn[StepRow], ...] = (
 
 
 class RolloutScreen(TablePage[StepRow]):
-    """It only shows the rollout, which goes on when the screen is closed."""
+    """The screen that shows a rollout: an operation that runs on many nodes. That goes on if the screen closes."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("rollout")]
 
@@ -47,7 +49,9 @@ class RolloutScreen(TablePage[StepRow]):
         return [row.node] if row else []
 
     def applies(self, action: str) -> bool:
-        return action != "stop_rollout" or bool(self._rollout.name)
+        if action == "stop_rollout":
+            return bool(self._rollout.name)  # it has a name only while it runs
+        return True
 
     def show_progress(self, node: str, has_ended: bool) -> None:
         self.show()
@@ -76,13 +80,19 @@ class RolloutScreen(TablePage[StepRow]):
         return f"{len(rollout.waiting)} left", "accent"
 
     def show_detail(self) -> None:
-        """The table cuts a long step, whose end often has the fix. So this line grows, up to half of the screen."""
+        """Show the selected step in full below the table, in up to half of the screen.
+
+        The table cuts a long step, whose end often has the fix.
+        """
         row = self.table.selected
         step, role = row.step if row else ("", "text")
-        lines = text.wrap(text.plain(step), max(self.size.width - 2, 8))[: self.size.height // 2]
+        wrapped = text.wrap(text.plain(step), max(self.size.width - 2, 8))
+        lines = wrapped[: self.size.height // 2]
+
         detail = self.query_one("#detail", TextLine)
         detail.styles.height = max(len(lines), 1)
-        detail.show(*(([((line, role),)], ()) for line in lines))
+        left_sides = [[((line, role),)] for line in lines]
+        detail.show(*((left, ()) for left in left_sides))
 
     def action_show_node(self) -> None:
         row = self.table.selected

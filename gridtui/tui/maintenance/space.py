@@ -1,4 +1,8 @@
-"""What fills one file system, to descend as in ncdu. Rows appear while the node still counts."""
+"""The screen that shows what fills one file system, directory by directory as in ncdu.
+
+A scan measures a directory tree on the node and fills a report. Rows appear while the node still counts. Caches are
+known directories that can be emptied, each with the command that does it. A role is the name of a text style.
+"""
 
 from __future__ import annotations
 
@@ -10,22 +14,26 @@ from textual.binding import BindingType
 
 from ...errors import Cause, GridtuiError
 from ...ops.outcome import Status
-from ...ops.space import Directory, MeasureSpace, SpaceReport, find_fullest
+from ...ops.space import Cache, Directory, MeasureSpace, SpaceReport, find_fullest
 from ..actions import bindings
 from ..files.pages import format_location, format_name
 from ..kit import text
 from ..kit.table import TableColumn
-from ..kit.text import StyledText
+from ..kit.text import Span, StyledText
 from ..page import TablePage
 
 VIEWS = ("directories", "owners", "caches")
-BAR = 10
+BAR_WIDTH = 10
+MAX_DETAIL_OWNERS = 5
 
 
 class SpaceRow(NamedTuple):
+    """A row of the table: a file, a directory, an owner, a cache, or space that no file explains."""
+
     bytes: int | None
     name: str
     share: float | None = None
+    """The row's percentage of the current directory."""
     files: int = 0
     owner: str = ""
     note: str = ""
@@ -34,12 +42,44 @@ class SpaceRow(NamedTuple):
     role: str = "text"
 
 
+def _format_share(row: SpaceRow) -> Span:
+    if row.share is None:
+        return "", "flow0"
+    filled_part = text.bar(row.share, BAR_WIDTH)[0]
+    return filled_part, "flow0"
+
+
+def _is_below(path: str, top: str) -> bool:
+    """Return whether `path` is the directory `top` or lies within it."""
+    prefix = top.rstrip("/") + "/"
+    return f"{path}/".startswith(prefix)
+
+
+def _describe_caches(path: str, caches: Sequence[Cache]) -> str:
+    """Return how to empty `path` if it is a cache, or else the size of the caches within it, or ""."""
+    inside = [cache for cache in caches if _is_below(cache.path, path)]
+    if not inside:
+        return ""
+    for cache in inside:
+        if cache.path == path:
+            return f"{cache.name}: {cache.command}"
+    size = sum(cache.bytes for cache in inside)
+    return f"{text.amount(size)} of caches"
+
+
+def _build_difference_rows(report: SpaceReport) -> Iterator[SpaceRow]:
+    """Yield a row for each part of the used space that is not among the files, such as deleted but open files."""
+    for used, description in report.explain_difference():
+        # The name is the start of the description, up to a colon or a parenthesis.
+        name, _, _ = description.partition(":")
+        name, _, _ = name.partition(" (")
+        yield SpaceRow(used, name, note=description.removeprefix("not seen: "), role="warning")
+
+
 COLUMNS: Sequence[TableColumn[SpaceRow]] = (
     TableColumn("SIZE", lambda row: ("?" if row.bytes is None else text.amount(row.bytes), "text"), right=True),
-    TableColumn(
-        "SHARE", lambda row: ("" if row.share is None else text.bar(row.share, BAR)[0], "flow0"), optional=True
-    ),
-    TableColumn("FILES", lambda row: (f"{row.files:,}" * (row.files > 1), "dim"), right=True),
+    TableColumn("SHARE", _format_share, optional=True),
+    TableColumn("FILES", lambda row: (f"{row.files:,}" if row.files > 1 else "", "dim"), right=True),
     TableColumn("OWNER", lambda row: (row.owner, "accent"), min_width=8),
     TableColumn("NAME", lambda row: (row.name, row.role), min_width=30),
     TableColumn("NOTE", lambda row: (row.note, "dim"), min_width=12, optional=True),
@@ -47,11 +87,13 @@ COLUMNS: Sequence[TableColumn[SpaceRow]] = (
 
 
 class SpaceScreen(TablePage[SpaceRow]):
+    """The table of what one directory holds, by subdirectory, by owner or by cache."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("space")]
     breadcrumb = "space"
 
     def __init__(self, node: str, path: str = "", by_files: bool = False) -> None:
-        """Without a `path`, it shows the fullest file system."""
+        """Start at `path`, or else at the fullest file system. `by_files` sorts by the number of files, not by size."""
         super().__init__(COLUMNS, lambda row: row.directory or row.name)
         self.node = node
         self._path = path
@@ -74,18 +116,24 @@ class SpaceScreen(TablePage[SpaceRow]):
             self.workers.cancel_group(self, "scan")
 
     def _find_report(self) -> SpaceReport | None:
-        return next(
-            (report for report in self._reports[::-1] if self._path in (report.path, *report.directories)), None
-        )
+        """Return the latest scan that covers the current directory, if there is one."""
+        for report in reversed(self._reports):
+            if self._path == report.path or self._path in report.directories:
+                return report
+        return None
 
     def _scan(self) -> None:
-        asked = self._path
-        report = SpaceReport(self.node, asked)
+        """Start to measure the current directory in the background."""
+        requested_path = self._path
+        report = SpaceReport(self.node, requested_path)
         self._reports.append(report)
 
         def on_change(_: SpaceReport) -> None:
-            self._path = report.path if self._path == asked else self._path  # the node resolves links
-            self._by_files |= report.lacks_inodes and not report.is_running and len(self._reports) == 1
+            if self._path == requested_path:
+                self._path = report.path  # the node resolves links
+            has_first_scan_ended = not report.is_running and len(self._reports) == 1
+            if has_first_scan_ended and report.lacks_inodes:
+                self._by_files = True
             self._fill()
 
         async def scan() -> None:
@@ -93,7 +141,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                 fleet = self.context.fleet
                 if self.node not in fleet.nodes:
                     raise GridtuiError("no longer in the inventory")
-                operation = MeasureSpace(asked, sudo=self._sudo, on_change=on_change)
+                operation = MeasureSpace(requested_path, sudo=self._sudo, on_change=on_change)
                 operation.reports[self.node] = report  # the screen shows it before the node answers
                 await fleet.operations.run(operation, [self.node])
             except GridtuiError as error:
@@ -109,118 +157,142 @@ class SpaceScreen(TablePage[SpaceRow]):
         self._fill(0)
 
     def _fill(self, cursor: int | None = None) -> None:
+        """Fill the table for the current directory and view. `cursor` is the row to select, if that should change."""
         report = self._find_report()
-        if report and self.query("#summary"):
-            directory = report.directories.get(self._path)
-            rows = list(self._build_rows(report, directory)) if directory else []
-            empty = "no known cache" if self._view == "caches" else "empty"
-            self.set_rows(
-                rows, "counting …" if report.is_running else text.strip_address(report.error) or empty, cursor
-            )
+        if not report or not self.query("#summary"):  # a page that is being removed has no summary
+            return
+        directory = report.directories.get(self._path)
+        rows = list(self._build_rows(report, directory)) if directory else []
+
+        if report.is_running:
+            empty_message = "counting …"
+        else:
+            nothing_found = "no known cache" if self._view == "caches" else "empty"
+            empty_message = text.strip_address(report.error) or nothing_found
+        self.set_rows(rows, empty_message, cursor)
 
     def _build_rows(self, report: SpaceReport, directory: Directory) -> Iterator[SpaceRow]:
-        def share(used: int, files: int = 0) -> float:
-            return 100 * (
-                files / max(1, directory.files) if files and self._by_files else used / max(1, directory.bytes)
-            )
-
-        def is_below(path: str, top: str) -> bool:
-            return f"{path}/".startswith(f"{top.rstrip('/')}/")
-
-        caches = [cache for cache in report.caches if is_below(cache.path, self._path)]
+        """Yield the rows of the current view."""
+        caches = [cache for cache in report.caches if _is_below(cache.path, self._path)]
         if self._view == "owners":
             for user, used, files in report.list_owners(directory, self._by_files):
-                yield SpaceRow(used, user, share(used, files), files)
-            return
-        if self._view == "caches":
+                yield SpaceRow(used, user, self._compute_share(directory, used, files), files)
+        elif self._view == "caches":
             for cache in caches:
+                share = self._compute_share(directory, cache.bytes)
                 note = f"{cache.name}: {cache.command}"
-                yield SpaceRow(
-                    cache.bytes, format_name(cache.path), share(cache.bytes), note=note, directory=cache.path
-                )
-            return
-        for entry in sorted(directory.list_entries(), key=lambda entry: -entry.files * self._by_files):
+                yield SpaceRow(cache.bytes, format_name(cache.path), share, note=note, directory=cache.path)
+        else:
+            yield from self._build_entry_rows(report, directory, caches)
+            if self._path == report.path:
+                yield from _build_difference_rows(report)
+
+    def _build_entry_rows(
+        self, report: SpaceReport, directory: Directory, caches: Sequence[Cache]
+    ) -> Iterator[SpaceRow]:
+        """Yield a row for each large file or subdirectory, and one for all smaller ones together."""
+        entries = list(directory.list_entries())
+        if self._by_files:
+            entries.sort(key=lambda entry: -entry.files)
+
+        for entry in entries:
             path = posixpath.join(self._path, entry.name)
-            inside = [cache for cache in caches if is_below(cache.path, path)]
-            note = f"{text.amount(sum(cache.bytes for cache in inside))} of caches" * bool(inside)
-            note = next((f"{cache.name}: {cache.command}" for cache in inside if cache.path == path), note)
+            name = format_name(entry.name)
             is_file = entry.kind == "file"
             yield SpaceRow(
                 entry.bytes,
-                format_name(entry.name) + "/" * (not is_file),
-                share(entry.bytes, entry.files),
-                entry.files,
-                report.name_user(entry.uid),
-                "unreadable" if entry.kind == "unreadable" else note,
-                "" if is_file else path,
-                "text" if is_file else "strong",
+                name if is_file else f"{name}/",
+                share=self._compute_share(directory, entry.bytes, entry.files),
+                files=entry.files,
+                owner=report.name_user(entry.uid),
+                note="unreadable" if entry.kind == "unreadable" else _describe_caches(path, caches),
+                directory="" if is_file else path,
+                role="text" if is_file else "strong",
             )
-        rest = directory.rest
-        if rest[1]:
-            yield SpaceRow(rest[0], "smaller entries", share(*rest), rest[1], role="dim")
-        if self._path == report.path:
-            yield from (
-                SpaceRow(
-                    used,
-                    what.partition(":")[0].partition(" (")[0],
-                    note=what.removeprefix("not seen: "),
-                    role="warning",
-                )
-                for used, what in report.explain_difference()
-            )
+
+        rest_bytes, rest_files = directory.rest
+        if rest_files:
+            share = self._compute_share(directory, rest_bytes, rest_files)
+            yield SpaceRow(rest_bytes, "smaller entries", share, rest_files, role="dim")
+
+    def _compute_share(self, directory: Directory, used: int, files: int = 0) -> float:
+        """Return a row's percentage of the directory's bytes, or of its files if the table is sorted by files."""
+        if files and self._by_files:
+            return 100 * (files / max(1, directory.files))
+        return 100 * (used / max(1, directory.bytes))
 
     def summary(self) -> list[StyledText]:
         chunks = [format_location(self.node, self._path, self.size.width)]
         report = self._find_report()
-        if report:
-            directory = report.directories.get(self._path)
-            spans = (
-                (f"{text.amount(directory.bytes)} in {directory.files:,} files" if directory else "", "text"),
-                ({"running": "counting …", "ok": ""}.get(report.status, "incomplete"), "warning"),
-                ("sudo" * self._sudo, "warning"),
-                (f"by {self._view.removesuffix('s')}" * (self._view != VIEWS[0]), "accent"),
-                (report.describe_system() * bool(report.mount), "dim"),
-            )
-            chunks += [((text.plain(content), role),) for content, role in spans if content]
-        return chunks
+        if not report:
+            return chunks
+
+        spans = []
+        directory = report.directories.get(self._path)
+        if directory:
+            spans.append((f"{text.amount(directory.bytes)} in {directory.files:,} files", "text"))
+        if report.status == "running":
+            spans.append(("counting …", "warning"))
+        elif report.status != "ok":
+            spans.append(("incomplete", "warning"))
+        if self._sudo:
+            spans.append(("sudo", "warning"))
+        if self._view != "directories":
+            singular = self._view.removesuffix("s")
+            spans.append((f"by {singular}", "accent"))
+        if report.mount:
+            spans.append((report.describe_system(), "dim"))
+        return chunks + [((text.plain(content), role),) for content, role in spans if content]
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the scan's error, the row's note and owners, and a hint about sudo."""
         report = self._find_report()
         if report is None:
             return []
+
+        spans = []
+        if self.rows:  # an empty table shows the error itself
+            spans.append((report.error, "critical"))
         row = self.table.selected
-        inner = report.directories.get(row.directory) if row else None
-        owners = (
-            ", ".join(f"{user} {text.amount(used)}" for user, used, _ in report.list_owners(inner)[:5]) if inner else ""
-        )
-        is_denied = report.root_sees_more and not self._sudo
-        spans = (
-            (report.error * bool(self.rows), "critical"),
-            (row.note if row else "", "text"),
-            (owners, "dim"),
-            (f"{self.context.key('sudo')} reads as root" * is_denied, "warning"),
-        )
+        if row:
+            spans.append((row.note, "text"))
+            subdirectory = report.directories.get(row.directory)
+            if subdirectory:
+                owners = report.list_owners(subdirectory)[:MAX_DETAIL_OWNERS]
+                spans.append((", ".join(f"{user} {text.amount(used)}" for user, used, _ in owners), "dim"))
+        if report.root_sees_more and not self._sudo:
+            key = self.context.key("sudo")
+            spans.append((f"{key} reads as root", "warning"))
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def applies(self, action: str) -> bool:
         if action == "open_directory":
             row = self.table.selected
             return bool(row and row.directory)
-        return action != "parent_directory" or self._has_parent
+        if action == "parent_directory":
+            return self._has_parent
+        return True
 
     @property
     def _has_parent(self) -> bool:
+        """Whether there is a directory above the current one on the same file system."""
         report = self._find_report()
-        return self._path.startswith("/") and self._path not in ("/", report and report.mount)
+        if report and self._path == report.mount:
+            return False
+        return self._path.startswith("/") and self._path != "/"
 
     def _go_to(self, path: str) -> None:
-        before, self._path, self._view = self._path, path, VIEWS[0]
+        """Show another directory, and scan it if needed. After going up, the cursor is on the one that was left."""
+        previous_path = self._path
+        self._path = path
+        self._view = VIEWS[0]
         self.close_subview()
         if self._find_report() is None:
             self._scan()
             return
         self._fill(0)
-        self.table.move_cursor(next((at for at, row in enumerate(self.table.rows) if row.directory == before), 0))
+        paths = [row.directory for row in self.table.rows]
+        self.table.move_cursor(paths.index(previous_path) if previous_path in paths else 0)
 
     def on_lines_chosen(self) -> None:
         self.action_open_directory()
@@ -235,7 +307,8 @@ class SpaceScreen(TablePage[SpaceRow]):
             self._go_to(posixpath.dirname(self._path))
 
     def action_switch_view(self) -> None:
-        self._view = VIEWS[(VIEWS.index(self._view) + 1) % len(VIEWS)]
+        next_index = (VIEWS.index(self._view) + 1) % len(VIEWS)
+        self._view = VIEWS[next_index]
         self._fill(0)
 
     def action_sort_space(self) -> None:

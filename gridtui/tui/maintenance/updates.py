@@ -1,8 +1,12 @@
-"""The pending updates of some nodes, by node or by package, and the keys that upgrade and reboot them."""
+"""The pending updates of some nodes, by node or by package, and the keys that upgrade and reboot them.
+
+The rollout runs an upgrade or a reboot in the background, and has a `name` only while it runs. A `Span` is a text with
+its role, which names a style such as "dim".
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
@@ -33,10 +37,23 @@ class UpdateRow(NamedTuple):
 def _count_column(
     title: str, count: Callable[[NodeUpdates], object], role: str, optional: bool = False
 ) -> TableColumn[UpdateRow]:
-    return TableColumn(title, lambda row: (str(count(row.report)).lstrip("0"), role), right=True, optional=optional)
+    """Return a right-aligned column for a number from each node's report. A zero is left blank."""
+
+    def format_cell(row: UpdateRow) -> Span:
+        number = str(count(row.report))
+        return number.lstrip("0"), role
+
+    return TableColumn(title, format_cell, right=True, optional=optional)
+
+
+def _identify_row(row: UpdateRow) -> Hashable:
+    """Return what identifies a row across updates of the table: its package, or else its node."""
+    return row.package if row.package.name else row.nodes
 
 
 class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
+    """The table of updates. The base class calls `fetch` for each node, and keeps the results in `replies`."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("updates")]
     INTERVAL = 300.0
     EMPTY = "the package lists show no updates"
@@ -45,13 +62,13 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def __init__(self, nodes: Sequence[str], rollout: Rollout, by_package: bool = False) -> None:
         self._rollout = rollout
         self._by_package = by_package
-        super().__init__(nodes, self._list_columns(), lambda row: row.package if row.package.name else row.nodes)
+        super().__init__(nodes, self._list_columns(), _identify_row)
 
     def _list_columns(self) -> list[TableColumn[UpdateRow]]:
         if self._by_package:
             return [
                 TableColumn("PACKAGE", lambda row: (row.package.name, "text"), min_width=24),
-                TableColumn("KIND", lambda row: ("security" * row.package.security, "warning")),
+                TableColumn("KIND", lambda row: ("security" if row.package.security else "", "warning")),
                 TableColumn(
                     "STATE", lambda row: (row.package.state, "dim" if row.package.state == "pending" else "warning")
                 ),
@@ -63,7 +80,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             TableColumn("NODE", lambda row: (row.nodes[0], "strong")),
             _count_column("UPDATES", lambda report: report.format_count("updates"), "text"),
             _count_column("SECURITY", lambda report: report.format_count("updates.security"), "warning"),
-            TableColumn("REBOOT", lambda row: ("needed" * bool(row.report.reboot), "warning")),
+            TableColumn("REBOOT", lambda row: ("needed" if row.report.reboot else "", "warning")),
             _count_column("LISTS", NodeUpdates.format_age, "dim"),
             _count_column("HELD", lambda report: report.count("held"), "text", optional=True),
             _count_column("KEPT BACK", lambda report: report.count("kept-back"), "text", optional=True),
@@ -72,13 +89,19 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     @property
     def _steps(self) -> Mapping[str, Span]:
-        """Other operations than upgrades and reboots have a screen of their own."""
+        """What the latest upgrade or reboot does on each node. Other operations have a screen of their own."""
         return self._rollout.steps if isinstance(self._rollout.operation, InstallUpdates | Reboot) else {}
 
     def _describe(self, row: UpdateRow) -> Span:
+        """Return a node's note: its step in the rollout, or else the state of its packages."""
         report = row.report
         note = report.describe()
-        role = "critical" if report.broken else "dim" if report.is_up_to_date else "warning"
+        if report.broken:
+            role = "critical"
+        elif report.is_up_to_date:
+            role = "dim"
+        else:
+            role = "warning"
         return self._steps.get(row.nodes[0], (note, role))
 
     @property
@@ -88,6 +111,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     @property
     def _known_nodes(self) -> list[str]:
+        """The screen's nodes that are still in the inventory and that gridtui logs in to."""
         nodes = self.context.fleet.nodes
         return [node for node in self.nodes if node in nodes and not nodes[node].ping_only]
 
@@ -96,14 +120,18 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             return bool(self._rollout.name)
         if action in ("apply_updates", "apply_security", "apply_and_reboot", "reboot", "reboot_when_free"):
             return not self._rollout.name
-        return action != "open_packages" or not self._by_package
+        if action == "open_packages":
+            return not self._by_package
+        return True
 
     def show_progress(self, node: str, has_ended: bool) -> None:
+        """Redraw when the rollout makes progress on a node, and read the node again once it has ended there."""
         if node in self.nodes:
             self.reload([node] if has_ended else [])
             self.rebuild()
 
     async def fetch(self, node: str) -> NodeUpdates:
+        """Read the pending updates of one node. Raises GridtuiError if they cannot be read."""
         outcomes = await self.context.fleet.operations.run(ListUpdates(), [node])
         report = NodeUpdates.from_outcome(outcomes[node])
         if report.pending is None:
@@ -111,13 +139,14 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         return report
 
     def build_rows(self, replies: Mapping[str, NodeUpdates], problems: Mapping[str, str]) -> list[UpdateRow]:
+        """Return a row for each package or for each node. A node without a reply shows its problem."""
         reports = [replies.get(node) or NodeUpdates(node, Status.FAILED, problems.get(node, "")) for node in self.nodes]
         if self._by_package:
             return [UpdateRow(tuple(nodes), package=package) for package, nodes in group_packages(reports)]
         return [UpdateRow((report.node,), report) for report in reports]
 
     def list_notes(self) -> Mapping[str, str]:
-        """The list of packages has no row for these."""
+        """Return the nodes' notes for the view by package, which has no rows of nodes to show them in."""
         if not self._by_package:
             return {}
         notes = {node: report.describe() for node, report in self.replies.items() if not report.is_up_to_date}
@@ -126,21 +155,20 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     def summary(self) -> list[StyledText]:
         reports = self.replies.values()
-        counts = (
-            (sum(bool(report.packages) for report in reports), "with updates", "text"),
-            (
-                sum(any(package.security for package in report.packages) for report in reports),
-                "with security updates",
-                "warning",
-            ),
-            (sum(bool(report.reboot) for report in reports), "to reboot", "warning"),
-            (len(self._rollout.waiting), f"left in the {self._rollout.name}", "accent"),
-        )
-        return [
-            (("updates", "title"),),
-            self.coverage(),
-            *(((f"{count} {what}", role),) for count, what, role in counts if count),
-        ]
+        with_updates = [report for report in reports if report.packages]
+        with_security = [report for report in reports if any(package.security for package in report.packages)]
+        to_reboot = [report for report in reports if report.reboot]
+
+        chunks: list[StyledText] = [(("updates", "title"),), self.coverage()]
+        if with_updates:
+            chunks.append(((f"{len(with_updates)} with updates", "text"),))
+        if with_security:
+            chunks.append(((f"{len(with_security)} with security updates", "warning"),))
+        if to_reboot:
+            chunks.append(((f"{len(to_reboot)} to reboot", "warning"),))
+        if self._rollout.waiting:
+            chunks.append(((f"{len(self._rollout.waiting)} left in the {self._rollout.name}", "accent"),))
+        return chunks
 
     def default_detail(self) -> list[StyledText]:
         row = self.table.selected
@@ -148,10 +176,13 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             return []
         if self._by_package:
             return [((text.plain(f"{row.package.name} {row.package.old} → {row.package.new}"), "dim"),)]
-        note, role = self._describe(row)
-        last = row.report.last
-        ago = f"last upgrade, {text.age(self.context.clock() - last.time)} ago: {last.describe()}" if last else ""
-        return [((text.plain(content), its_role),) for content, its_role in ((note, role), (ago, "dim")) if content]
+
+        spans = [self._describe(row)]
+        last_upgrade = row.report.last
+        if last_upgrade:
+            age = text.age(self.context.clock() - last_upgrade.time)
+            spans.append((f"last upgrade, {age} ago: {last_upgrade.describe()}", "dim"))
+        return [((text.plain(content), role),) for content, role in spans if content]
 
     def on_lines_chosen(self) -> None:
         self.action_open_packages()
@@ -172,6 +203,9 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         super().action_refresh_list()
 
     def action_download_lists(self) -> None:
+        """Let the nodes download their package lists in the background, and then read their updates again."""
+        nodes = self._known_nodes
+
         async def download() -> None:
             try:
                 outcomes = await self.context.feed.fleet.operations.run(RefreshUpdates(), nodes)
@@ -182,7 +216,6 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, 2)))
             self.action_refresh_list()
 
-        nodes = self._known_nodes
         self.show_message("downloading the package lists…", "dim")
         self.run_worker(download, group="download", exclusive=True)  # type: ignore[arg-type]
 
@@ -197,8 +230,9 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self.action_apply_updates(reboot=True)
 
     def action_reboot(self, when_free: bool = False) -> None:
+        """Reboot those of the listed nodes that need it."""
         nodes = [node for node in self._known_nodes if node in self.replies and self.replies[node].reboot]
-        self.show_message("no listed node needs a reboot" * (not nodes), "text")
+        self.show_message("" if nodes else "no listed node needs a reboot", "text")
         self._rollout.reboot(nodes, when_free=when_free)
 
     def action_reboot_when_free(self) -> None:

@@ -1,4 +1,4 @@
-"""The people on some nodes. The nodes on which an account is the same share a row."""
+"""The screen that lists the login accounts of some nodes. Nodes on which an account is the same share a row."""
 
 from __future__ import annotations
 
@@ -19,24 +19,36 @@ from ..node.survey import SurveyPage
 
 
 class AccountRow(NamedTuple):
+    """An account, and the nodes on which it is the same."""
+
     account: Account
     nodes: Sequence[str]
     folded: str
+    """The nodes in short form, such as `web[1-3]`."""
     has_other_uid: bool
+    """Whether this user name has different UIDs on different nodes."""
 
 
 def _format_sudo(row: AccountRow) -> Span:
-    sudo = row.account.sudo or "?"
-    return sudo * (sudo != "no"), "accent"
+    """Return the SUDO cell: blank without sudo, and `?` if that is not known."""
+    if row.account.sudo == "no":
+        return "", "accent"
+    return row.account.sudo or "?", "accent"
+
+
+def _format_key_count(row: AccountRow) -> Span:
+    """Return the KEYS cell: blank without SSH keys, and `?` if they could not be read."""
+    keys = row.account.keys
+    if keys is None:
+        return "?", "text"
+    return str(len(keys) or ""), "text"
 
 
 COLUMNS: Sequence[TableColumn[AccountRow]] = (
     TableColumn("USER", lambda row: (row.account.name, "dim" if row.account.can_log_in is False else "strong")),
     TableColumn("NODES", lambda row: (row.folded, "text"), min_width=12),
     TableColumn("SSH LOGIN", lambda row: (row.account.format_login(), "text" if row.account.can_log_in else "dim")),
-    TableColumn(
-        "KEYS", lambda row: ("?" if row.account.keys is None else str(len(row.account.keys) or ""), "text"), right=True
-    ),
+    TableColumn("KEYS", _format_key_count, right=True),
     TableColumn("SUDO", _format_sudo),
     TableColumn("LAST LOGIN", lambda row: (row.account.format_last_login(), "ok" if row.account.is_online else "dim")),
     TableColumn(
@@ -47,6 +59,8 @@ COLUMNS: Sequence[TableColumn[AccountRow]] = (
 
 
 class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
+    """The table of accounts. The base class calls `fetch` for each node, and keeps the results in `replies`."""
+
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("users")]
     INTERVAL = 86400.0  # each query is a call of sudo, which the node logs
     EMPTY = "no accounts to show"
@@ -65,6 +79,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         self.reload(self.replies)  # a playbook may have run
 
     async def fetch(self, node: str) -> NodeAccounts:
+        """Read the accounts of one node. Raises GridtuiError if it reports none."""
         self._sudo = self._sudo or SudoSession(self.context.ask_sudo)  # one question for all nodes
         outcomes = await self.context.fleet.operations.run(ListAccounts(), [node], sudo=self._sudo)
         report = NodeAccounts.from_outcome(outcomes[node])
@@ -82,28 +97,30 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         return {node: report.note for node, report in self.replies.items() if report.note}
 
     def search_text(self, row: AccountRow) -> str:
+        """Return the text in which the filter searches: the row's cells, nodes, groups and keys."""
         keys = (f"{key.fingerprint} {key.comment}" for key in row.account.keys or ())
         return " ".join((super().search_text(row), *row.nodes, *row.account.groups, *keys))
 
     def summary(self) -> list[StyledText]:
         names = {row.account.name for row in self.rows}
         admins = {row.account.name for row in self.rows if row.account.sudo in ("yes", "nopasswd")}
-        return [
-            ((text.plural(len(names), "account"), "strong"),),
-            self.coverage(),
-            *[((f"{len(admins)} with sudo", "accent"),)] * bool(admins),
-        ]
+        chunks: list[StyledText] = [((text.plural(len(names), "account"), "strong"),), self.coverage()]
+        if admins:
+            chunks.append(((f"{len(admins)} with sudo", "accent"),))
+        return chunks
 
     def default_detail(self) -> list[StyledText]:
         row = self.table.selected
         if row is None:
             return []
         account = row.account
-        spans = (
-            (account.format_login() * (not account.can_log_in), "warning"),
-            *((f"{key.comment} {key.type} {key.fingerprint}".lstrip(), "text") for key in account.keys or ()),
-            (f"groups: {', '.join(account.groups)}", "dim"),
-        )
+        spans = []
+        if not account.can_log_in:
+            spans.append((account.format_login(), "warning"))
+        for key in account.keys or ():
+            description = f"{key.comment} {key.type} {key.fingerprint}".lstrip()
+            spans.append((description, "text"))
+        spans.append(("groups: " + ", ".join(account.groups), "dim"))
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def action_refresh_list(self) -> None:
@@ -111,10 +128,11 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         super().action_refresh_list()
 
     def action_apply_users(self) -> None:
-        """The playbook's screen starts with a dry run."""
+        """Open the playbook `users` for these nodes. Its screen starts with a dry run."""
         context = self.context
         try:
-            plan = PlaybookPlan((context.fleet.queries.playbooks().find("users"),))
+            playbook = context.fleet.queries.playbooks().find("users")
+            plan = PlaybookPlan((playbook,))
         except GridtuiError as error:
             context.app.warn(error)
         else:
