@@ -48,7 +48,7 @@ class NodeExplanation:
     score: float
     """From 0 (cannot run) to 1; the highest is chosen."""
     reason: str
-    _is_selected: bool = field(default=True, kw_only=True, compare=False, repr=False)
+    is_selected: bool = field(default=True, kw_only=True, compare=False, repr=False)
     """Whether the node matches the job's `where`."""
 
 
@@ -97,7 +97,7 @@ def explain(
             obstacles = _add_reservation(obstacles, kept[offer.node], submission, offer, now)
 
         if obstacles:
-            explanation = NodeExplanation(offer.node, "no", 0.0, "; ".join(obstacles), _is_selected=is_selected)
+            explanation = NodeExplanation(offer.node, "no", 0.0, "; ".join(obstacles), is_selected=is_selected)
         else:
             explanation = _explain_fit(submission, offer, inputs, knows_caches, is_read_only)
         if offer.policy:

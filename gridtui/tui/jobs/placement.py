@@ -63,7 +63,7 @@ def group_nodes(
     groups: dict[tuple[str, str], list[str]] = {}
     for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
         key: tuple[str, str] = (explanation.answer, explanation.reason)
-        if not explanation._is_selected:
+        if not explanation.is_selected:
             key = ("excluded", mismatch)
         groups.setdefault(key, []).append(explanation.node)
 

@@ -99,7 +99,7 @@ class NodeConstraints:
             if node.name == current:
                 explanation = NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}")
             elif reason:
-                explanation = NodeExplanation(node.name, "no", 0.0, reason, _is_selected=is_selected)
+                explanation = NodeExplanation(node.name, "no", 0.0, reason, is_selected=is_selected)
             else:
                 explanation = NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")
             explanations.append(explanation)
