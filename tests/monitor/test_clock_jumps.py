@@ -63,10 +63,10 @@ def test_a_real_pause_restarts_the_count(clocks: SimpleNamespace) -> None:
 @JUMPS
 def test_an_old_sample_does_not_answer_a_check(clocks: SimpleNamespace, jump: float) -> None:
     watch = watch_samples(clocks, [10, 10])
-    assert _is_current(watch, facts=False)
+    assert _is_current(watch, needs_facts=False)
     clocks.jump = jump
     clocks.elapsed += 60
-    assert not _is_current(watch, facts=False)
+    assert not _is_current(watch, needs_facts=False)
 
 
 @pytest.mark.parametrize(

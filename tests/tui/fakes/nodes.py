@@ -30,7 +30,7 @@ class FakeMachine:
         self.profile = SimpleNamespace(
             name=name, index=0, faults=(), hardware=SimpleNamespace(gpus=(), volumes=[volume])
         )
-        self.spool = SimpleNamespace(attempts={})
+        self.spool = SimpleNamespace(has_unfinished=lambda: False)
         self.playbooks = ["firewall", "ssh"]
         """Those that are applied."""
         self.uses = ""

@@ -291,8 +291,8 @@ def test_placement_groups_nodes_by_reason() -> None:
     found = [
         NodeExplanation("web01", "chosen", 0.9, "3 cores free"),
         *(NodeExplanation(f"web{n:02}", "could", 0.5, "2 cores free") for n in range(2, 20)),
-        NodeExplanation("a", "no", 0.0, "down: tcp; not in @web", _is_selected=False),
-        NodeExplanation("b", "no", 0.0, "not in @web; no GPU", _is_selected=False),
+        NodeExplanation("a", "no", 0.0, "down: tcp; not in @web", is_selected=False),
+        NodeExplanation("b", "no", 0.0, "not in @web; no GPU", is_selected=False),
         *(NodeExplanation(name, "no", 0.0, "drained" if name == "c" else "no GPU") for name in "cde"),
     ]
     assert [(len(row.nodes), row.reason) for row in placement.group_nodes(found, "@web", ",".join)] == [

@@ -2,8 +2,8 @@
 
     python -m tests.tui.programs.live [crash|simulated]
 
-Its third node goes down a second after the start. With `crash`, a key (`z`) breaks the program from within. With `simulated`, the
-fleet is a real one, of simulated nodes that speak real SSH.
+Its third node goes down a second after the start. With `crash`, a key (`z`) breaks the program from within. With
+`simulated`, the fleet is a real one, of simulated nodes that speak real SSH.
 """
 
 from __future__ import annotations

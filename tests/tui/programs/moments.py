@@ -2,7 +2,8 @@
 
 python -m tests.tui.programs.moments MOMENT FAULT
 
-MOMENT is one of `MOMENTS`. FAULT is a signal name, `spin` (busy loop), `block` (blocking call) or `wait` (await forever).
+MOMENT is one of `MOMENTS`. FAULT is a signal name, `spin` (busy loop), `block` (blocking call) or `wait` (await
+forever).
 """
 
 from __future__ import annotations
