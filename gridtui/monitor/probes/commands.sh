@@ -244,9 +244,14 @@ find_missing_mounts() {
         case $entry in
             '#'* | *:swap | *:ignore) continue ;;
         esac
-        # Skip entries that are not mounted at the boot, and those whose mount point is not a path.
-        case ,$options,:$point in
-            *,noauto,* | *:[!/]* | *:) continue ;;
+        # An entry with `noauto` is not mounted at the boot.
+        case ,$options, in
+            *,noauto,*) continue ;;
+        esac
+        # A mount point such as `none` is not a path.
+        case $point in
+            /*) ;;
+            *) continue ;;
         esac
         if ! is_mounted "$point"; then
             report_missing_mount "$point" "$options" &

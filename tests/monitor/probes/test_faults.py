@@ -1,6 +1,8 @@
 """Faults, from output in the documented formats of the kernel, smartctl, Docker, podman and monitoring plugins."""
 
 import json
+import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -49,6 +51,30 @@ BTRFS = "/sys/fs/btrfs/u/devinfo/1/error_stats:write_errs {}\n/sys/fs/btrfs/u/de
 )
 def test_faults_in_files(mounts, files, expected):
     assert list_faults(faults.parse(mounts.encode(), files.encode())) == expected
+
+
+@pytest.mark.parametrize(
+    ("entry", "output"),
+    [
+        ("nas:/a /gone nfs defaults 0 0", "missing /gone required\n"),
+        ("nas:/a /gone nfs context=system_u:object_r:nfs_t:s0,nofail 0 0", "missing /gone nofail\n"),
+        ("/dev/sdb1 /gone:2 ext4 defaults 0 0", "missing /gone:2 required\n"),
+        ("nas:/a /gone nfs addr=fe80::1,noauto 0 0", ""),
+        ("/dev/sda1 / ext4 defaults 0 0", ""),
+        ("/dev/sda2 none swap sw 0 0", ""),
+        ("# nas:/a /gone nfs defaults 0 0", ""),
+        ("", ""),
+    ],
+)
+def test_entries_of_fstab_that_are_not_mounted(entry, output):
+    script = Path(commands.__file__).with_suffix(".sh").read_text()
+    script += """
+        limit() { shift; "$@"; }
+        mount_table='20 1 8:1 / / rw - ext4 /dev/sda1 rw'
+        find_missing_mounts
+        wait
+    """
+    assert subprocess.check_output(["sh", "-c", script], input=entry, text=True) == output
 
 
 def test_a_stopped_service_is_not_restarting():
