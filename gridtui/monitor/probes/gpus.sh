@@ -98,7 +98,9 @@ query_nvidia() {
     query_deadline=$((query_start + $1))
 
     # A stuck nvidia-smi (state D) cannot be killed, and more of them must not pile up. 124 is the status of a timeout.
-    if [ "$(pgrep -c -r D -x nvidia-smi)" -lt 8 ]; then
+    # The count is empty if pgrep is missing or lacks the option -r, as in procps before 3.3.16 and in BusyBox.
+    stuck_queries=$(pgrep -c -r D -x nvidia-smi)
+    if [ "${stuck_queries:-0}" -lt 8 ]; then
         run_nvidia_smi $NVIDIA_TIMEOUT --query-gpu=$NVIDIA_FIELDS$newer_fields $NVIDIA_CSV | print_cards_and_apps
     else
         echo status 124

@@ -229,6 +229,13 @@ def test_a_slow_nvidia_smi_delays_only_the_first_sample(tmp_path, shell):
         until(lambda: read_load() == 8)
 
 
+@pytest.mark.parametrize("pgrep", ["no-such-program", "pgrep --no-such-option"])
+def test_cards_are_read_without_a_recent_pgrep(tmp_path, pgrep):
+    change = replaced((b"pgrep -c -r D", pgrep.encode()))
+    with probing(tmp_path, [{"load": 7}], change=change) as here:
+        assert here.ask(Tier.GPU).metrics["gpu"] == 7
+
+
 def test_a_node_without_gpus_runs_nothing(tmp_path):
     trace = replaced((b"cd /;", f"cd /; exec 2>{tmp_path}/trace; set -x;".encode()))
     assert sample(tmp_path, [{"vendor": "intel"}], change=trace)["gpus"] == Unsupported("no GPU")
