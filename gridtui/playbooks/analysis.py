@@ -51,9 +51,10 @@ def find_files(playbooks: Sequence[Path]) -> Iterator[Path]:
         if not mentioned:
             return
         for name in mentioned:
-            for path in list_files(unused_roles.pop(name)):
-                words.update(_WORD.findall(read_start(path)))
-                yield path
+            for directory in unused_roles.pop(name):
+                for path in list_files(directory):
+                    words.update(_WORD.findall(read_start(path)))
+                    yield path
 
 
 def _list_own_files(playbooks: Sequence[Path], folders: Sequence[Path]) -> list[Path]:
@@ -77,19 +78,31 @@ def _read_all(paths: Iterable[Path]) -> str:
     return " ".join(read_start(path) for path in paths)
 
 
-def _find_roles(folders: Sequence[Path]) -> dict[str, Path]:
-    """Return the directory of each role that playbooks in `folders` could use, by the role's name."""
-    search_path = [folder / "roles" for folder in folders]
-    search_path += folders
-    search_path += _global_role_paths()
+def _find_roles(folders: Sequence[Path]) -> dict[str, list[Path]]:
+    """Return the directories of the roles that playbooks in `folders` could use, by the role's name.
 
-    roles = {}
+    A name has several directories if it means another role in each of the folders.
+    """
+    roles: dict[str, list[Path]] = {}
+    for folder in folders:
+        for name, directory in _find_roles_for_folder(folder).items():
+            directories = roles.setdefault(name, [])
+            if directory not in directories:
+                directories.append(directory)
+    return roles
+
+
+def _find_roles_for_folder(folder: Path) -> dict[str, Path]:
+    """Return the directory in which Ansible finds each role for a playbook in `folder`, by the role's name."""
+    # This is the order of Ansible's `RoleDefinition._load_role_path`. The first role of a name wins.
+    search_path = [folder / "roles", *_global_role_paths(), folder]
+    roles: dict[str, Path] = {}
     for base in search_path:
         if not base.is_dir():
             continue
-        for role in sorted(base.iterdir(), reverse=True):
+        for role in base.iterdir():
             if (role / "tasks").is_dir():
-                roles[role.name] = role
+                roles.setdefault(role.name, role)
     return roles
 
 

@@ -27,6 +27,23 @@ def test_files_and_manifest(tmp_path: Path) -> None:
     assert manifests.list_managed_files(play) == ["/etc/web.conf"]
 
 
+def test_each_playbook_uses_the_role_that_ansible_finds_first(tmp_path, monkeypatch):
+    monkeypatch.setenv("ANSIBLE_ROLES_PATH", str(tmp_path / "global"))
+    for folder in ("global", "a/roles", "b"):
+        (tmp_path / folder / "web/tasks").mkdir(parents=True)
+        (tmp_path / folder / "web/tasks/main.yml").write_text("")
+    for folder in "ab":
+        (tmp_path / folder / "play.yml").write_text("- hosts: all\n  roles: [web]\n")
+
+    def find_roles(*folders):
+        files = analysis.find_files([tmp_path / folder / "play.yml" for folder in folders])
+        return [str(file.parents[1].relative_to(tmp_path)) for file in files if file.name == "main.yml"]
+
+    assert find_roles("a") == ["a/roles/web"]
+    assert find_roles("b") == ["global/web"]
+    assert find_roles("a", "b") == ["a/roles/web", "global/web"]
+
+
 @pytest.mark.parametrize(
     ("line", "is_forced"),
     [
