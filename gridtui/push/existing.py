@@ -283,7 +283,7 @@ def apply_chmod(mode: int, chmod: str, *, is_directory: bool = False) -> int:
 
 def _parse_who(letters: str) -> int:
     """Return all permission bits of the user (u), the group (g) and others (o). "a" and "" mean all three."""
-    if letters in ("", "a"):
+    if not letters or "a" in letters:
         letters = "ugo"
     bits = 0
     if "u" in letters:

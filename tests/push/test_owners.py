@@ -102,6 +102,7 @@ async def test_the_result_is_that_of_cp(transfer, source, tmp_path, name, to):
         ({"chown": ":8"}, (33, 8, 0o600), (0, 8, 0o644)),
         ({"chmod": "D755"}, (33, 34, 0o600), (0, 0, 0o664)),
         ({"chmod": "Fg+r,g-w"}, (33, 34, 0o640), (0, 0, 0o644)),
+        ({"chmod": "Fua+r,g-w"}, (33, 34, 0o644), (0, 0, 0o644)),
         ({"delete": True, "filters": ("--exclude=secret",)}, (33, 34, 0o600), (0, 0, 0o644)),
     ],
 )
