@@ -142,6 +142,7 @@ def test_sysctls_get_their_first_values_back(node: FakeNode) -> None:
     assert after("apply", "1", "grid", "keep", "", "kernel.a=2\nnet.*.b=0") == [0, 1]
     assert after("apply", "0", "grid", "keep", "", "kernel.a=2\nnet.*.b=0") == [2, 0]
     assert after("apply", "0", "grid", "keep", "", "kernel.a=1") == [1, 1]
+    assert after("apply", "0", "grid", "keep", "", "kernel.a=3\nkernel.*=4") == [3, 1]
     assert after("undo", "0", "grid") == [0, 1]
 
 

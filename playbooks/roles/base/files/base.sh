@@ -186,7 +186,8 @@ write_sysctl() {
 set_sysctls() {
     local sysctls="$1"
     local wanted originals path value
-    wanted=$(list_sysctl_files "$sysctls")
+    # Two names can mean the same file, if one of them has a `*`. Then the first counts.
+    wanted=$(list_sysctl_files "$sysctls" | select_first_per_path)
     # Read all before the first is written: a new value for the interface `default` also changes other interfaces.
     originals=$(list_original_sysctls "$wanted")
     [ -n "$originals" ] || return 0
