@@ -142,7 +142,8 @@ for action in "$@"; do
     case $action in
         reload)
             if [ -z "${has_reloaded-}" ]; then
-                systemctl daemon-reload && has_reloaded=1
+                systemctl daemon-reload
+                has_reloaded=1
             fi
             ;;
         ranges*) add_subordinate_ids "${action#ranges }" ;; # the action is `ranges COUNT`
