@@ -16,6 +16,7 @@ def main() -> None:
     if sys.platform == "win32":
         sys.exit("gridtui does not run on Windows itself: install it in WSL (`wsl --install`)")
     try:
+        # A running background monitor can answer a check before the slow imports. None means that none has answered.
         if "check" in sys.argv[1:]:
             from ._base.watch_socket import ask_check
 

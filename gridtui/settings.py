@@ -364,7 +364,7 @@ def apply_read_only_variable(settings: Settings) -> Settings:
 
 
 def describe_monitoring(settings: Settings) -> str:
-    """Return the settings in which two processes must agree to share a monitor."""
+    """Return a text with the settings that affect monitoring. Two processes can share a monitor only if it is equal."""
     parts = ("intervals", "ssh", "thresholds", "monitor", "prometheus", "posture", "history", "policies", "notify")
     return repr([getattr(settings, name) for name in parts])
 
@@ -393,7 +393,7 @@ def load(path: Path | None = None, on_warning: WarningCallback = lambda text: No
         raise SettingsError(f"{source}: larger than {MAX_FILE_BYTES >> 20} MB", hint="name a settings file in TOML")
 
     document = _parse_toml(data, str(source))
-    settings: Settings = _build(Settings, document, str(source), "", on_warning)
+    settings: Settings = _build(Settings, document, str(source), prefix="", on_warning=on_warning)
     if settings.thresholds:
         _drop_unknown_metrics(settings.thresholds, source, on_warning)
     _validate(settings, source)
@@ -404,13 +404,14 @@ def _drop_unknown_metrics(thresholds: dict[str, Any], source: Path, on_warning: 
     """Remove the thresholds whose name is no metric or rule, with a warning for each."""
     from .model.metrics import CHECK, METRICS
 
+    # Each metric has a rule. The other rules are for custom checks, reachability, and states that change too often.
     rules = {*METRICS, CHECK, "reach", "flapping"}
     known = set(rules)
     for name in thresholds:
         rule, _, _ = name.partition(":")  # a name may be limited to one object, as in `disk:/var`
         if name in METRICS or rule in rules:
             known.add(name)
-    _drop_unknown(thresholds, known, f"{source}: thresholds.", "metric", on_warning)
+    _drop_unknown(thresholds, known, where=f"{source}: thresholds.", noun="metric", on_warning=on_warning)
 
 
 def _validate(settings: Settings, source: Path) -> None:
@@ -491,7 +492,7 @@ def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, on_w
     """
     field_types = get_type_hints(kind, include_extras=True)
     plugins = _take_plugin_tables(data, field_types) if kind is JobSettings else {}
-    _drop_unknown(data, set(field_types), f"{source}: {prefix}", "setting", on_warning)
+    _drop_unknown(data, set(field_types), where=f"{source}: {prefix}", noun="setting", on_warning=on_warning)
 
     values = {}
     for name, value in data.items():
@@ -503,7 +504,11 @@ def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, on_w
 
 
 def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
-    """Remove and return the tables `[jobs.NAME]` of installed engines. Other unknown names may be typing errors."""
+    """Remove the tables `[jobs.NAME]` of installed engine plug-ins from `jobs`, and return them by name.
+
+    `jobs` is the table `[jobs]`, and `known` has the names of its own settings. Other unknown names stay in it, because
+    they may be typing errors.
+    """
     names = [name for name, value in jobs.items() if name not in known and isinstance(value, dict)]
     if not names:
         return {}
@@ -514,20 +519,28 @@ def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> di
 
 
 def _drop_unknown(data: dict[str, Any], known: set[str], where: str, noun: str, on_warning: WarningCallback) -> None:
-    """Remove unknown names from `data`, with a warning for each."""
+    """Remove unknown names from `data`, with a warning for each.
+
+    A warning looks like `config.toml: ssh.login: unknown setting, ignored`. There, `where` is `config.toml: ssh.` and
+    `noun` is `setting`.
+    """
     unknown = [name for name in data if name not in known]
     for name in unknown:
         del data[name]
         warning = f"{where}{name}: unknown {noun}, ignored"
-        similar = difflib.get_close_matches(name, known, 1)
+        similar = difflib.get_close_matches(name, known, n=1)
         if similar:
             warning += f"; did you mean {similar[0]}?"
         on_warning(warning)
 
 
 def _convert(kind: Any, value: Any, source: str, name: str, on_warning: WarningCallback) -> Any:
-    """Convert the TOML value of the setting `name` to `kind`, the type of its field. Raises SettingsError."""
+    """Convert the TOML value of the setting `name` to `kind`, the type of its field. Raises SettingsError.
+
+    Text is parsed if the type has a parser: `"1h30m"` becomes 5400.0. `source` is the file, for messages.
+    """
     if is_dataclass(kind) and isinstance(value, dict):
+        # `kind` is always a class, but for the type checker `is_dataclass` also accepts an instance.
         section_class = kind if isinstance(kind, type) else type(kind)
         return _build(section_class, value, source, f"{name}.", on_warning)
     if isinstance(value, str) and kind in _PARSERS:

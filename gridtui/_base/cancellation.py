@@ -41,7 +41,7 @@ class ShieldedSteps:
         self._tasks: list[asyncio.Task[Any]] = []
 
     async def run(self, step: Coroutine[Any, Any, R]) -> R:
-        """Wait for the earlier steps, and then for this one."""
+        """Run `step` after the earlier steps have ended, and return its result."""
 
         async def run_after(earlier: list[asyncio.Task[Any]]) -> R:
             if earlier:

@@ -54,7 +54,7 @@ def find_cause(error: Exception) -> Cause:
 
 
 def parse_cause(output: str) -> Cause | None:
-    """Return the cause that another program's English error names, or None.
+    """Return the cause of a failure from the English error output of another program, or None if it is unknown.
 
     Do not use this for gridtui's own messages.
     """

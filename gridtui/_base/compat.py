@@ -208,7 +208,10 @@ def _find_new_path(old: str) -> str:
 
 
 def install_aliases(module: str) -> None:
-    """Make a module answer to its old names in `RENAMED`, also for `import *`. Call this at its end."""
+    """Make a module answer to its old names in `RENAMED`, also for `import *`.
+
+    The module calls this at its end, with its `__name__`.
+    """
     namespace = vars(sys.modules[module])
     renamed = RENAMED[module.removeprefix("gridtui.")]
     if "__all__" not in namespace:
@@ -253,6 +256,7 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
         async def await_call(*arguments: Any, **keywords: Any) -> Any:
             return await call(*arguments, **keywords)
 
+        # The wrapper of a coroutine function must be one too, for code that inspects it.
         caller = await_call if inspect.iscoroutinefunction(function) else call
         wrapper: Any = functools.wraps(function)(caller)
         wrapper.renamed_keywords = renamed  # the signature shows only the new ones
@@ -267,6 +271,7 @@ def renamed_members(**renamed: str) -> Callable[[_Class], _Class]:
     def decorate(cls: _Class) -> _Class:
         for old, new in renamed.items():
             member = getattr(cls, new, None)
+            # A method can simply have two names. An attribute needs a property that forwards to it.
             if callable(member):
                 setattr(cls, old, member)
             else:
@@ -283,6 +288,7 @@ def _build_property(name: str) -> property:
 
 def renamed_engine_members(cls: _Class) -> _Class:
     """Give a job engine the old names of the members that it has."""
+    # The old `places` is the opposite of `self_placing`, so it cannot be a plain alias.
     cls.places = property(lambda self: not self.self_placing)  # type: ignore[attr-defined]
     renamed = {old: new for old, new in _ENGINE_MEMBERS.items() if hasattr(cls, new)}
     add_old_names = renamed_members(**renamed)
@@ -301,6 +307,7 @@ class EngineAdapter:
         self._plugin = plugin
 
     def __getattr__(self, name: str) -> Any:
+        """Return the plug-in's member `name`, or the member with the old name if the plug-in defines that instead."""
         plugin = self._plugin
         old = self._OLD_NAMES.get(name)
         if old is None or not self._overrides(old, name):

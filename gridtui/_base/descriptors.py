@@ -22,6 +22,7 @@ def raise_limit() -> None:
 
     wanted = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
     fallback = min(wanted, _MACOS_FILES)
+    # Stop at the first limit that the system accepts, and never lower the limit.
     for limit in (wanted, fallback):
         if soft < limit:
             with suppress(OSError, ValueError):

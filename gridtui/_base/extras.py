@@ -29,6 +29,7 @@ def _build_command(extra: str) -> str:
     source, installer = _read_origin()
     install = _choose_install_command(installer)
 
+    # `source` is like {"url": "https://…", "vcs_info": {"vcs": "git", "commit_id": "…"}}. It is empty for PyPI.
     url = source.get("url", "")
     vcs = source.get("vcs_info")
     if vcs:
@@ -57,7 +58,11 @@ def _read_origin() -> tuple[dict[str, Any], str]:
 
 
 def _choose_install_command(installer: str) -> list[str]:
-    """Return the first words of the command that installs a package into this environment."""
+    """Return the first words of the command that installs a package into this environment.
+
+    `installer` is the program that has installed gridtui, such as `pip` or `uv`.
+    """
+    # pipx and `uv tool` each leave a file of their own in the environments that they manage.
     prefix = Path(sys.prefix)
     if (prefix / "pipx_metadata.json").exists():
         return ["pipx", "install", "--force"]

@@ -68,6 +68,7 @@ async def until_stopped(work: Awaitable[T], stop: Stop) -> T | None:
     task = asyncio.ensure_future(work)
     stop.listen(task.cancel)
     try:
+        # A request that came before `listen` has not cancelled the task, so do not wait in that case.
         if not stop.count:
             await asyncio.wait([task])
     finally:
@@ -147,7 +148,7 @@ class FanOut(Generic[R]):
         self._waiting: set[asyncio.Timeout] = set()
         """The time limits of the current `interruptible` blocks. A halt makes them expire."""
         self.stop.listen(self._on_stop)
-        if self.stop.count:
+        if self.stop.count:  # the stop was requested before we listened
             self._on_stop()
 
     async def run(self, nodes: Iterable[Node], work: Callable[[Node], Awaitable[R]], *, serial: bool = False) -> None:
@@ -175,7 +176,7 @@ class FanOut(Generic[R]):
             await asyncio.shield(batch)
         except asyncio.CancelledError:
             self._halt(_CANCELLED)
-            await batch  # a second cancellation reaches it
+            await batch  # let the nodes end; without the shield, a second cancellation cancels them
             raise
 
     def record(self, result: R) -> None:
@@ -227,7 +228,7 @@ class FanOut(Generic[R]):
                 finally:
                     self._waiting.discard(scope)
         except TimeoutError:
-            if scope.expired():
+            if scope.expired():  # otherwise the TimeoutError comes from the block itself
                 self.raise_if_halted()
             raise
 
@@ -268,10 +269,10 @@ class FanOut(Generic[R]):
 
 
 def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[int]:
-    """Divide `total` nodes into batches of at least one node, like Ansible's `serial`.
+    """Divide `total` nodes into batches of at least one node, like Ansible's `serial`. Return their sizes.
 
-    A share is a number, and whether that is a percentage of all nodes. The last one repeats.
-    Without shares, there is one batch.
+    Each share gives the size of one batch: a number, and whether that is a percentage of all nodes. The last share
+    repeats. For 10 nodes, `[(1, False), (50, True)]` gives `[1, 5, 4]`. Without shares, there is one batch.
     """
     wanted = []
     for number, is_percent in shares:
@@ -306,7 +307,7 @@ def format_dry_run_headline(
     labels: Mapping[S_co, str] | None = None,
 ) -> str:
     """Return `3 nodes in 1.2 s: 2 would change, 1 ok`. `changing` are the names of the nodes that would change."""
-    counts = Counter(WOULD_CHANGE for _ in changing)
+    counts = Counter(WOULD_CHANGE for _ in changing)  # has no entry if no node would change
     others = [result for result in results if result.node not in changing]
     counts.update(_count_statuses(others, labels))
     return _format_counts(counts, seconds)

@@ -12,5 +12,5 @@ def apply() -> None:
     Most objects live until the exit. With Python's defaults, scanning them takes 5 % of a check and stalls large
     fleets.
     """
-    gc.set_threshold(50_000)
+    gc.set_threshold(50_000)  # new objects between two collections
     atexit.register(gc.freeze)  # otherwise the exit scans and frees them all

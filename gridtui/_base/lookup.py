@@ -78,7 +78,7 @@ _counting = threading.Lock()
 async def resolve_host(host: str, port: int, family: int = 0) -> list[ResolvedAddress]:
     """Return the TCP addresses of a name or IP address, preferred first.
 
-    Raises OSError (socket.gaierror) or UnicodeError.
+    `family` is AF_INET, AF_INET6, or 0 for both. Raises OSError (socket.gaierror) or UnicodeError.
     """
     global _threads, _unfinished
 
@@ -134,10 +134,12 @@ async def connect_first(
                 try:
                     return task.result()
                 except OSError as error:
+                    # Keep a refusal, because it shows that the host is up.
                     if not isinstance(failure, ConnectionRefusedError):
                         failure = error
         raise failure
     finally:
+        # Cancel the other attempts. One that has connected in the meantime leaves a socket, which must be closed.
         for task in running:
             had_finished = not task.cancel()
             if had_finished and not task.exception():
@@ -156,8 +158,8 @@ def _alternate_families(addresses: Sequence[ResolvedAddress]) -> list[ResolvedAd
 
 
 def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[ResolvedAddress]:
-    entries = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM, 0, flags)
-    return [ResolvedAddress(family, address) for family, _, _, _, address in entries]
+    entries = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM, 0, flags)  # 0: any protocol
+    return [ResolvedAddress(family, address) for family, _type, _protocol, _name, address in entries]
 
 
 def _serve_requests() -> None:

@@ -57,6 +57,7 @@ def call_with_socket_path(directory: str, name: str, call: Callable[[str], objec
     if len(os.fsencode(path)) <= MAX_SOCKET_PATH:
         call(path)
     elif LINUX:
+        # A descriptor of the directory has a short path in /proc.
         handle = os.open(directory, os.O_PATH | os.O_DIRECTORY)
         try:
             call(f"/proc/self/fd/{handle}/{name}")
@@ -65,6 +66,7 @@ def call_with_socket_path(directory: str, name: str, call: Callable[[str], objec
     else:
         import tempfile
 
+        # Without /proc, go through a temporary link to the directory.
         with tempfile.TemporaryDirectory(dir=get_short_temporary_directory()) as short:
             os.symlink(os.path.abspath(directory), f"{short}/d")
             call(f"{short}/d/{name}")
@@ -100,16 +102,19 @@ def count_cores() -> int:
 def is_running(pid: int) -> bool:
     """Whether a process with this id exists, whoever owns it."""
     try:
-        os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
+        os.kill(pid, 0)  # signal 0 sends nothing
+    except (ProcessLookupError, OverflowError):  # OverflowError: the number is too large for a pid
         return False
-    except PermissionError:
+    except PermissionError:  # it exists, and belongs to another user
         pass
     return True
 
 
 def read_start_time(pid: int) -> int:
-    """Return a number that tells a process from a later one with its id; -1 if it does not exist."""
+    """Return a number that distinguishes a process from a later one with the same id; -1 if it does not exist.
+
+    Only compare it for equality: outside Linux, it is a checksum of the start time that ps(1) prints.
+    """
     try:
         if LINUX:
             with open(f"/proc/{pid}/stat", "rb") as file:
@@ -119,7 +124,7 @@ def read_start_time(pid: int) -> int:
         import zlib
 
         argv = ["/bin/ps", "-o", "lstart=", "-p", str(pid)]
-        env = {"TZ": "UTC0"}
+        env = {"TZ": "UTC0"}  # so that the text does not depend on the time zone
         ps = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     except (OSError, IndexError, ValueError):
         return -1
@@ -136,7 +141,7 @@ def prepare_parent_signal(number: int) -> Callable[[], object] | None:
         return None
     import ctypes
 
-    prctl = ctypes.CDLL(None).prctl
+    prctl = ctypes.CDLL(None).prctl  # prctl(2) from the C library, which is already loaded
     return lambda: prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number), 0, 0, 0)
 
 

@@ -29,6 +29,7 @@ def require_terminal() -> None:
     # The terminfo(5) names of line-only terminals. Rich assumes 80×25 for them, regardless of their size.
     if name.lower() not in ("dumb", "unknown"):
         return
+    # comint is the line-based mode behind Emacs's `M-x shell`. Setting TERM does not help there.
     if "comint" in os.environ.get("INSIDE_EMACS", ""):
         fix = "open a terminal outside this Emacs shell"
     else:

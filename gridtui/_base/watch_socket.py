@@ -30,7 +30,10 @@ _EXIT_UNKNOWN = 3
 
 
 def identify(origin: Iterable[str | os.PathLike[str]]) -> str:
-    """Return a short name for an inventory, from the result of `find_origin`."""
+    """Return a short name for an inventory.
+
+    `origin` has the paths that identify it (`inventory.identity.find_origin`).
+    """
     import hashlib
 
     text = "\0".join(map(str, origin))
@@ -58,7 +61,10 @@ def get_build() -> tuple[str, int, int, int]:
 
 
 def open_socket(name: str, listen: bool = False) -> _socket.socket:
-    """Connect to a monitor of this user, or bind its socket. Raises OSError."""
+    """Connect to the socket `name` of one of this user's monitors. Raises OSError.
+
+    With `listen`, which is for the monitor itself, bind that socket instead.
+    """
     directory = get_directory()
     end = _socket.socket(_socket.AF_UNIX)
     try:
@@ -82,7 +88,10 @@ def encode(value: Any) -> bytes:
 
 
 def receive(end: _socket.socket) -> Any:
-    """Return the monitor's reply: a tuple, or the reason why it declines. Raises OSError."""
+    """Wait for the monitor's reply, and return it. Raises OSError.
+
+    A tuple is the answer to the request. A string is the reason why the monitor declines, and may be empty.
+    """
     while True:
         length = int.from_bytes(_read_exactly(end, _LENGTH_BYTES))
         value = marshal.loads(_read_exactly(end, length))  # noqa: S302  # from this user's own process
@@ -115,14 +124,15 @@ def ask_check(args: list[str]) -> int | None:
         return None
 
     is_verbose = "-v" in args or "-vv" in args or "--verbose" in args
+    # Each socket belongs to the monitor of one inventory. Ask them in turn, until one accepts.
     for name in names:
         try:
             reply = _ask_monitor(name, request)
-        except (OSError, ValueError, EOFError):
+        except (OSError, ValueError, EOFError):  # the monitor is gone or hangs, or its reply is invalid
             continue
         if isinstance(reply, tuple):
-            return _print_reply(*reply)
-        if reply and is_verbose:
+            return _print_reply(*reply)  # the exit status, the report, the warnings and the file of --output
+        if reply and is_verbose:  # the monitor has declined, and this text says why
             sys.stderr.write(f"not using a background monitor: {reply}\n")
     return None
 
@@ -138,7 +148,11 @@ def _ask_monitor(name: str, request: bytes) -> Any:
 
 
 def _print_reply(status: int, text: str, warnings: list[str], file: str) -> int:
-    """Print the warnings and the report `text`, or write the report to `file` if given. Return the exit status."""
+    """Print the warnings and the report `text`, or write the report to `file` if that is not empty.
+
+    Return the check's exit status `status`. It becomes UNKNOWN if the file cannot be written, in which case the error
+    is printed, or if the reader has closed standard output.
+    """
     for warning in warnings:
         _warn(f"{warning}\n")
 

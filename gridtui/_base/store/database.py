@@ -4,6 +4,9 @@ WAL mode (a write-ahead log) with synchronous=FULL makes commits survive a power
 writes. File systems without shared memory use a rollback journal instead, where readers and writers block each other.
 Calls are synchronous: a read takes about 5 µs, a commit one fsync(2). sqlite3 is imported lazily because `check` does
 not need it.
+
+The connection of a `Database` has `isolation_level=None`, so that Python begins no transaction by itself.
+`PRAGMA user_version` is the number of migrations that a file has had.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class Database:
         self.path = path
         self._connection = connection
         self._foreign = foreign
-        self._inside = False
+        self._is_in_transaction = False
         self._timeout = BUSY_TIMEOUT
 
     @classmethod
@@ -101,7 +104,7 @@ class Database:
     def view(cls, path: Path, migrations: Sequence[str]) -> Database:
         """Open an untrusted file read-only, without running any SQL that it contains. Raises StateError.
 
-        Its cells may have any type.
+        Its cells may have any type. `migrations` are not applied; they only show whether the file is too new.
         """
         import sqlite3
 
@@ -189,6 +192,7 @@ class Database:
                 time.sleep(0.01)
 
     def _use_rollback_journal(self) -> None:
+        """Switch the file to a rollback journal, which SQLite calls DELETE, through a second connection."""
         import sqlite3
 
         # Only an exclusive connection can read an existing log without shared memory (sqlite.org/wal.html, 8).
@@ -234,12 +238,12 @@ class Database:
     @contextlib.contextmanager
     def _transaction(self, begin: str) -> Iterator[sqlite3.Cursor]:
         """Start a transaction with the statement `begin`. Commit it after the block, or roll it back on an error."""
-        if self._inside:
+        if self._is_in_transaction:
             raise RuntimeError("cannot nest transactions")
         with _translate_errors(self.path):
             cursor = self._connection.cursor()
             cursor.execute(begin)
-            self._inside = True
+            self._is_in_transaction = True
             try:
                 yield cursor
                 cursor.execute("COMMIT")
@@ -249,7 +253,7 @@ class Database:
                     self._connection.execute("ROLLBACK")
                 raise
             finally:
-                self._inside = False
+                self._is_in_transaction = False
                 with contextlib.suppress(_sqlite_error()):
                     cursor.close()
 
@@ -301,7 +305,7 @@ def set_aside(path: Path) -> Path:
     """
     aside = path.with_name(path.name + ".damaged")
     try:
-        for ending in ("-wal", "-shm", "-journal", ""):
+        for ending in ("-wal", "-shm", "-journal", ""):  # SQLite's companion files, and last the database itself
             with contextlib.suppress(FileNotFoundError):
                 os.replace(f"{path}{ending}", f"{aside}{ending}")
     except OSError as error:
@@ -367,7 +371,7 @@ def _sqlite_error() -> type[Exception]:
 def _get_code(error: BaseException) -> int:
     """Return the primary result code of an SQLite error, or 0 if the error has none."""
     extended_code = getattr(error, "sqlite_errorcode", None) or 0
-    return extended_code & 0xFF
+    return extended_code & 0xFF  # the lowest byte of an extended code is the primary code
 
 
 @contextlib.contextmanager
@@ -390,6 +394,6 @@ def _translate_errors(path: Path, foreign: bool = False) -> Iterator[None]:
             raise
         problem, hint = explained
         message = f"{path} {problem}"
-        if code == _SQLITE_IOERR:
+        if code == _SQLITE_IOERR:  # our message for it is vague, so add SQLite's
             message += f": {error}"
         raise StateError(message, hint=hint) from error

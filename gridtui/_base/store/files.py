@@ -58,7 +58,8 @@ def ensure_state_dir() -> Path:
                 f"the state directory {path} belongs to another user (uid {info.st_uid})",
                 hint="take it over with chown, or set XDG_STATE_HOME",
             )
-        if stat.S_IMODE(info.st_mode) & 0o077:
+        is_open_to_others = stat.S_IMODE(info.st_mode) & 0o077
+        if is_open_to_others:
             path.chmod(0o700)
     return path
 
@@ -115,7 +116,8 @@ def _remove_stale(target: Path) -> None:
 def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
     """Write JSON atomically. Raises ValueError for NaN and infinities.
 
-    The first field, `schema`, is the version (default 1). Raises NewerFormatError instead of replacing a newer version.
+    A document may have the version of its format as its first field, `schema`; the default is 1. If the existing file
+    has a higher version than `document`, this raises NewerFormatError and leaves the file as it is.
     """
     with contextlib.suppress(OSError), path.open("rb") as file:
         match = _VERSION.match(file.read(100))
@@ -171,7 +173,10 @@ def parse_json(content: bytes) -> Any:
 
 
 def migrate(path: Path, document: Any, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]]) -> Any:
-    """Upgrade the document of a file to the current version. Raises NewerFormatError."""
+    """Upgrade a document that was read from `path` to the current version. Raises NewerFormatError.
+
+    The first of the `migrations` turns version 1 into version 2, the second turns 2 into 3, and so on.
+    """
     version = _version(document)
     current_version = len(migrations) + 1
     if version > current_version:
@@ -193,7 +198,10 @@ def _sync_directory(path: Path) -> None:
 
 @contextlib.contextmanager
 def translate_errors(path: Path, verb: str, hint: str = "") -> Iterator[None]:
-    """Translate OSError to StateError: `PATH cannot VERB: reason`."""
+    """Translate OSError to StateError: `PATH cannot VERB: reason`, with a `verb` such as `be read`.
+
+    `hint` is used only for the errors that have none in `_HINTS`.
+    """
     try:
         yield
     except OSError as error:
@@ -233,7 +241,7 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: boo
             raise StateError(
                 f"{path} cannot be locked: {error.strerror}", hint="set XDG_STATE_HOME to a directory on a local disk"
             ) from error
-        # The pid is only informational; a full disk must not stop a check.
+        # Store our pid for the messages of other runs. That is optional: a full disk must not stop a check.
         with contextlib.suppress(OSError):
             os.ftruncate(handle, 0)
             os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)

@@ -63,6 +63,7 @@ def supports_wal(folder: Path) -> bool:
         return False
     # SQLite itself reports a full or read-only directory.
     with contextlib.suppress(OSError), tempfile.TemporaryFile(dir=folder) as file:
+        # Test it as SQLite would use it: map a file, here of one byte, into shared memory.
         file.truncate(1)
         try:
             mmap.mmap(file.fileno(), 1).close()

@@ -61,22 +61,23 @@ class VitalFile:
         self._spare_paths = [folder / self.path.name for folder in _list_spare_folders()]
 
     def read_stamp(self) -> object:
-        """Return a value that changes with the content; None if there is none."""
+        """Return a value that changes when the file or a spare copy changes; None if neither exists."""
         stamps = [_read_stamp(path) for path in (self.path, *self._spare_paths)]
         stamps.append(_copies_in_memory.get(self.path))
         return stamps if any(stamps) else None
 
     def read(self, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]] = ()) -> Any:
-        """Return the current document, or None if there is none.
+        """Return the document from a current spare copy, or else from the file; None if there is neither.
 
-        Raises StateError like `read_json`. A damaged file is set aside, so the next call succeeds.
+        `migrations` upgrade an old document, one version each. Raises StateError if the file is unreadable, damaged or
+        too new. A damaged file is set aside, so the next call succeeds.
         """
         copy = self._read_copy()
         if copy and self._is_current(copy):
             return files.migrate(self.path, copy.document, migrations)
         if not os.path.lexists(self.path):
             return None
-        files.ensure_state_dir()
+        files.ensure_state_dir()  # raises if the directory cannot be trusted
         if not os.path.isfile(self.path):
             raise self.set_aside("it is not a regular file")
         with files.translate_errors(self.path, "be read"):
@@ -107,8 +108,12 @@ class VitalFile:
         return copy.document
 
     def write(self, document: Any) -> None:
-        """Replace the content. Raises StateError if only a spare copy could be kept."""
+        """Write the document to the file, and remove the spare copies.
+
+        If that fails, the document becomes a spare copy, and StateError is raised.
+        """
         copy = self._read_copy()
+        # If `set_aside` could not move a damaged file, it has noted that in the copy. Move it now, to keep its data.
         is_file_damaged = copy is not None and copy.is_file_damaged and self._is_current(copy)
         try:
             files.ensure_state_dir()
@@ -117,7 +122,9 @@ class VitalFile:
                 is_file_damaged = False
             files.write_json(self.path, document)
         except StateError as error:
-            self._keep_copy(_Copy(document, self._digest_file(), str(error), is_file_damaged))
+            self._keep_copy(
+                _Copy(document, replaces=self._digest_file(), error=str(error), is_file_damaged=is_file_damaged)
+            )
             raise
         if copy:
             self._discard_copies()
@@ -138,13 +145,13 @@ class VitalFile:
             hint = "it cannot be moved aside yet, and its data is no longer used"
             # Readers prefer the copy, so it hides the damaged file.
             document = copy.document if copy else None
-            self._keep_copy(_Copy(document, self._digest_file(), str(failure), is_file_damaged=True))
+            self._keep_copy(_Copy(document, replaces=self._digest_file(), error=str(failure), is_file_damaged=True))
         error = StateError(f"{self.path} is damaged: {reason}", hint=hint)
         report_damage(self.path, str(error))
         return error
 
     def can_be_kept(self) -> bool:
-        """Whether what is written now will reach the next process."""
+        """Whether the next process will see what is written now: the state directory or a spare one has room for it."""
         size = PROBE_SIZE
         with suppress(OSError):
             size += self.path.stat().st_size
@@ -158,7 +165,10 @@ class VitalFile:
         return False
 
     def restore(self) -> None:
-        """Move a spare copy back. Raises StateError if one remains."""
+        """Write a current spare copy back to the file, or remove a copy that is no longer current.
+
+        Raises StateError if a copy remains, because the write fails or because another writer holds the lock.
+        """
         try:
             with lock(self.path.stem):
                 copy = self._read_copy()
@@ -254,9 +264,9 @@ def _lock_elsewhere(path: Path, timeout: float) -> Iterator[None]:
     with ExitStack() as stack:
         for folder in _create_spare_folders():
             with suppress(StateError):
-                stack.enter_context(files.lock(path.stem, folder, timeout))
+                stack.enter_context(files.lock(path.stem, at=folder, timeout=timeout))
                 break
-        else:
+        else:  # no spare directory works
             between_threads = _locks_in_memory.setdefault(path, threading.Lock())
             if not between_threads.acquire(timeout=timeout):
                 raise LockedError(f"another thread holds the lock {path.stem}")
@@ -305,7 +315,7 @@ def _probe(folder: Path, size: int) -> None:
     """Raise StateError unless the directory accepts a new file of this size."""
     path = folder / f".probe.{os.urandom(6).hex()}.tmp"
     with files.translate_errors(folder, "be written"), path.open("xb") as file:
-        path.unlink()
+        path.unlink()  # at once, so that nothing remains if the write fails
         file.write(bytes(size))
 
 
