@@ -58,6 +58,7 @@ def _check_password_size(path: Path) -> None:
     """
     try:
         inputs.check_size(path.stat().st_size)
+        # A device reports no size, so it must be read to find out.
         if path.is_char_device():
             with path.open("rb") as device:
                 if not device.isatty():
@@ -69,7 +70,8 @@ def _check_password_size(path: Path) -> None:
 def apply_vault_options(values: Mapping[str, Any]) -> None:
     """Add the files with vault passwords to ANSIBLE_VAULT_IDENTITY_LIST. Raises UsageError.
 
-    Both the inventory's loader and Ansible read that variable.
+    `values` are the command's options by name. If they request a prompt, it is shown now. Both the
+    inventory's loader and Ansible read that variable, which looks like `default@/home/ann/pass,prod@/etc/pass`.
     """
     from ..inventory import ansible_cfg
 
@@ -80,7 +82,10 @@ def apply_vault_options(values: Mapping[str, Any]) -> None:
     if not identities:
         return
 
-    configured, _, _ = ansible_cfg.read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")
+    # Keep the user's own list. The variable that we set would hide the one in ansible.cfg.
+    configured, _origin, _directory = ansible_cfg.read_setting(
+        section="defaults", key="vault_identity_list", variable="ANSIBLE_VAULT_IDENTITY_LIST"
+    )
     if configured:
         identities.insert(0, configured)
     os.environ["ANSIBLE_VAULT_IDENTITY_LIST"] = ",".join(identities)

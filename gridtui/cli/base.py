@@ -68,8 +68,10 @@ class CliContext:
         from ..inventory import identity
 
         settings = self.settings()
+        # `_follow_move` gives the new paths of an inventory that has moved, or else nothing.
         fleet = FleetCore.open(self._follow_move() or self.sources, settings, **options)
-        identity.find_origin(fleet.inventory, lambda error: self.warnings.append(str(error)))
+        # Look up the paths after which the inventory's state is named. Only the first look-up reports errors.
+        identity.find_origin(fleet.inventory, on_error=lambda error: self.warnings.append(str(error)))
         if self.follows_move:
             _warn_of_differing_copy(fleet)
 
@@ -82,7 +84,7 @@ class CliContext:
         if fleet.prometheus and need_nodes:
             fleet.prometheus.require_nodes()
         has_no_inventory = not fleet.inventory.sources and not fleet.prometheus
-        if has_no_inventory and output.live() and explain:
+        if has_no_inventory and output.live() and explain:  # `live`: standard error is a terminal
             from ..inventory import notice
 
             output.note(notice(self.sources))
@@ -114,7 +116,8 @@ class CliContext:
             options = " ".join(f"-i {shlex.quote(str(path))}" for path in moved)
             raise InventoryError(text, hint=clean(f"fix: use {options}"))
         # Without a terminal, say it only once. Otherwise cron would mail it every minute.
-        if identity.claim_notice(named, "moved") or output.live():
+        is_first_notice = identity.claim_notice(named, "moved")
+        if is_first_notice or output.live():
             output.warning(f"{text}; using it from there")
         return moved
 
@@ -137,7 +140,8 @@ def _warn_of_differing_copy(fleet: FleetCore) -> None:
         return
     sources = fleet.inventory.sources
     text = f"using {sources[0]}, but its copy {copies[0]} has other nodes; fix: keep only the copy"
-    if identity.claim_notice(sources, "copied") or output.live():
+    is_first_notice = identity.claim_notice(sources, "copied")
+    if is_first_notice or output.live():
         output.warning(clean(text))
 
 
@@ -155,6 +159,7 @@ def _apply_source(settings: Settings, source: str) -> Settings:
     if options.credentials_file and "ssh" not in (source, configured):
         from ..monitor.prometheus.client import parse_source
 
+        # Compare the base URLs. With `secure`, one without a scheme counts as HTTPS.
         if parse_source(source, secure=True) != parse_source(configured, secure=True):
             options = replace(options, credentials_file="")
     return replace(settings, monitor=replace(settings.monitor, source=source), prometheus=options)
@@ -216,10 +221,12 @@ class Subcommand(click.Command):
     """
 
     def __init__(self, *args: Any, brief: str = "", changes: bool = False, **kwargs: Any) -> None:
+        """Add `-h` if there are `brief` options, the second spellings of options, and the arguments SEL."""
         super().__init__(*args, **kwargs)
         self.changes = changes
         self.brief = brief.split()
-        if brief:  # click then leaves only `--help` to its own option
+        if brief:
+            # This option takes over `-h`, so click's own help option keeps only `--help`.
             self.params.append(self._build_brief_help_option())
 
         self.added_flags: set[str] = set()
@@ -254,8 +261,9 @@ class Subcommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the command line, and turn a selection that is given as arguments into the value of `-w`."""
         rest = super().parse_args(ctx, args)
+        # `__init__` has added the arguments `selected`. `where` is the name of `-w`.
         selected = ctx.params.pop("selected", ())
-        if selected and not ctx.resilient_parsing:
+        if selected and not ctx.resilient_parsing:  # click sets that flag for shell completion
             if ctx.get_parameter_source("where") is click.core.ParameterSource.COMMANDLINE:
                 raise UsageError("cannot combine SEL and -w", hint="use one of them")
             if not all(map(str.strip, selected)):
@@ -264,17 +272,19 @@ class Subcommand(click.Command):
         return rest
 
     def invoke(self, ctx: click.Context) -> Any:
+        """Run the command. In read-only mode, one that changes nodes raises UsageError, unless it is a dry run."""
         is_dry_run = ctx.params.get("dry_run") or ctx.params.get("check")  # the latter is Ansible's name
         if self.changes and not is_dry_run:
-            # The gate would refuse it too, but only after the command has asked its questions.
+            # The fleet would refuse the change too, but only after the command has asked its questions.
             ctx.ensure_object(CliContext).settings().guard.allow_changes()
         return super().invoke(ctx)
 
     def _print_brief_help(self, ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
+        """Handle `-h`: print the short help and exit. click also calls this if the option is not given."""
         if is_given and not ctx.resilient_parsing:
             from .help import format_brief_help
 
-            output.data(format_brief_help(ctx, self.brief, frozenset(SPELLINGS.values())))
+            output.data(format_brief_help(ctx, self.brief, hidden=frozenset(SPELLINGS.values())))
             ctx.exit()
 
     def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -286,7 +296,7 @@ class Subcommand(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from .help import write_options
 
-        write_options(ctx, formatter, frozenset(SPELLINGS.values()))
+        write_options(ctx, formatter, hidden=frozenset(SPELLINGS.values()))
 
 
 def subcommand(
@@ -305,16 +315,21 @@ def subcommand(
     """
 
     def decorate(function: Callable[..., int]) -> click.Command:
-        make_command = click.command(name, kind, short_help=short_help, brief=brief, changes=changes)
+        make_command = click.command(name, cls=kind, short_help=short_help, brief=brief, changes=changes)
         return make_command(common_options(click.pass_obj(function)))
 
     return decorate
 
 
 def name_variables(command: click.Command, prefix: str) -> None:
-    """Assign each option its environment variable, such as `GRIDTUI_CHECK_FORMAT` for `check --format`."""
+    """Assign each option its environment variable, such as `GRIDTUI_CHECK_FORMAT` for `check --format`.
+
+    `prefix` is the part before the option, here `GRIDTUI_CHECK`. The subcommands of a group get their variables too.
+    """
     for option in command.params:
+        # Eager options, such as `--help` and `--version`, get no variable.
         if isinstance(option, click.Option) and option.allow_from_autoenv and not option.is_eager:
+            # Ignore the second spellings that `Subcommand` has added.
             declared = [flag for flag in option.opts if flag not in getattr(command, "added_flags", ())]
             long_name = max(declared, key=len).lstrip("-")
             suffix = long_name.replace("-", "_").upper()
@@ -468,6 +483,7 @@ class Rate(click.ParamType):  # type: ignore[type-arg]
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
+            # `bare` is the unit of a number without one, and `least` the lowest rate. Both are in bytes.
             return amounts.parse_rate(str(value), bare=1024, least=1024)
         except UsageError as error:
             self.fail(str(error), param, ctx)

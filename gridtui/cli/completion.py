@@ -67,7 +67,7 @@ class _Position:
         """Take in one finished word of the line."""
         self.enter_default(word)
         if self.option:  # the word is its value
-            if self.option.name == "inventory":
+            if self.option.name == "inventory":  # `-i`; the names of nodes are read from there
                 self.sources.append(Path(word))
             self.option = None
         elif word == "--":
@@ -111,16 +111,19 @@ def complete(root: click.Command, shell: str, line: str, word: str | None = None
     """
     *finished_words, last_word = _split(line)
     position = _Position(root)
-    for finished_word in finished_words[1:]:
+    for finished_word in finished_words[1:]:  # without the program
         position.advance(finished_word)
     position.enter_default(last_word)
 
     # `typed` is the end of the last word that a name must begin with.
     typed = last_word
     if not position.option and not position.options_ended and re.match(r"--[\w-]+=", last_word):
+        # In `--where=we`, the option is finished, and only its value is completed.
         option_name, typed = last_word.split("=", 1)
         position.advance(option_name)
 
+    # The word is the name of an option or a command, or else the value of an option or an argument.
+    # `candidates` maps each possible name or value to its description.
     is_option = typed.startswith("-") and not position.options_ended
     if not position.option and (is_option or isinstance(position.command, click.Group)):
         candidates = _list_options(position) if typed.startswith("-") else _list_commands(position.command, root)
@@ -167,7 +170,7 @@ def _format_completions(completions: dict[str, str], shell: str, last_word: str,
     separator = ":" if shell == "zsh" else "\t"
     lines = []
     for word, description in completions.items():
-        if shell == "zsh":
+        if shell == "zsh":  # a colon in the word must not look like the separator
             word = word.replace("\\", "\\\\").replace(":", "\\:")
         lines.append(f"{word}{separator}{description}" if description else word)
     return lines
@@ -193,7 +196,10 @@ def _list_options(position: _Position) -> dict[str, str]:
 
 
 def _list_commands(group: click.Command, root: click.Command) -> dict[str, str]:
-    """Return the names of a group's commands, each with its summary."""
+    """Return the names of a group's commands, each with its summary.
+
+    For the `root` group they come from a table, so that no command has to be imported.
+    """
     if group is root or not isinstance(group, click.Group):
         return COMMANDS
     context = click.Context(group)
@@ -201,7 +207,7 @@ def _list_commands(group: click.Command, root: click.Command) -> dict[str, str]:
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         if command and not command.hidden:
-            summaries[name] = command.get_short_help_str(100)
+            summaries[name] = command.get_short_help_str(limit=100)
     return summaries
 
 
@@ -215,13 +221,13 @@ def _list_names(sources: list[Path]) -> list[str]:
     from ..inventory.sources import find, read_sources
 
     try:
-        paths = find(sources)
-        locator = Locator()
-        reject_pipes(paths)
-        tree = read_sources(paths, locator.raise_error, locator)
+        paths = find(sources)  # without `sources`, the default inventory
+        locator = Locator()  # finds the line numbers for errors
+        reject_pipes(paths)  # reading a pipe would use up its content
+        tree = read_sources(paths, fail=locator.raise_error, locator=locator)
     except (GridtuiError, OSError):
         return []
-    if not tree:
+    if not tree:  # only Ansible could read this inventory
         return []
     groups = [f"@{group}" for group in tree.groups]
     return [*tree.hosts, *groups]

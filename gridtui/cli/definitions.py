@@ -40,7 +40,10 @@ _ICINGA_ARGUMENTS = """\
 
 
 def build(context: CliContext, kind: str, where: str, exclude: str) -> str:
-    """Return the definitions for `icinga` or `nagios`. Raises SelectionError for an invalid selection."""
+    """Return the text of the definitions for the `kind` of system: `icinga` or `nagios`.
+
+    They check the nodes that `where` (-w) and `exclude` (-x) select. Raises SelectionError for an invalid selection.
+    """
     from ..inventory import select
 
     fleet = context.fleet()
@@ -66,6 +69,7 @@ def _build_icinga(argv: list[str], where: str, exclude: str) -> str:
     """Return a CheckCommand that runs `argv`. `where` and `exclude` become defaults, which a service can override."""
 
     def quote(word: str) -> str:
+        # Icinga would take a single `$` for the start of a macro.
         return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("$", "$$") + '"'
 
     command = ", ".join(map(quote, argv))
@@ -87,6 +91,7 @@ def _build_nagios(argv: list[str], where: str, exclude: str) -> str:
     """Return two commands that run `argv`: one for the selection `where`, and one that takes it as an argument."""
 
     def quote(words: list[str]) -> str:
+        # For Nagios, a single `$` begins a macro, and a plain `;` a comment.
         return shlex.join(words).replace("$", "$$").replace(";", r"\;")
 
     def define(name: str, line: str) -> str:
@@ -105,6 +110,9 @@ def _build_nagios(argv: list[str], where: str, exclude: str) -> str:
 
 def diagnose_definitions(folders: Mapping[str, Sequence[str]] = FOLDERS) -> Iterator[tuple[str, bool, str, str]]:
     """Yield (kind, ok, text, fix) for each readable file that defines a call of gridtui.
+
+    `folders` has the configuration directories of each kind of system: `icinga` and `nagios`. `ok` says whether the
+    calls can work, `text` describes that, and `fix` is empty if they can.
 
     The calls are not run: the monitoring system's user can often edit these files.
     """
@@ -166,17 +174,19 @@ def _parse_nagios_commands(text: str) -> Iterator[list[str]]:
     """Yield the command lines in a configuration file of Nagios, except those that begin with a macro."""
     for line in re.findall(_NAGIOS_COMMAND, text, re.MULTILINE):
         command = re.split(r"(?<!\\);", line)[0]  # a `;` begins a comment, unless it has a backslash
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(ValueError):  # skip a line with an unclosed quote
             yield shlex.split(command.replace(r"\;", ";").replace("$$", "$"))
 
 
 def _find_fault(argv: list[str]) -> str:
     """Return why a command line would not run this gridtui with existing files, or "" if it would."""
+    # The first word is gridtui's script, or the Python of `python -m gridtui`.
     program = invocation.extract_program(argv)[0]
     this_program = invocation.find_program()[0]
     path = shutil.which(program)
     if not path:
         return f"cannot find the program {program}"
+    # A program in the directory of our Python belongs to the same installation, even if it is another file.
     is_beside_our_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)
     if not is_beside_our_python and not os.path.samefile(path, this_program):
         return f"it calls {program}, and this gridtui is {this_program}"
@@ -194,7 +204,8 @@ def _find_denied(argv: list[str]) -> tuple[str, str] | None:
     """
     if os.geteuid() != 0:
         return None
-    if argv[0] != invocation.extract_program(argv)[0]:  # a wrapper such as sudo can change the user
+    has_wrapper = argv[0] != invocation.extract_program(argv)[0]
+    if has_wrapper:  # such as sudo, which can change the user
         return None
 
     paths = [name for name in (argv[0], *invocation.list_files(argv)) if os.path.isabs(name)]

@@ -62,10 +62,16 @@ def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
     """Open the fleet of the demo's inventory. `seed` must be the one from which its nodes were generated."""
     fleet = FleetCore.open([inventory], settings)
     access = fleet.access
+    # Sort the nodes by name, and replace three parts of the fleet by their variants for the demo.
     access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))
     fleet.live = _DemoState(access, seed)
     fleet.changes = _DemoChanges(
-        access, fleet.live, fleet.selector, fleet.gate, lambda: fleet.jobs, lambda: fleet.operations
+        access,
+        fleet.live,
+        fleet.selector,
+        fleet.gate,
+        get_jobs=lambda: fleet.jobs,
+        get_executor=lambda: fleet.operations,
     )
     fleet.operations = _DemoExecutor(access, fleet.live, fleet.gate, fleet.operations.upkeep)
     return fleet
@@ -83,11 +89,13 @@ class _DemoChanges(Changes):
         simulated = _list_simulated(self._access, names)
         if not simulated:
             return await super().playbook(plan, *selection, **options)
-        if plan.check or not all(playbook.reboots for playbook in plan.playbooks):
+        if plan.check or not all(playbook.reboots for playbook in plan.playbooks):  # `check` is a dry run
             raise UsageError("simulated nodes cannot run playbooks")
         for name in simulated:
+            # The script is empty. The simulator recognises the request by the arguments.
             await self._access.create_runner().run(self._access.nodes[name], "", "gridtui-reboot", "now")
-        return PlaybookResult("", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in simulated})
+        outcomes = {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in simulated}
+        return PlaybookResult(run="", folder=Path(), outcomes=outcomes)  # no run is stored
 
 
 class _DemoExecutor(OperationExecutor):
@@ -119,18 +127,20 @@ class _DemoState(LiveState):
         return {profile.name: profile for profile in generate_population(count, self.seed)}
 
     async def _start_monitoring(self, attach: bool) -> None:
+        """Invent the last week if history is on and has no recording yet. Then monitor, with invented round trips."""
         if self._access.settings.history.on and not self.recording:
             await asyncio.to_thread(self._invent_week, time.time())
         await super()._start_monitoring(attach)
         for name, profile in self._profiles.items():
             if self.monitor:
-                self.monitor.watch(name).ring = _DistantPings(profile)
+                self.monitor.watch(name).ring = _DistantPings(profile)  # the buffer of the node's recent pings
 
     def status(self, name: str) -> Status:
+        """Return a node's status, with the statistics of its round trips replaced by invented ones."""
         status = super().status(name)
         profile = self._profiles.get(name)
         trips = status.trips
-        if profile is None or trips.avg is None:
+        if profile is None or trips.avg is None:  # the node is real, or has answered no ping
             return status
 
         distance = _find_distance(profile)
@@ -143,7 +153,8 @@ class _DemoState(LiveState):
         nodes = [self._access.nodes[name] for name in self._profiles]
         gap_start, gap_end = _find_gap(now)
         with closing(RecordingWriter(self._access.locate_recording(), self._access.settings.history)) as writer:
-            writer.store_nodes(self._access.nodes.values(), ())
+            writer.store_nodes(self._access.nodes.values(), sources=())
+            # A segment is a period of uninterrupted recording. Each node begins both of them healthy and reachable.
             for since, until in ((now - WEEK, gap_start), (gap_end, now)):
                 writer.add_segment(self._profiles, since)
                 states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]
@@ -160,14 +171,16 @@ class _DemoState(LiveState):
             if outage:
                 batch.events += _list_events(profile, *outage)
 
+            # Simulating a week is slow, so nodes that agree in `kind` share the result.
             variant = _find_distance(profile) if profile.index < _MAX_DISTINCT_NODES else profile.index % VARIANTS
             kind = (profile.role, profile.faults, variant, outage)
             if kind not in pieces_by_kind:
                 pieces_by_kind[kind] = list(_invent_pieces(profile, self.seed, now, outage))
 
             node_id = writer.get_node_id(profile.name)
-            span = 0
-            rows += [(tier, node_id, start, span, *cells) for tier, start, *cells in pieces_by_kind[kind]]
+            segment_id = 0  # the pieces belong to no particular segment of the recording
+            for tier, start, slots, body, names in pieces_by_kind[kind]:
+                rows.append((tier, node_id, start, segment_id, slots, body, names))
 
         writer.add(batch)
         with writer.database.write() as cursor:
@@ -182,7 +195,7 @@ class _DistantPings(PingBuffer):
         self._profile = profile
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
-        if rtt:
+        if rtt:  # the round-trip time, if the ping was answered
             rtt = _add_distance(self._profile, rtt)
         super().add(rtt, time)
 
@@ -221,26 +234,30 @@ def _find_gap(now: float) -> _Period:
 
 def _plan_outage(profile: NodeProfile, now: float) -> _Period | None:
     """Return the period in which a node was down, or None. Every third of the first nodes was down once."""
-    if profile.index % 3 != 1 or profile.index > 24:
+    if profile.index % 3 != 1 or profile.index > 24:  # leaves the nodes 1, 4, 7 and so on up to 22
         return None
     # The factors only scatter the values.
     days_ago = 0.3 + profile.index * 0.73 % 3.6
     quarter_hours = 1 + profile.index * 7 % 16
     since = now - DAY * days_ago
-    return since, since + 900 * quarter_hours
+    quarter_hour = 15 * 60
+    return since, since + quarter_hour * quarter_hours
 
 
 def _list_events(profile: NodeProfile, since: float, until: float) -> list[tuple[VerdictChanged | NodeRebooted, Reach]]:
-    """Return the events of an outage: the node goes down, reboots and recovers. Each has the node's reachability."""
+    """Return the events of an outage: the node goes down, reboots and recovers. Each has the node's reachability.
+
+    A verdict is a node's health. A `Reach` with only a time means that the node is reachable.
+    """
     name = profile.name
     error = "no reply to ping or SSH"
     up = Verdict(name, State.OK, until)
-    reason = Reason("reach", State.CRITICAL, f"down: {error}", since)
-    down = Verdict(name, State.CRITICAL, since, Layer.ICMP, (reason,))
+    reason = Reason(rule="reach", state=State.CRITICAL, text=f"down: {error}", since=since)
+    down = Verdict(name, State.CRITICAL, since, layer=Layer.ICMP, reasons=(reason,))
     return [
-        (VerdictChanged(since, name, up, down), Reach(since, Layer.ICMP, error)),
+        (VerdictChanged(since, name, before=up, after=down), Reach(since, failed=Layer.ICMP, error=error)),
         (NodeRebooted(until, name, clean=profile.index % 2 == 0, booted=until - 20), Reach(until)),
-        (VerdictChanged(until, name, down, up), Reach(until)),
+        (VerdictChanged(until, name, before=down, after=up), Reach(until)),
     ]
 
 
@@ -249,8 +266,10 @@ def _invent_pieces(profile: NodeProfile, seed: int, now: float, outage: _Period 
     gaps = [_find_gap(now)]
     if outage:
         gaps.append(outage)
+    # A tier's `step` is the seconds of one slot, and its `window` those of one piece. The fine tier gets 5 min more.
     for tier, seconds in ((COARSE, WEEK), (FINE, FINE.window + 300)):
         slots_per_piece = tier.window // tier.step
+        # For each piece's number and each metric: one encoded byte for each slot.
         pieces: dict[int, dict[str, bytearray]] = {}
         for slot, values in _simulate_slots(profile, seed, now, tier, seconds, gaps):
             piece_number, position = divmod(slot, slots_per_piece)
@@ -261,8 +280,9 @@ def _invent_pieces(profile: NodeProfile, seed: int, now: float, outage: _Period 
                 piece[name][position] = codec.find_scale(name).encode(value)
 
         for piece_number, piece in pieces.items():
-            cells = codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
-            yield tier.number, piece_number * slots_per_piece, *cells
+            slots, body, names = codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
+            first_slot = piece_number * slots_per_piece
+            yield tier.number, first_slot, slots, body, names
 
 
 def _simulate_slots(
@@ -271,7 +291,7 @@ def _simulate_slots(
     """Run a node's model for the last `seconds`. Yield the number and the metrics of each slot outside the `gaps`."""
     machine = Machine(profile, seed, now)
     rng = random.Random(profile.index)  # noqa: S311 - repeatable on purpose
-    # The model begins at `now`, so it runs `seconds` ahead of the slot's time.
+    # The model begins at `now`, but the slots are in the past. So all of its times are shifted forward by `seconds`.
     machine.booted += seconds
 
     first_slot = int(now - seconds) // tier.step + 1
@@ -294,6 +314,7 @@ def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Ran
     work = 0.65 + 0.35 * math.cos(math.tau * age / DAY) if is_coarse else 1.0
     cpu = work * machine.cpu
     io = work * machine.io
+    # `network[0]` is the mean traffic of the first interface, in bytes per second.
     received = machine.network[0] * (0.3 + (0.7 * cpu + 0.3 * io) * 7 / 3)
     disk_traffic = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
     values = {

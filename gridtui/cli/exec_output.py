@@ -27,7 +27,10 @@ class LinePrinter:
     """An `exec.OnLines` callback that prints each line with its node's name."""
 
     def __init__(self, names: Sequence[str], *, raw: bool = False, on_broken_pipe: Callable[[], None]) -> None:
-        """`on_broken_pipe` is called once if the reader closes the output."""
+        """Prepare the prefixes of the nodes in `names`.
+
+        With `raw`, control characters are not removed. `on_broken_pipe` is called once if the reader closes the output.
+        """
         width = min(_MAX_NAME_WIDTH, max(map(len, names), default=0))
         self._raw = raw
         self.exact = raw and len(names) == 1
@@ -38,15 +41,16 @@ class LinePrinter:
         }
         self._held: list[tuple[str, Stream, Sequence[bytes]]] | None = None
         """The output that waits while a prompt is shown. None if there is no prompt."""
-        self._flushing = False
+        self._is_flush_scheduled = False
         self._on_broken_pipe = on_broken_pipe
         self.broken: BrokenPipeError | None = None
 
     def __call__(self, node: str, stream: Stream, lines: Sequence[bytes]) -> None:
+        """Print a node's lines, or keep them for later while a prompt is shown. After a broken pipe, drop them."""
         if self._held is not None and len(self._held) < _MAX_HELD:
             self._held.append((node, stream, lines))
             return
-        self.release()
+        self.release()  # if too much is held, print it in spite of the prompt
         if not self.broken:
             self._try_write(self._show, node, stream, lines)
 
@@ -76,14 +80,14 @@ class LinePrinter:
         text = prefix + sanitise_lines(lines).replace("\n", "\n" + prefix)
         if stream == "stdout":
             output.data(text + "\n")
-            if not self._flushing:
-                self._flushing = True
+            if not self._is_flush_scheduled:
+                self._is_flush_scheduled = True
                 asyncio.get_running_loop().call_later(_FLUSH_DELAY, self._flush)
         else:
             output.note(text)
 
     def _flush(self) -> None:
-        self._flushing = False
+        self._is_flush_scheduled = False
         if not self.broken:
             self._try_write(output.flush)
 
@@ -97,9 +101,12 @@ class LinePrinter:
 
 
 def print_groups(groups: Sequence[OutputGroup], fold: Fold, *, raw: bool = False) -> None:
-    """Print each distinct, non-empty output once under its nodes, like clubak(1)."""
+    """Print each distinct, non-empty output once under its nodes, like clubak(1).
+
+    `fold` writes names as `web[1-3]`. With `raw`, control characters are not removed.
+    """
     for group in groups:
-        sample = group.sample
+        sample = group.sample  # the result of one node, which stands for the whole group
         if not sample.stdout and not sample.stderr:
             continue
         header = f"{_RULE}\n{_format_title(group, fold)}\n{_RULE}"
@@ -119,7 +126,7 @@ def print_diffs(groups: Sequence[OutputGroup], fold: Fold) -> bool:
     """Print unified diffs against the most common output. Return whether there were any."""
     if len(groups) < 2:
         return False
-    common, *others = groups
+    common, *others = groups  # the largest group comes first
     shown = False
     for other in others:
         lines = list(compare(common, other))

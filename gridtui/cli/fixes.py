@@ -43,10 +43,11 @@ def print_node_fixes(
     problems: Iterable[tuple[str, str]],
     fold: Callable[[Iterable[str]], str],
 ) -> None:
-    """Print one command for all nodes with the same problem. `problems` are pairs of node and message.
+    """Print one `gridtui exec` command for all nodes with the same problem.
 
-    `scripts` maps a part of a message to what root must run. A node's message can only select a script, never write
-    one.
+    `problems` are pairs of a node and its error message. If a message contains a key of `scripts`, the value is the
+    shell script that fixes it as root. So a node's message can only select a script, never write one. `fold` writes
+    names as `web[1-3]`.
     """
     nodes_by_script: dict[str, set[str]] = {}
     for node, message in problems:

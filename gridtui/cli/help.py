@@ -73,11 +73,15 @@ _AFTER_FIRST_CLAUSE = r"([:;] |\. [A-Z ]).*"
 
 
 def format_brief_help(ctx: click.Context, flags: Sequence[str], hidden: frozenset[str]) -> str:
-    """Return one screen: the command's summary, an example, and the first clause of the help of each of `flags`."""
+    """Return the text of `-h`, which fits one screen: the command's summary, an example, and its common options.
+
+    `flags` are those options, such as `--gpus`. Each gets only the first clause of its help. The spellings of options
+    in `hidden` are left out.
+    """
     formatter = ctx.make_formatter()
     ctx.command.format_usage(ctx, formatter)
     formatter.write_paragraph()
-    formatter.write_text(ctx.command.get_short_help_str(200))
+    formatter.write_text(ctx.command.get_short_help_str(limit=200))
     write_examples(ctx, formatter, most=1)
 
     rows_by_flag = {}
@@ -111,7 +115,7 @@ def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: fr
     for title, names in groups.items():
         for name in names.split():
             titles_by_flag[f"--{name}"] = title
-    if _has_flag(ctx, "--grep"):
+    if _has_flag(ctx, "--grep"):  # the command searches logs
         titles_by_flag.pop("--exclude", None)  # here it excludes lines, not files
 
     sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *groups)}
@@ -130,7 +134,8 @@ def _choose_groups(ctx: click.Context) -> dict[str, str]:
     """Return the sections for the command's options; none if it has only a few."""
     if len(_list_options(ctx)) < _MIN_OPTIONS_TO_GROUP:
         return {}
-    return _JOB_GROUPS if _has_flag(ctx, "--cpus") else _GROUPS
+    submits_jobs = _has_flag(ctx, "--cpus")
+    return _JOB_GROUPS if submits_jobs else _GROUPS
 
 
 def _list_options(ctx: click.Context) -> list[click.Option]:
@@ -145,7 +150,7 @@ def _describe_options(ctx: click.Context, hidden: frozenset[str]) -> Iterator[tu
     """Yield each option with its row in the help: its names without the `hidden` spellings, and its text."""
     for option in _list_options(ctx):
         record = option.get_help_record(ctx)
-        if record:
+        if record:  # None for a hidden option
             names, text = record
             shown_names = [name for name in names.split(", ") if name not in hidden]
             yield option, (", ".join(shown_names), text)

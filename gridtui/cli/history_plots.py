@@ -1,4 +1,9 @@
-"""`gridtui history --plot`: the dashboard's plots as text."""
+"""`gridtui history --plot`: the dashboard's plots as text.
+
+Lines are built from spans. A span is a piece of text with a role, such as `title`, which selects its colour. A series
+is the values of one metric, such as `cpu`, or of one object, such as `disk:/home`. A track holds a series for the
+plotted time, which is divided into buckets. `text.plain` removes control characters.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +45,13 @@ def show_plots(
     For a single node, each of its objects (such as disks or GPUs) gets a curve. For a few nodes, each node gets one.
     For many nodes, there is only their mean.
     """
-    width = max(MARGIN + 20, shutil.get_terminal_size((100, 24)).columns - 1)
-    window = Window.ending(until, until - since, width - MARGIN, split=2)
+    # `MARGIN` is the columns of a plot that hold no values. Each of the others shows two buckets of time.
+    width = max(MARGIN + 20, shutil.get_terminal_size(fallback=(100, 24)).columns - 1)
+    window = Window.ending(until, seconds=until - since, cells=width - MARGIN, split=2)
     wanted_series = list_series(*metrics)
     if len(names) <= 1:  # `disk:` asks for the series of all objects, such as `disk:/home`
         wanted_series = wanted_series | {f"{metric}:" for metric in metrics if metric in OBJECT_METRICS}
-    timeline = read_timeline(path, window, names, wanted_series, until)
+    timeline = read_timeline(path, window, names, wanted_series, now=until)
     if has_jobs:
         timeline = replace(timeline, marks=[*timeline.marks, *list_job_marks(window, names)])
 
@@ -58,7 +64,7 @@ def show_plots(
     for metric in metrics:
         chart = _build_chart(metric)
         output.data("\n")
-        for line in chart.draw(_build_curves(timeline, names, metric), axis, width, HEIGHT, "no values"):
+        for line in chart.draw(_build_curves(timeline, names, metric), axis, width, HEIGHT, note="no values"):
             _print(line)
 
 
@@ -87,8 +93,8 @@ def _build_chart(metric: str) -> Chart:
         _FORMATS[unit],
         high=100.0 if unit == "%" else None,
         least=_LEAST_TOPS.get(unit, 1.0),
-        binary=unit == "B/s",
-        latest=0.0,
+        binary=unit == "B/s",  # the scale is rounded in powers of two
+        latest=0.0,  # the legend always has the mean and the peak, not the latest value
     )
 
 
@@ -101,7 +107,7 @@ def _build_curves(timeline: Timeline, names: Sequence[str], metric: str) -> list
     first_node = names[0]
     prefix = f"{metric}:"
     object_series = sorted(series for series in timeline.nodes[first_node].tracks if series.startswith(prefix))
-    if object_series:
+    if object_series:  # `show_plots` reads these only if there is a single node
         sources = [(series.partition(":")[2], first_node, series) for series in object_series]
     else:
         sources = [(name, name, metric) for name in names]
@@ -110,8 +116,9 @@ def _build_curves(timeline: Timeline, names: Sequence[str], metric: str) -> list
     for index, (label, node, series) in enumerate(sources):
         role = _CURVE_ROLES[index % len(_CURVE_ROLES)]
         letter = ascii_uppercase[index % len(ascii_uppercase)] if len(sources) > 1 else ""
+        # A plot of round-trip times also shows the lost pings. `Track()` is empty.
         loss = timeline.track(node, "loss") if metric == "rtt" else Track()
-        curves.append(Curve(text.plain(label), timeline.track(node, series), role, letter, loss.means))
+        curves.append(Curve(text.plain(label), timeline.track(node, series), role, letter, loss=loss.means))
     return curves
 
 

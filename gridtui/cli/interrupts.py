@@ -29,7 +29,10 @@ class InterruptHandler:
         hangup: bool = False,
         stop: Stop | None = None,
     ) -> None:
-        """Install the signal handlers. With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
+        """Install the signal handlers. With `hangup`, SIGHUP counts like SIGINT and SIGTERM.
+
+        `stop` gets the requests and counts them. By default, a new one is created.
+        """
         self._message = message
         self._clear = clear
         self.stop = stop or Stop()
@@ -66,9 +69,9 @@ class InterruptHandler:
 def pause_dispatcher_on_suspend(dispatching: Dispatching) -> None:
     """Make Ctrl-Z pause the dispatcher, which starts queued jobs, before it suspends this process.
 
-    A suspended dispatcher would keep the queue's lease, so that no other command could start a job.
+    A suspended dispatcher would keep its exclusive right to the queue, so that no other command could start a job.
     """
-    if signal.getsignal(signal.SIGTSTP) is signal.SIG_IGN:
+    if signal.getsignal(signal.SIGTSTP) is signal.SIG_IGN:  # Ctrl-Z is switched off for this process
         return
     loop = asyncio.get_running_loop()
 
@@ -83,7 +86,8 @@ def pause_dispatcher_on_suspend(dispatching: Dispatching) -> None:
         if dispatching.is_paused:
             return
         suspending = loop.create_task(suspend())
-        # The shell of a script is suspended at once, so `fg` may come before we have suspended ourselves.
+        # Pausing takes a moment. If a script has started us, its shell is suspended at once, and the user may type
+        # `fg` before we have suspended ourselves. Then give up the suspension.
         loop.add_signal_handler(signal.SIGCONT, suspending.cancel)
 
     loop.add_signal_handler(signal.SIGTSTP, on_suspend)

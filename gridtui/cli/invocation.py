@@ -54,6 +54,7 @@ def build_install_command(argv: Sequence[str], *words: str) -> str:
     program_index = locate_program([*argv, *words]) or 0
     options = list(argv[program_index + 1 :])
 
+    # A single inventory that has moved is replaced, if it is still a single path.
     if options.count("-i") == 1:
         inventory_index = options.index("-i") + 1
         new_paths = find_move([Path(options[inventory_index])])
@@ -84,7 +85,7 @@ def find_program() -> list[str]:
     for script in (Path(sys.argv[0]), Path(sys.executable).with_name("gridtui")):
         if script.name == "gridtui" and os.access(script, os.X_OK):
             return [os.path.abspath(script)]
-    return [sys.executable, "-P", "-m", "gridtui"]
+    return [sys.executable, "-P", "-m", "gridtui"]  # -P: import nothing from the current directory
 
 
 def inherited_variables() -> dict[str, str]:
@@ -99,8 +100,11 @@ def require_printable(word: str, place: str) -> None:
 
 
 def note_locked_keys(fleet: FleetCore, caller: str) -> None:
-    """Print a note if a node has no key that works without the agent of this login."""
-    if fleet.prometheus:
+    """Print a note if a node has no key that works without the user's SSH agent.
+
+    `caller`, such as `cron`, is what will run gridtui without that agent.
+    """
+    if fleet.prometheus:  # the samples come from Prometheus, so no login is needed
         return
     locked = run(_find_locked_nodes(fleet))
     if locked:
@@ -127,13 +131,13 @@ async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
     locked = []
     for node in remote:
         try:
-            route = routes.route(node)
+            route = routes.route(node)  # how to log in, according to the inventory and ssh_config
         except SshError:
             continue  # the check reports it
         offer = await keyring.offer(
             route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
         )
-        if not offer.pairs:
+        if not offer.pairs:  # the key pairs that a login could use
             locked.append(node.name)
     await keyring.close()
     return locked
@@ -149,7 +153,11 @@ def locate_program(argv: Sequence[str]) -> int | None:
 
 
 def extract_program(argv: Sequence[str]) -> Sequence[str]:
-    """Return the words that start gridtui: its script, or Python with `-m gridtui`."""
+    """Return the words that start gridtui: its script, or Python with `-m gridtui`.
+
+    For `nice python3 -P -m gridtui check`, they are `python3 -P -m gridtui`. If the command line does not call gridtui,
+    the result is its first word.
+    """
     end = locate_program(argv) or 0
     start = end
     if end > 0 and argv[end - 1] == "-m":
@@ -162,7 +170,7 @@ def extract_program(argv: Sequence[str]) -> Sequence[str]:
 
 
 def list_files(argv: Sequence[str]) -> dict[str, str]:
-    """Return the files that gridtui's options name, each with its kind."""
+    """Return the files that gridtui's options name, each with its kind: `inventory` or `settings file`."""
     files = {}
     for option, value in pairwise(argv[locate_program(argv) :]):
         if option in ("-i", "--inventory"):
@@ -201,6 +209,7 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
     from ..inventory.identity import find_move
 
     for name, kind in list_files(argv).items():
+        # A relative path starts at the home directory. An inventory that has moved is still found.
         file = home / os.path.expanduser(name)
         if not os.path.exists(file) and not find_move([file]):
             return f"{kind} {name} does not exist"

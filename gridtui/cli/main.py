@@ -110,6 +110,7 @@ class LazyGroup(click.Group):
         return sorted(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Import and return the command, or return None if it is unknown. Its options get environment variables."""
         if cmd_name not in COMMANDS:
             return None
         module_name = _SHARED_MODULES.get(cmd_name, cmd_name)
@@ -148,10 +149,12 @@ class LazyGroup(click.Group):
 def _suggest_command(args: Sequence[str]) -> str:
     """Return the hint for a command line whose first word is no command. It may be a typo, or the name of a host."""
     name = args[0]
-    similar_commands = difflib.get_close_matches(name, COMMANDS, 1)
+    similar_commands = difflib.get_close_matches(name, COMMANDS, n=1)
+    # A word with digits or dots, such as `run1`, is rather a host, even if it resembles a command.
     is_typo = similar_commands and name.isalpha()
     hosts = list(takewhile(_could_be_host, args))
     if hosts and not is_typo:
+        # A comma makes the value of `-i` a list of hosts: `web1 web2` becomes `web1,web2,`.
         inventory = ",".join(host.strip(",") for host in hosts) + ","
         line = shlex.join(["gridtui", "-i", inventory, *args[len(hosts) :]])
         return f"for hosts, run `{line}`; for commands, see `gridtui --help`"
@@ -191,6 +194,7 @@ def cli(ctx: click.Context, config: Path | None, host_keys: str | None, source: 
     context.host_keys = host_keys
     context.monitor_source = source
     context.read_only = read_only
+    # These commands change no node, so they may use an inventory that has moved to another path.
     context.follows_move = ctx.invoked_subcommand in ("check", "watch", "history", "events", "replay")
     if ctx.invoked_subcommand is None:
         from .commands.dashboard import dashboard
@@ -202,7 +206,10 @@ name_variables(cli, "GRIDTUI")
 
 
 def main(args: Sequence[str]) -> int:
-    """Run a command line and return its exit status. Errors are printed as one line."""
+    """Run a command line and return its exit status. Errors are printed as one line.
+
+    A check (see `_is_check`) ends every error with UNKNOWN, because its statuses 1 and 2 mean WARNING and CRITICAL.
+    """
     signal.signal(signal.SIGTERM, exit_on_signal)
     output.open_streams()
     context = CliContext(arguments=list(args))
@@ -210,6 +217,7 @@ def main(args: Sequence[str]) -> int:
     try:
         status = cli.main(args=list(args), prog_name="gridtui", standalone_mode=False, obj=context)
         sys.stdout.flush()
+        # Output was lost, as on a full disk. A check keeps its status even then, because that is the nodes' state.
         if output.write_failed() and not is_check:
             return exits.FAILED
         return status if isinstance(status, int) else exits.OK
@@ -223,7 +231,7 @@ def main(args: Sequence[str]) -> int:
     except GridtuiError as error:
         return _report_error(error, context, is_check, exits.FAILED)
     except (KeyboardInterrupt, click.Abort):
-        output.progress("")
+        output.progress("")  # clear the progress line
         return _UNKNOWN if is_check else exits.INTERRUPTED
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else exits.FAILED
@@ -257,6 +265,7 @@ def _report_error(error: GridtuiError, context: CliContext, is_check: bool, stat
 
 def _is_check(args: Sequence[str]) -> bool:
     """Whether the command line runs a check, which reports all errors as UNKNOWN, as monitoring plugins do."""
+    # The command is the first word that is neither a global option nor the value of one.
     takes_value = {"-i", "--inventory", "-c", "--config", "--host-keys", "--source"}
     is_option_value = False
     for arg in args:
@@ -265,7 +274,7 @@ def _is_check(args: Sequence[str]) -> bool:
         elif arg in takes_value:
             is_option_value = True
         elif not arg.startswith("-"):
-            return arg in ("check", "status", "alerts")
+            return arg in ("check", "status", "alerts")  # `status` is another name for `check`
     return False
 
 

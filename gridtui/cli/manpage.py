@@ -49,7 +49,7 @@ def build(root: click.Command) -> str:
     context = click.Context(root, info_name="gridtui")
     lines = [
         f'.TH GRIDTUI 1 "" "gridtui {__version__}" "User Commands"',
-        *(".nh", ".ad l", ".ds AD l"),  # options must not be hyphenated
+        *(".nh", ".ad l", ".ds AD l"),  # do not hyphenate, which would break options; align to the left
         ".SH NAME",
         r"gridtui \- monitor and use Linux machines over SSH",
         ".SH SYNOPSIS",
@@ -76,6 +76,7 @@ def _format_commands(parent: click.Context) -> Iterator[str]:
         command = group.get_command(parent, name)
         if command and not command.hidden:
             context = click.Context(command, parent, name)
+            # Commands are nested at most two deep.
             levels = [parent.parent, parent, context] if parent.parent else [parent, context]
             path = " ".join(level.info_name or "" for level in levels)  # such as `gridtui job list`
             yield f".SS {_escape(path)}"
@@ -95,6 +96,7 @@ def _format_help(command: click.Command) -> Iterator[str]:
 
 
 def _format_paragraph(paragraph: str) -> list[str]:
+    """Return the groff lines for one paragraph of a help text."""
     first_line, *other_lines = paragraph.strip("\n").splitlines()
     if first_line.strip() == "\b":  # click's mark for lines that are not joined
         return [".PP", ".nf", *map(_escape, other_lines), ".fi"]
@@ -103,7 +105,7 @@ def _format_paragraph(paragraph: str) -> list[str]:
 
 def _format_options(command: click.Command, context: click.Context) -> Iterator[str]:
     """Yield the list of a command's options. `-i` and `-v` are listed only once, with the global options."""
-    shared = ("inventory", "verbose") if context.parent else ()
+    shared = ("inventory", "verbose") if context.parent else ()  # only the root command has no parent
     options = [
         parameter
         for parameter in command.params
@@ -123,6 +125,7 @@ def _escape(text: str) -> str:
     escaped = "".join(_escape_character(char) for char in text)
     if escaped.startswith("."):  # such a line would be a command for groff
         escaped = r"\&" + escaped
+    # `\fB` switches to bold, and `\fR` back to the regular font.
     return re.sub(r"`([^`]*)`", r"\\fB\1\\fR", escaped)
 
 

@@ -2,6 +2,9 @@
 
 This handles the selection, Ctrl-C, the plan and its confirmation, the progress and the exit status. A plan says what
 the operation would do on one node. A node is "due" if its plan has something to do.
+
+`options` are the values of the command's options by name; `where` is -w, and `exclude` is -x. `output.progress("")`
+clears the progress line, and `fleet.fold` writes names as `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -71,9 +74,10 @@ def run_operation(
     stop: Stop | None = None,
     **hooks: Any,
 ) -> Ending[Value]:
-    """Run an operation on the nodes that `options` select. `hooks` are the callbacks of the executor.
+    """Run an operation on the nodes that `options` select, and then close the fleet.
 
-    `on_selected` gets the names before any node is asked, and may end the command.
+    `on_selected` gets the names before the operation starts, and may end the command by raising. `stop` gets a request
+    at each Ctrl-C. `hooks` are the callbacks of `OperationExecutor.run`, such as `confirm` and `on_result`.
     """
     from .interrupts import InterruptHandler
 
@@ -88,7 +92,7 @@ def run_operation(
             outcomes = await fleet.operations.run(operation, names, dry_run=dry_run, stop=interrupts.stop, **hooks)
         finally:
             output.progress("")
-        signal_status = interrupts.status if interrupts.stop.count else None
+        signal_status = interrupts.status if interrupts.stop.count else None  # None if no stop was requested
         return Ending(outcomes, signal_status)
 
     return run_and_close(fleet, work())
@@ -152,7 +156,7 @@ class _Dialogue(Generic[Value]):
 
         Return whether to go on.
         """
-        if not (self._as_json and self._is_dry_run):  # the document has the same plan
+        if not (self._as_json and self._is_dry_run):  # the JSON of a dry run already contains the plans
             self._show_plans(plans)
         due = [plan.node for plan in self._operation.list_due(plans)]
         if due and not self._is_dry_run:
@@ -166,7 +170,7 @@ class _Dialogue(Generic[Value]):
         from ..ops.operation import LineKind
 
         for kind, text in self._operation.describe_plans(plans, self._fleet.fold):
-            self._print(text if kind is LineKind.NODES else f"  {text}")
+            self._print(text if kind is LineKind.NODES else f"  {text}")  # details are indented under their nodes
 
     async def _ask(self, plans: Sequence[Outcome[Value]], due: Sequence[str]) -> bool:
         """Ask whether to change the `due` nodes. Raises UsageError if there is no terminal."""
@@ -175,7 +179,7 @@ class _Dialogue(Generic[Value]):
         if not prompts.has_terminal():
             raise UsageError("there is no terminal to confirm this; nothing was started", hint="add --yes")
         question = f"{self._operation.describe_action(plans)} {self._fleet.fold(due)}"
-        if self._operation.batches and len(due) > 1:
+        if self._operation.batches and len(due) > 1:  # the nodes take turns
             question += f", starting with {due[0]}"
         return await prompts.confirm_in_run(f"{question}?", self.stop)
 

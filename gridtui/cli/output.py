@@ -47,6 +47,7 @@ class _FallbackStream(io.FileIO):
     """Whether a write has failed."""
 
     def write(self, content: Any) -> int:
+        """Write `content`, or else send it to standard error. Report it as written in both cases."""
         try:
             return super().write(content)
         except BrokenPipeError:
@@ -84,9 +85,10 @@ def _prepare_output(stream: Any) -> Any:
     """Return the stream to use in place of standard output or standard error. It may be the same one."""
     if stream is None:
         return _open_null("w")
-    if not isinstance(stream, io.TextIOWrapper):
+    if not isinstance(stream, io.TextIOWrapper):  # somebody has replaced it, such as a test
         return stream
 
+    # A write to a file can fail, so build the same stream again on top of a `_FallbackStream`.
     if _is_file(stream):
         fallback: Any = _FallbackStream(stream.fileno(), "w", closefd=False)
         buffer = fallback if stream.write_through else io.BufferedWriter(fallback)  # honours PYTHONUNBUFFERED
@@ -97,6 +99,7 @@ def _prepare_output(stream: Any) -> Any:
             line_buffering=stream.line_buffering,
             write_through=stream.write_through,
         )
+    # Escape the characters that the encoding lacks, instead of raising.
     if not _is_utf8(stream):
         stream.reconfigure(errors="backslashreplace")
     return stream
@@ -118,7 +121,7 @@ def _get_raw_stream(stream: io.TextIOWrapper) -> Any:
 
 
 def write_failed() -> bool:
-    """Whether a write to standard output failed."""
+    """Whether a write to standard output failed. Only a `_FallbackStream` records that, in `lost`."""
     return isinstance(sys.stdout, io.TextIOWrapper) and getattr(_get_raw_stream(sys.stdout), "lost", False)
 
 

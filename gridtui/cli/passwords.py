@@ -34,20 +34,20 @@ def require_sudo(sudo: bool, ask: bool, descriptor: int | None) -> None:
 
 def read_sudo_password(ask: bool, descriptor: int | None) -> str | None:
     """Read the password selected by `sudo_options`. See `read_password`."""
-    return read_password("[sudo] password", ask, descriptor, "--become-password-fd")
+    return read_password("[sudo] password", ask, descriptor, option="--become-password-fd")
 
 
 def read_password(name: str, ask: bool, descriptor: int | None, option: str) -> str | None:
     """Read a password from `descriptor`, or else from the terminal if `ask` is set. With neither, return None.
 
-    `name` and `option` are for messages. Raises UsageError.
+    Messages use `name`, such as `[sudo] password`, and `option`, which gives the descriptor. Raises UsageError.
 
     Call it before the event loop starts: a descriptor that the user did not open could be one of the loop's.
     """
     if descriptor is not None:
         text = _read_line(descriptor, option)
     elif ask:
-        return ask_password(name, f"{name} for all nodes", f"use {option} 3 3<FILE")
+        return ask_password(name, question=f"{name} for all nodes", hint=f"use {option} 3 3<FILE")
     else:
         return None
     if not text:
@@ -56,7 +56,10 @@ def read_password(name: str, ask: bool, descriptor: int | None, option: str) -> 
 
 
 def ask_password(name: str, question: str, hint: str) -> str:
-    """Read a password from the terminal. Raises UsageError, with `hint` if there is none."""
+    """Show `question` on the terminal, and read a password. `name` is what error messages call it.
+
+    Raises UsageError if the password is empty, or with `hint` if there is no terminal.
+    """
     from . import prompts
 
     if not prompts.has_terminal():
@@ -68,19 +71,21 @@ def ask_password(name: str, question: str, hint: str) -> str:
 
 
 def offer_prompt(fleet: FleetCore, ask: bool = False, descriptor: int | None = None) -> str | None:
-    """Tell the fleet how to get the sudo password. Return the password if `sudo_options` have supplied one.
+    """Tell the fleet how to get the sudo password.
 
-    Without such a password, the fleet asks on the terminal when a node needs one.
+    With `ask` (-K) or `descriptor` (--become-password-fd), the password is read now, and returned. Otherwise the result
+    is None, and the fleet asks on the terminal, if there is one, when a node needs a password.
     """
     from ..inventory.become import SudoPrompt, answer_with
     from . import output, prompts
 
     async def read(question: str) -> str | None:
-        output.progress("")
+        output.progress("")  # clear the progress line
         return await prompts.read_secret(question)
 
     password = read_sudo_password(ask, descriptor)
     if password:
+        # Another try would only repeat the same password.
         fleet.access.ask_sudo = SudoPrompt(answer_with(password), tries=1)
     elif prompts.has_terminal():
         fleet.access.ask_sudo = SudoPrompt(read)

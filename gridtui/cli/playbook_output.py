@@ -44,7 +44,10 @@ class PlaybookBoard(ProgressBoard):
     def __init__(
         self, names: Sequence[str], fold: Fold, *, quiet: bool = False, is_brief: bool = False, dry_run: bool = False
     ) -> None:
-        """`is_brief` leaves out the lines of tasks that change nothing and have no message."""
+        """Start a board for the nodes in `names`. `fold` writes names as `web[1-3]`, and `quiet` shows nothing.
+
+        `is_brief` leaves out the lines of tasks that change nothing and have no message.
+        """
         super().__init__(quiet=quiet)
         self._fold = fold
         self._is_brief = is_brief
@@ -53,11 +56,13 @@ class PlaybookBoard(ProgressBoard):
         """For each node, the state of each task by its number."""
         self._done: set[str] = set()
         self._batch: tuple[str, ...] = tuple(names)
+        """The nodes on which the playbook is running now."""
         self._title = ""
         self._number = 0
         """The number of the current task, whose name is in `_title`. It is 0 before the first task."""
         self._started = time.monotonic()
         self._pending: list[TaskResult] = []
+        """The results that `flush` has not printed yet."""
         self.results: list[TaskResult] = []
         """All results that have a diff or a message."""
 
@@ -98,7 +103,7 @@ class PlaybookBoard(ProgressBoard):
 
         for (number, title, state, text), nodes in groups.items():
             if self.enabled and state not in _FAILED and not text:
-                continue  # shown on the board
+                continue  # the board on the terminal (`enabled`) already shows it
             if self._is_brief and state in (TaskState.OK, TaskState.SKIPPED) and not text:
                 continue
             label = WOULD_CHANGE if self._dry_run and state is TaskState.CHANGED else state
@@ -123,6 +128,7 @@ class PlaybookBoard(ProgressBoard):
 
     def _format_tasks(self, name: str) -> str:
         """Return one character for each of a node's recent tasks."""
+        # The current task counts as running, unless the node already has a result for it.
         states = {self._number: TaskState.RUNNING} | self._states[name]
         recent_numbers = range(1, self._number + 1)[-_MAX_TASKS:]
         # A task that did not apply to the node, such as a handler that was not notified, leaves a space.
@@ -134,7 +140,11 @@ def _format_title(event: TaskStarted | TaskResult) -> str:
 
 
 def _format_message(result: TaskResult) -> str:
-    """Return the first line of a task's message. A successful task gets all its lines, indented below its title."""
+    """Return the part of a task's message that is printed.
+
+    That is its first line. Only if the task has succeeded with several lines, it is all of them, each on a new,
+    indented line.
+    """
     first_line, _, _ = result.text.partition("\n")
     if result.state in (TaskState.OK, TaskState.CHANGED) and first_line != result.text:
         return "".join(f"\n      {line}" for line in result.text.splitlines())
@@ -150,7 +160,10 @@ def print_diffs(results: Iterable[TaskResult], fold: Fold) -> None:
 
 
 def print_summary(result: PlaybookResult, seconds: float, fold: Fold, verbosity: int, *, dry_run: bool = False) -> None:
-    """Print the summary to standard error."""
+    """Print the totals, the failures and where the run is stored, to standard error.
+
+    With `verbosity` (-v), also print each node's error output.
+    """
     outcomes = list(result.outcomes.values())
     print_totals(summary.headline(outcomes, seconds, dry_run=dry_run), summary.describe_failures(outcomes, fold))
     if verbosity:

@@ -41,6 +41,7 @@ class ProgressBoard(ABC):
 
     def __init__(self, *, quiet: bool = False) -> None:
         self.enabled = output.live() and not quiet
+        """Whether the rows are drawn. That needs a terminal on standard error."""
         self._quiet = quiet
         self._timer: asyncio.TimerHandle | None = None
 
@@ -92,6 +93,7 @@ class ProgressBoard(ABC):
 
     @staticmethod
     def _erase() -> None:
+        """Remove the rows from the terminal, and end the live display if there is one."""
         live = ProgressBoard._live
         ProgressBoard._live = None
         if live and output.live():  # the terminal may have hung up
@@ -118,6 +120,7 @@ class ProgressBoard(ABC):
         if footer:
             rows.append(footer)
 
+        # Each line begins as its label. The labels are padded to one width, and then the texts are appended.
         lines = [Text(clean(row.label), row.style, no_wrap=True, overflow="crop") for row in rows]
         label_width = max(line.cell_len for line in lines)
         for line, row in zip(lines, rows, strict=True):

@@ -45,6 +45,7 @@ def confirm_by_typing(question: str, word: str) -> bool:
 
 
 def _read_answer(prompt: str) -> bytes:
+    """Show the prompt on the terminal, and block until a line is typed. Return it without surrounding spaces."""
     handle = os.open(_TERMINAL, os.O_RDWR | os.O_NOCTTY)
     try:
         os.write(handle, prompt.encode(errors="surrogateescape"))
@@ -54,7 +55,10 @@ def _read_answer(prompt: str) -> bytes:
 
 
 async def confirm_in_run(question: str, stop: Stop) -> bool:
-    """Like `confirm`, while a run handles Ctrl-C. A stop request answers no."""
+    """Like `confirm`, but without blocking the event loop.
+
+    During a run, Ctrl-C does not raise, but sends a request to `stop`. Such a request answers no.
+    """
     reading = asyncio.ensure_future(read_secret(f"{question} [y/N]", echo=True))
     stop.listen(reading.cancel)
     try:
@@ -106,6 +110,7 @@ async def _read_line(question: str, echo: bool) -> str | None:
             loop.remove_reader(handle)
             with contextlib.suppress(termios.error):
                 termios.tcsetattr(handle, termios.TCSAFLUSH, old_modes)
+            # Move to a new line, unless the terminal has done so by echoing the Enter key.
             was_newline_echoed = echo and answer.done() and not answer.cancelled()
             if not was_newline_echoed:
                 os.write(handle, b"\n")
@@ -125,9 +130,10 @@ def _prepare_terminal(handle: int, echo: bool) -> list[Any]:
 
 
 def passphrase_prompt(timeout: float | None = None) -> SecretPrompt | None:
-    """Return a callback that asks for one passphrase at a time.
+    """Return a callback that asks for the passphrase of an SSH key. Concurrent calls take turns.
 
-    Without a terminal return None, which skips encrypted keys.
+    The callback returns None if there is no answer within `timeout` seconds. Without a terminal there is no callback,
+    and logins then skip encrypted keys.
     """
     if not (sys.stdin.isatty() and has_terminal()):
         return None

@@ -1,4 +1,7 @@
-"""Output of `gridtui provision`: progress, host keys, the summary and JSON."""
+"""Output of `gridtui provision`: progress, host keys, the summary and JSON.
+
+`clean(text, N)` removes control characters, and cuts the text to N characters.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,8 @@ class ProvisionBoard(ProgressBoard):
         self._width = max((len(clean(name)) for name in names), default=0)
 
     def on_progress(self, step: ProvisionStep) -> None:
-        label = _LABELS.get(step.state, "...")
+        """Show the step in its node's row. If no board is drawn, print a line once the step has ended."""
+        label = _LABELS.get(step.state, "...")  # only a running step has no label
         text = f"{clean(step.name):10}  {label:8}  {clean(step.text, 300)}".rstrip()
         self._rows[step.node] = ProgressRow(step.node, text, _STYLES.get(step.state, ""))
         if not self.enabled and step.state is not StepState.RUNNING:
@@ -87,7 +91,11 @@ def print_summary(
     fold: Fold,
     verbosity: int,
 ) -> None:
-    """Print the summary and the next steps to standard error."""
+    """Print the playbooks' messages, the totals, the failures and suggestions for the inventory, to standard error.
+
+    `key` is the path from `--key`, or "". `fold` writes names as `web[1-3]`. With `verbosity` (-v), the details of each
+    failure are printed too.
+    """
     results = list(outcomes.values())
     for text in summary.group_messages(results, fold):
         output.note(clean(text, 2000))
@@ -103,6 +111,7 @@ def print_summary(
 
 def print_json(outcomes: Mapping[str, ProvisionOutcome], started: float, seconds: float, *, dry_run: bool) -> None:
     """Print the result of `provision --json`."""
+    # A loss is something that has worked on a node, and that a playbook takes away.
     losses = []
     for outcome in outcomes.values():
         losses += [asdict(loss) for loss in outcome.losses]

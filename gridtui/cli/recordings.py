@@ -27,7 +27,7 @@ source_option = click.option(
 
 
 def period_options(since: str) -> Callable[[Body], Body]:
-    """Add `--since`, `--until` and `--from`."""
+    """Add `--since`, whose default is `since`, and `--until` and `--from`."""
     since_help = "Start at TIME: `2h` ago, `14:30`, `2026-11-22T14:30`."
     return combine_options(
         click.option("--since", default=since, metavar="TIME", show_default=True, help=since_help),
@@ -57,6 +57,7 @@ def open_or_empty(context: CliContext, source: Path | None) -> Recording:
     from ..monitor.recorder import Recording
 
     if source is None:
+        # `live.recording` is the path of the recording, if one exists.
         fleet = context.fleet(need_nodes=False)
         if fleet.live.recording is None:
             output.note(f"{_NO_RECORDING}; {_HINT}")
@@ -65,7 +66,10 @@ def open_or_empty(context: CliContext, source: Path | None) -> Recording:
 
 
 def parse_period(recording: Recording, since: str, until: str, exported: bool) -> tuple[float, float]:
-    """Return start and end. In an `exported` file, `2h` means two hours before its end. Raises click.BadParameter."""
+    """Return the values of `--since` and `--until` as seconds since the epoch. Raises click.BadParameter.
+
+    `2h` means two hours ago or, if the recording is an `exported` file, two hours before its end.
+    """
     now = recording.until if exported else time.time()
     begin = amounts.parse_time(since, now)
     end = amounts.parse_time(until, now)
@@ -75,7 +79,10 @@ def parse_period(recording: Recording, since: str, until: str, exported: bool) -
 
 
 def select_nodes(recording: Recording, where: str, exclude: str, when: float) -> list[str]:
-    """Resolve a selection against the values recorded at `when`. Raises SelectionError."""
+    """Return the recorded nodes that `where` (-w) and `exclude` (-x) select. Raises SelectionError.
+
+    A condition such as `load>2` is tested with the values that were recorded at the time `when`.
+    """
     from .. import inventory as inventories
     from ..monitor.recorder import STEP
 
@@ -85,7 +92,9 @@ def select_nodes(recording: Recording, where: str, exclude: str, when: float) ->
         return list(selection.resolve(inventory))
 
     when = min(when, recording.until)
-    was_recorded_by_checks = all(segment.checked for segment in recording.list_segments(when, when, when))
+    # A segment is a period that was recorded without a break, by a monitor or by runs of `gridtui check`.
+    segments = recording.list_segments(since=when, until=when, now=when)
+    was_recorded_by_checks = all(segment.checked for segment in segments)
     if not was_recorded_by_checks:
         when -= STEP  # a monitor records in slots of time, so use its last complete one
     statuses = recording.at(when)
@@ -99,7 +108,7 @@ def encode_verdict(verdict: Verdict) -> dict[str, Any]:
         "layer": verdict.layer,
         "since": verdict.since,
         "maintenance": verdict.maintenance,
-        "caused_by": verdict.blamed,
+        "caused_by": verdict.blamed,  # the machine whose failure makes this node unreachable
         "blamed": verdict.blamed,  # the older name
         "muted": str(verdict.mute.kind) if verdict.mute else None,
         "reasons": [_encode_reason(reason) for reason in verdict.reasons if not reason.soft],

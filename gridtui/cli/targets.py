@@ -37,13 +37,16 @@ def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str]
     """Raise UsageError if the user has put a selection of nodes into the command that is to run on them.
 
     `words` are that command, at the end of our command line, as in `gridtui exec uptime -w web1`. The error's hint has
-    the corrected line. After `--`, all words are accepted.
+    the corrected line. After `--`, all words are accepted. `is_script` says that `words` are a script with its
+    arguments, which needs no `--` before it.
     """
     from ..exec.misplaced import find_misplaced
 
+    # The part of our command line in front of `words`.
     before = context.arguments[: len(context.arguments) - len(words)]
     if not words or before[-1:] == ["--"]:
         return
+    # The correction splits `words` into the `options` that are ours, and the real `command`.
     correction = find_misplaced(words, fleet.inventory, _list_options())
     if not correction:
         return
@@ -62,7 +65,7 @@ def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str]
 
 def _list_options() -> dict[str, bool]:
     """Return the names of the running command's options, each with whether it takes a value."""
-    takes_value = {"-x": True}
+    takes_value = {"-x": True}  # it excludes nodes, and is recognised even in a command that lacks it
     for parameter in click.get_current_context().command.params:
         if isinstance(parameter, click.Option):
             for name in parameter.opts:
@@ -85,7 +88,10 @@ def announce_nodes(fleet: FleetCore, names: Sequence[str], *, is_selected: bool)
 
 
 def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
-    """Announce the nodes of a change, or ask if they are many. Return whether to continue."""
+    """Ask before a change to many nodes, and return whether to continue. `action` is a verb such as `Clean`.
+
+    With `yes` (--yes), with few nodes or without a terminal, nothing is asked, and `announce_nodes` names the nodes.
+    """
     from . import prompts
 
     if yes or len(names) <= fleet.settings.guard.confirm_above or not prompts.has_terminal():
@@ -95,7 +101,10 @@ def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_sel
 
 
 async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: FleetCore, stop: Stop, ask: bool) -> bool:
-    """Print what hardening takes away, and return whether to go on. With `ask` and a terminal, the user decides."""
+    """Print what works on the nodes now and would be taken away by a playbook. Return whether to go on.
+
+    With `ask` and a terminal, the user decides, and a request to `stop` answers no. Otherwise the result is True.
+    """
     from ..playbooks.losses import format_losses
     from . import prompts
     from .progress import ProgressBoard

@@ -29,10 +29,14 @@ class TransferBoard(ProgressBoard):
         self.update()
 
     def on_result(self, result: TransferResult) -> None:
+        """Count a node as done, and keep its bytes in the total."""
         self._done += 1
         previous = self._progress.get(result.node)
+        # The total must not fall below what the progress has already shown.
         total = max(result.size, previous.bytes if previous else 0)
-        self.on_progress(TransferProgress(result.node, TransferStage.DONE, total, total, files=result.files))
+        self.on_progress(
+            TransferProgress(result.node, TransferStage.DONE, bytes=total, total=total, files=result.files)
+        )
 
     def on_note(self, text: str) -> None:
         if self.enabled:
@@ -104,7 +108,7 @@ def print_fixes(context: CliContext, outcomes: Iterable[TransferResult], fold: F
     """Print one command for all nodes that need the same fix."""
     nodes_by_script: dict[str, list[str]] = {}
     for outcome in outcomes:
-        if outcome.fix_script:
+        if outcome.fix_script:  # what root can run on the node to remove the cause of the failure
             nodes_by_script.setdefault(outcome.fix_script, []).append(outcome.node)
     for script, nodes in nodes_by_script.items():
         command = fixes.format_command(context, "exec", "--sudo", "-w", fold(nodes), "--", script)
@@ -117,7 +121,7 @@ def _encode_result(result: TransferResult) -> dict[str, object]:
         "node": result.node,
         "status": result.status,
         "exit": result.exit,
-        "stdout": "",
+        "stdout": "",  # only so that the entry has the fields of `exec --json`
         "stderr": "".join(f"{line}\n" for line in result.stderr),
         "seconds": round(result.seconds, 6),
         "layer": result.layer,
@@ -125,11 +129,11 @@ def _encode_result(result: TransferResult) -> dict[str, object]:
         "warning": result.warning or None,
         "bytes": result.bytes,
         "size": result.size,
-        "literal": result.literal,
+        "literal": result.literal,  # the bytes of content that the receiver did not have yet
         "files": result.files,
         "deleted": result.deleted,
         "via": result.via,
-        "feeder": result.feeder or None,
+        "feeder": result.feeder or None,  # the node that sent the data, if it was not this machine
         "changes": list(result.changes),
     }
 

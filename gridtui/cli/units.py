@@ -9,6 +9,8 @@ files anywhere.
 
 Throughout, `user_unit` says whether a unit belongs to the user's systemd (`systemctl --user`), and `units` maps the
 names of unit files to their text. A trial runs a test in a copy of a service, before the service is installed.
+`action` is `install`, `remove` or `print`. A new installation keeps the inventory and the options of the installed
+service, unless the user gives others: `open_service_fleet` and `choose_value` see to that.
 """
 
 from __future__ import annotations
@@ -125,27 +127,29 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     The monitor runs with `flags`. `url` is where its alerts go.
     """
     system_name = _name_unit("watch", "service")
-    user_unit = (_USER_WATCH, True) in list_installed()
+    user_unit = (_USER_WATCH, True) in list_installed()  # an installed user unit stays one
     name = _USER_WATCH if user_unit else system_name
     if action == "remove":
         return _remove([name], user_unit)
 
-    before = _read_service(name, user_unit) if action == "install" else InstalledCommand()
-    fleet = open_service_fleet(context, before)
+    installed = _read_service(name, user_unit) if action == "install" else InstalledCommand()
+    fleet = open_service_fleet(context, installed)
     if action == "install" and not user_unit and _must_fall_back_to_user_unit(system_name):
         user_unit = True
         name = _USER_WATCH
 
-    old_flags = {"--jobs", "--export"}.intersection(before.argv)
-    if old_flags and not flags:  # people repeat the command for each new node
-        flags = sorted(old_flags, reverse=True)
+    old_flags = {"--jobs", "--export"}.intersection(installed.argv)
+    if old_flags and not flags:  # keep them, because people repeat the plain command for each new node
+        flags = sorted(old_flags, reverse=True)  # --jobs comes first
         kept_flags = " ".join(flags)
         output.note(f"the service keeps {kept_flags}; to end that, use --remove first")
     if action == "install" and "--jobs" in flags:
         fleet.gate.admit()  # raises in read-only mode, because the dispatcher that this starts changes nodes
 
     args = ["watch", *flags]
-    service = _build_service(context, fleet, "background monitor", args, _WATCH, user_unit)
+    service = _build_service(
+        context, fleet, title="background monitor", args=args, behaviour=_WATCH, user_unit=user_unit
+    )
     target = "default.target" if user_unit else "multi-user.target"
     units = {name: f"{service}\n[Install]\nWantedBy={target}\n"}
     if action == "print":
@@ -158,6 +162,7 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
 
 def _must_fall_back_to_user_unit(system_name: str) -> bool:
     """Whether the monitor's new unit cannot be a system unit, because sudo fails. This may ask for a password."""
+    # A user unit is no way out without systemd, root needs no sudo, and an existing system unit stays one.
     if not _is_booted() or _is_root() or os.path.lexists(FOLDER / system_name):
         return False
     output.note("trying sudo for a system unit; without it, you get a user unit")
@@ -182,20 +187,22 @@ def _explain_watch_unit(flags: Sequence[str], old_flags: set[str], user_unit: bo
 def manage_check_units(context: CliContext, action: str, every: str | None, url: str | None = None) -> int:
     """`install`, `remove` or `print` a service for `check --changed` and its timer.
 
-    `every` is None if it was not given.
+    `every` is the value of `--every`, or None if it was not given. `url` is where alerts go. Return the exit status.
     """
     service = _name_unit("check", "service")
     timer = _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
-    before = InstalledCommand()
+    installed = InstalledCommand()
     if action == "install":
-        before = _read_service(service, user_unit=False)
+        installed = _read_service(service, user_unit=False)
         old_timer = _query(*_systemctl(user_unit=False), "cat", timer)
-        every = choose_value("--every ", every, _find_interval(old_timer))
-    fleet = open_service_fleet(context, before)
+        every = choose_value(label="--every ", given=every, installed=_find_interval(old_timer))
+    fleet = open_service_fleet(context, installed)
 
-    units = {service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK)}
+    units = {
+        service: _build_service(context, fleet, title="health check", args=["check", "--changed"], behaviour=_CHECK)
+    }
     units[timer] = _build_timer(every or "1m")
     if action == "install":
         return _install(context, fleet, units, _describe_timer(units[timer]), url)
@@ -229,9 +236,9 @@ def _find_interval(timer: str) -> str | None:
 
 
 def _describe_timer(text: str) -> list[str]:
-    """Return the arguments with which gridtui writes this timer."""
+    """Return the gridtui command that writes a timer with this text, such as `cron --systemd --every=5m`, as words."""
     every = _find_interval(text)
-    if every in (None, "1m"):
+    if every in (None, "1m"):  # unknown, or the default
         return ["cron", "--systemd"]
     return ["cron", "--systemd", f"--every={every}"]
 
@@ -241,8 +248,8 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     name = "gridtui-jobs.service"
     if action == "remove":
         return _remove([name], user_unit=True)
-    before = _read_service(name, user_unit=True) if action == "install" else InstalledCommand()
-    fleet = open_service_fleet(context, before, need_nodes=False)
+    installed = _read_service(name, user_unit=True) if action == "install" else InstalledCommand()
+    fleet = open_service_fleet(context, installed, need_nodes=False)
     units = {name: _build_jobs_unit(context, fleet)}
     if action == "print":
         return _print(units, user_unit=True)
@@ -250,6 +257,7 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     fleet.gate.admit()  # raises in read-only mode, because the dispatcher that this starts changes nodes
     _require_own(name, user_unit=True)
     _write_and_start(units, user_unit=True)
+    # Warn of nodes whose keys need an SSH agent, which the unit lacks.
     invocation.note_locked_keys(fleet, "the unit")
     return exits.OK
 
@@ -260,6 +268,7 @@ def _build_jobs_unit(context: CliContext, fleet: FleetCore) -> str:
     has_scheduler = shutil.which("sbatch") or shutil.which("condor_submit") or os.environ.get("KUBECONFIG")
     if has_scheduler:
         names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's PATH
+    # With --standby, the process waits for a running dispatcher to exit, and then takes over.
     process_lines = _describe_process(context, fleet, ["job", "dispatch", "--standby"], _copy_variables(names))
     return (
         f"{MARK}\n"
@@ -347,20 +356,23 @@ def _build_service(
 ) -> str:
     """Return the sections [Unit] and [Service] of a service that runs gridtui with `args`.
 
-    `behaviour` has the first lines of [Service], such as `Type=`.
+    `title` is for its description. `behaviour` has the first lines of [Service], such as `Type=`. A system unit gets
+    a sandbox, which is weaker if the service also starts jobs. A user unit gets none.
     """
-    variables = _collect_service_variables(args[0])
+    variables = _collect_service_variables(command=args[0])
     runs_jobs = "--jobs" in args
     if runs_jobs:
         variables |= _copy_variables(SCHEDULER_VARIABLES)
         behaviour += "# Do not kill jobs that run on this machine.\nKillMode=process\n"
 
     if user_unit:
-        lines = ["Environment=SSH_AUTH_SOCK="]  # a desktop's agent would pass the trial, and end at logout
+        # Hide a desktop's SSH agent. With it the trial would succeed, but the logins would fail after logout.
+        lines = ["Environment=SSH_AUTH_SOCK="]
         sandbox = ""
     else:
         lines = [f"User={_name_user()}"]
-        variables["GRIDTUI_MOUNTINFO"] = "/proc/1/mountinfo"  # the sandbox shows disks as read-only
+        # In the sandbox, this machine's disks look read-only. Process 1 sees how they are really mounted.
+        variables["GRIDTUI_MOUNTINFO"] = "/proc/1/mountinfo"
         if runs_jobs:
             sandbox = _build_job_sandbox(fleet)
         else:
@@ -370,7 +382,7 @@ def _build_service(
             lines += _list_sandbox_exceptions(fleet)
 
     lines = _describe_process(context, fleet, args, variables) + lines
-    if os.path.exists("ansible.cfg"):
+    if os.path.exists("ansible.cfg"):  # the service finds this file only if it runs in the same directory
         invocation.require_printable(os.getcwd(), "a systemd unit")
         directory = os.getcwd().replace("%", "%%")
         lines.append(f"WorkingDirectory={directory}/")  # this setting takes no quotes
@@ -428,7 +440,7 @@ def _quote(word: str) -> str:
 
 
 def _find_known_hosts(fleet: FleetCore) -> list[Path]:
-    """Return the files to which new host keys are added."""
+    """Return the known_hosts files to which logins may add new host keys. A service must be able to write them."""
     if fleet.settings.ssh.host_keys != "accept-new":
         return []
     from ..ssh.route import RouteCache
@@ -439,9 +451,10 @@ def _find_known_hosts(fleet: FleetCore) -> list[Path]:
         if node.local:
             continue
         with contextlib.suppress(SshError):  # the check reports it
-            route = routes.route(node)
-            if route.accept_new and route.pins:
-                files.add(route.pins.absolute())
+            route = routes.route(node)  # how to log in, according to the inventory and ssh_config
+            known_hosts = route.pins
+            if route.accept_new and known_hosts:
+                files.add(known_hosts.absolute())
     return sorted(files - {Path(os.devnull)})
 
 
@@ -475,25 +488,27 @@ def _install(
         _require_own(name, user_unit)
     argv = invocation.build_argv(context, fleet)
     name, text = next(iter(units.items()))
-    if _FILE_SANDBOX in text:
+    if _FILE_SANDBOX in text:  # the service has its own /tmp
         _reject_temporary_paths([*argv, str(ensure_state_dir())])
 
     if user_unit:
+        # Test that we can reach the user's systemd, before anything is written.
         hint = "log in directly, not with su; or use cron: gridtui cron --install"
         _run(["systemctl", "--user", "daemon-reload"], hint=hint, user_unit=True)
     else:
         _require_root("print the unit, and ask an administrator to install it; or use cron: gridtui cron --install")
     for path in _find_known_hosts(fleet):
-        with contextlib.suppress(OSError):  # only an existing file can be made writable
+        with contextlib.suppress(OSError):  # create it, because the sandbox can make only an existing file writable
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(path, os.O_CREAT | os.O_RDONLY, 0o600))
 
     def start_trial(args: list[str]) -> str:
-        exec_start_line = _describe_process(context, fleet, args, {})[0]
+        exec_start_line = _describe_process(context, fleet, args, variables={})[0]
         return _run_copy(name, text, exec_start_line, user_unit)
 
-    service = Service(name, invocation.build_install_command(argv, *words), start_trial, jobs="--jobs" in words)
-    status = prepare_service(fleet, service, url)
+    install_command = invocation.build_install_command(argv, *words)
+    service = Service(name, install=install_command, start=start_trial, jobs="--jobs" in words)
+    status = prepare_service(fleet, service, url)  # stores the URL, runs the trial, and reports its result
     _write_and_start(units, user_unit)
     return status
 
@@ -514,6 +529,7 @@ def _run_copy(name: str, text: str, command: str, user_unit: bool) -> str:
     systemctl = _systemctl(user_unit)
     path = folder / f"gridtui-trial-{os.getpid()}.service"
     override_files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
+    # Read them with `cat`, which runs as root for a system unit: they may be unreadable for the user.
     overrides = [_run(["cat", file], user_unit=user_unit) for file in override_files]
     # These settings come last, so they win. An empty value resets a list.
     run_once = (
@@ -530,7 +546,7 @@ def _run_copy(name: str, text: str, command: str, user_unit: bool) -> str:
     )
     journalctl = "journalctl --user" if user_unit else "journalctl"
     try:
-        _write(path, "\n".join([text, *overrides, run_once]), user_unit, 0o600)  # an override may hold a secret
+        _write(path, "\n".join([text, *overrides, run_once]), user_unit, mode=0o600)  # an override may hold a secret
         _run([*systemctl, "daemon-reload"], user_unit=user_unit)
         _run([*systemctl, "start", path.name], hint=f"see `{journalctl} -u {path.name}`", user_unit=user_unit)
     except GridtuiError as error:
@@ -602,6 +618,7 @@ def _remove(names: Sequence[str], user_unit: bool = False) -> int:
 
     _run([*systemctl, "daemon-reload"], user_unit=user_unit)
     for name in installed:
+        # systemd would go on listing a failed unit, even after its file is gone.
         if _query(*systemctl, "is-failed", name) == "failed":
             _run([*systemctl, "reset-failed", name], user_unit=user_unit)
         output.note(f"removed {folder / name}")
@@ -677,7 +694,7 @@ def _query(*argv: str) -> str:
 
 
 def list_installed() -> list[tuple[str, bool]]:
-    """Return the services of the monitor and the timer that exist, each with whether it is a user unit."""
+    """Return the installed services of the monitor and the check, as pairs of name and `user_unit`."""
     units = [
         (_name_unit("watch", "service"), False),
         (_USER_WATCH, True),
@@ -696,6 +713,8 @@ def _read_service(name: str, user_unit: bool) -> InstalledCommand:
     argv = []
     variables: dict[str, str] = {}
     directory = "/"
+    # The lines look like `ExecStart="/usr/bin/gridtui" "watch"` and `Environment="HOME=/home/ann"`.
+    # In a unit file, `%%` stands for `%`, and `$$` in an argument for `$`.
     for line in text.replace("%%", "%").splitlines():
         key, _, value = line.partition("=")
         with contextlib.suppress(ValueError):  # skip a line that cannot be parsed
@@ -730,7 +749,7 @@ def _diagnose_service(name: str, user_unit: bool) -> UnitFinding:
     def start_trial(args: list[str]) -> str:
         return start_process(program + args, variables, directory)
 
-    service = Service(name, reinstall, start_trial, jobs="--jobs" in words)
+    service = Service(name, install=reinstall, start=start_trial, jobs="--jobs" in words)
     ok, text, fix = _diagnose_unit(unit, name, argv, reinstall, user_unit)
     return UnitFinding(ok, text, fix, service)
 
@@ -762,9 +781,11 @@ def _diagnose_unit(
     if user_unit or "--jobs" in argv:
         return True, f"{unit} is active and calls this gridtui; no sandbox protects your files", ""
 
+    # The line looks like `Overall exposure level for gridtui-watch.service: 2.1 OK`. Less is safer.
     match = re.search(r"Overall exposure level for \S+ ([\d.]+)", _query("systemd-analyze", "security", service))
     if match and float(match[1]) >= MAX_EXPOSURE:
         text = f"{service} has exposure {match[1]}, which should be below {MAX_EXPOSURE:g}"
+        # `revert` removes the overrides that may have weakened the sandbox.
         return False, text, f"{systemctl} revert {service} && {reinstall}"
     exposure = match[1] if match else "not measured"
     return True, f"{unit} is active and calls this gridtui; exposure {exposure}", ""

@@ -45,8 +45,9 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
+    # With `keep=False`, the check stores nothing.
     report = run(fleet.queries.check(where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False))
-    grouped = group_alerts(node.verdict for node in report.all)
+    grouped = group_alerts(node.verdict for node in report.all)  # `all` includes this machine if it has a problem
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
 
@@ -54,10 +55,11 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
         _print_json(report, grouped, mutes)
     else:
         _print_table(fleet, grouped, mutes, report.time)
+        # A policy raises one alert when too many nodes have a problem. `matching` are the nodes that have it.
         for result in report.policies:
             if result.matching:
                 output.note(f"policy {result.policy.name}: {result.state.name}; {result.text}")
-    return int(report.state)
+    return int(report.state)  # 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN
 
 
 def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute]) -> None:
@@ -70,7 +72,7 @@ def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute]
         "time": report.time,
         "alerts": [_encode_alert(alert) for alert in grouped.active],
         "muted": muted,
-        "quiet": muted,  # the released name of `muted`
+        "quiet": muted,  # the name of `muted` in earlier releases
         **_encode_mutes(mutes),
         "policies": encode_policies(report),
     }
@@ -84,17 +86,17 @@ def _encode_alert(alert: Alert) -> dict[str, Any]:
     return {
         "name": alert.node,
         "state": verdict.state.name,
-        "layer": verdict.layer.value if verdict.layer else None,
+        "layer": verdict.layer.value if verdict.layer else None,  # the first step that failed, such as `tcp`
         "since": alert.since,
         "reasons": [document.encode_reason(reason) for reason in alert.reasons],
         "acknowledged": sorted(verdict.acknowledged),
-        "behind": list(alert.behind),
+        "behind": list(alert.behind),  # the nodes that cannot be reached because this one is down
         "mute": document.encode_mute(verdict.mute),
     }
 
 
 def _encode_mutes(mutes: Sequence[Mute]) -> dict[str, Any]:
-    """Return the JSON fields that list the mutes. `said` is the released name of `mutes`."""
+    """Return the JSON fields that list the mutes. `said` is the name of `mutes` in earlier releases."""
     from ..formats import document
 
     entries = []
@@ -111,7 +113,7 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     alerts = [*grouped.active, *grouped.muted]
     rows = []
     for alert in alerts:
-        reasons = alert.reasons or [Reason("", alert.verdict.state, "no data", alert.since)]
+        reasons = alert.reasons or [Reason(rule="", state=alert.verdict.state, text="no data", since=alert.since)]
         rows += [_format_reason_row(fleet, alert, reason, now) for reason in reasons]
 
     unhealthy = {alert.node for alert in alerts}
@@ -143,9 +145,9 @@ def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: floa
         text = f"{describe_mute(verdict.mute)}; {text}"
     elif reason.key in verdict.acknowledged:
         label = MuteKind.ACKNOWLEDGED.value
-    elif verdict.alert:
+    elif verdict.alert:  # the alert is active
         label = reason.state.name
-    else:
+    else:  # the inventory has put the node in maintenance, which needs no mute
         label = "maintenance"
     return label, alert.node, duration(now - reason.since), reason.key, text
 
@@ -227,7 +229,11 @@ def _change_mutes(
     as_json: bool,
     seconds: float | None = None,
 ) -> int:
-    """Mute the selected nodes or, with `end`, unmute them. Return the exit status."""
+    """Mute the selected nodes or, with `end`, unmute them. Return the exit status.
+
+    The nodes come from the arguments (`selection`) or from -w (`where`), less those of -x (`exclude`). `why` is a
+    comment, and `seconds` the duration; None means no limit. The status is a failure if no mute has changed.
+    """
     if selection and where:
         raise UsageError("cannot combine SEL and -w", hint="use one of them")
     where = where or ",".join(selection)
@@ -236,10 +242,12 @@ def _change_mutes(
 
     fleet = context.fleet()
     if kind is MuteKind.ACKNOWLEDGED and not end:
+        # An acknowledgement covers the problems that a node has now, so they must be found first.
         verdicts = _check_nodes(fleet, where, exclude)
         names = list(verdicts)
     else:
         verdicts = {}
+        # `ping_only` also allows the hosts that are only pinged.
         names = run(fleet.selector.choose(where, exclude, ping_only=True))
     require_selected(names)
 
@@ -252,6 +260,7 @@ def _change_mutes(
         from ...jobs.jobs import queue_exists
         from ..jobs.visits import deliver_change
 
+        # Tell the nodes of the job queue that they accept jobs again (`opened`), or no longer (`closed`).
         if queue_exists():
             return deliver_change(context, opened=names) if end else deliver_change(context, closed=names)
     return exits.OK
@@ -259,7 +268,8 @@ def _change_mutes(
 
 def _check_nodes(fleet: FleetCore, where: str, exclude: str) -> dict[str, Verdict]:
     """Check the selected nodes now, and return their verdicts. Raises GridtuiError if this machine cannot check."""
-    report = run(fleet.queries.check(where, exclude, keep=False))
+    report = run(fleet.queries.check(where, exclude, keep=False))  # stores nothing
+    # The controller is this machine. Its first reason is the worst.
     if report.controller and report.controller.verdict.state is State.UNKNOWN:
         raise GridtuiError(report.controller.verdict.reasons[0].text)
     return {node.name: node.verdict for node in report.nodes}
@@ -275,10 +285,13 @@ def _store_change(
     why: str,
     verdicts: dict[str, Verdict],
 ) -> Sequence[Mute]:
-    """Mute the nodes or, with `end`, unmute them. Return the mutes that were added or removed. Raises StateError."""
+    """Mute the nodes or, with `end`, unmute them. Return the mutes that were added or removed. Raises StateError.
+
+    `seconds` is the duration of the mutes, and `why` their comment. `verdicts` have the problems to acknowledge.
+    """
     from ...monitor.mutes import UnsharedChangeError
 
-    fleet.alerts.store.refresh()
+    fleet.alerts.store.refresh()  # read what other processes have changed
     all_muted = {mute.node for mute in fleet.alerts.mutes() if mute.kind is kind}
     muted_before = all_muted.intersection(names)
     try:
@@ -286,13 +299,14 @@ def _store_change(
             mutes = run(fleet.alerts.unmute(names, kind))
         else:
             mutes = run(fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts))
-    except UnsharedChangeError as error:
+    except UnsharedChangeError as error:  # no other process would see the change, so it ends with this command
         outcome = "nothing was changed"
         if end and muted_before:
             verb = "is" if len(muted_before) == 1 else "are"
             outcome = f"{fleet.fold(muted_before)} {verb} still {_label_kind(kind)}"
         raise StateError(f"{outcome}: {error.reason.message}", hint=error.hint) from error
 
+    # If the state directory could not be written, the change is only in a spare copy in /dev/shm or /tmp.
     write_error = fleet.alerts.store.write_error
     if mutes and write_error:
         output.warning(f"the change applies, but a reboot of this machine can undo it: {write_error}")
@@ -307,6 +321,7 @@ def _report_change(
 
     changed = {mute.node for mute in mutes}
     skipped = [name for name in names if name not in changed]
+    # A node that the inventory puts in maintenance stays in it. It gets a message of its own.
     held_by_inventory = set()
     if end and kind is MuteKind.MAINTENANCE:
         held_by_inventory = {name for name in names if fleet.nodes[name].maintenance}
@@ -314,6 +329,7 @@ def _report_change(
     unaffected = set(skipped) - held_by_inventory
 
     if as_json:
+        # `left` lists the nodes that were to be muted, but were not.
         body = {"schema": 1, **_encode_mutes(mutes), "skipped": skipped, "left": [] if end else skipped}
         output.document(body, ascii_only=True)
     elif affected:

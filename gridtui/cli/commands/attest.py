@@ -1,4 +1,8 @@
-"""`gridtui attest`: verify how nodes booted, with their TPM."""
+"""`gridtui attest`: verify how nodes booted, with their TPM.
+
+A TPM is a chip that records measurements of what a machine has booted. At a node's enrolment, gridtui stores them as
+the baseline, and pins (stores) the key with which the TPM signs them. Later attestations are compared with both.
+"""
 
 from __future__ import annotations
 
@@ -86,6 +90,7 @@ def _print_table(fleet: FleetCore, results: Collection[Attestation]) -> None:
     """Print a row for each node, then what differs from the baselines, and how to accept that."""
     from ...monitor.attestation import AttestationStatus
 
+    # `key` is the SHA-256 of the node's key, of which only the beginning is shown.
     rows = [(result.node, result.status, result.key[:16], result.why) for result in results]
     output.table(("NODE", "STATUS", "KEY", "WHY"), rows)
     for result in results:

@@ -102,7 +102,7 @@ def list_changes(
         output.document({"schema": 1, "changes": [_encode_record(record) for record in shown]})
     elif shown:
         rows = [_format_record(record) for record in shown]
-        output.table(("TIME", "USER", "ENTRY", "KIND", "RESULT", "WHAT"), rows, right=(2,))
+        output.table(("TIME", "USER", "ENTRY", "KIND", "RESULT", "WHAT"), rows, right=(2,))  # align ENTRY right
     else:
         output.note("no changes found")
     omitted = len(records) - len(shown)
@@ -117,7 +117,7 @@ def _format_record(record: AuditRecord) -> tuple[str, ...]:
 
     results = []
     for status, nodes in record.results.items():
-        names = clean(fold(nodes), 60)
+        names = clean(fold(nodes), 60)  # such as `web[1-3]`, cut to 60 characters
         results.append(f"{status}: {names}")
     return (
         format_timestamp(record.time),
@@ -181,7 +181,11 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
 
 
 def _format_log(fleet: FleetCore, log: LogReport) -> tuple[str, ...]:
-    """Return the table's row for one verified log."""
+    """Return the table's row for one verified log.
+
+    `log.signed` is the number of the last entry that a signature confirms, and `log.witnessed` that of the last entry
+    that a node confirms.
+    """
     distinct_problems = dict.fromkeys(problem.kind for problem in log.problems)
     result = ", ".join(distinct_problems) or "intact"
     return log.log, str(log.entries), str(log.signed), str(log.witnessed), fleet.fold(log.witnesses), result
@@ -204,7 +208,7 @@ def _print_warnings(report: AuditReport) -> None:
     """Print the problems of each log, the false witnesses, and the nodes that could not be asked."""
     for log in report.logs:
         _print_problems(log.log, log)
-        if log.signed < log.entries and not log.problems:
+        if log.signed < log.entries and not log.problems:  # `signed` is the number of the last signed entry
             output.warning(f"{log.log}: the entries after {log.signed} are not signed; fix: ssh-add, or set audit.key")
     for name in sorted(report.false_witnesses):
         output.warning(f"{name} is a false witness: it presents a hash that the log's user did not sign")
@@ -234,11 +238,11 @@ def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
     status = exits.OK
     for path in paths:
         try:
-            if str(path) == "-":
+            if str(path) == "-":  # standard input
                 data = inputs.read_limited(sys.stdin.buffer, MAX_LOG_BYTES)
             else:
                 data = inputs.read_file(path, MAX_LOG_BYTES)
-            report = trail.import_log(data)
+            report = trail.import_log(data)  # a log with problems is not stored
         except OSError as error:
             raise UsageError(f"cannot read {path}: {error.strerror}") from None
         except UsageError as error:

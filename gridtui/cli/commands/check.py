@@ -113,12 +113,13 @@ def command(context: CliContext, **values: Any) -> int:
             start_heartbeat(outbox, output.warning)
         fleet, report = _check(context, options)
     except Exception as failure:
+        # With --changed or --notify, nobody may be watching. So send an alert that the check itself has failed.
         if options.damped:
             from ..service.startup import StartupAlert
 
             StartupAlert(context, output.warning).announce("check", failure)
         if outbox:
-            for error in outbox.ping("failure"):
+            for error in outbox.ping("failure"):  # a heartbeat that reports the failure
                 output.warning(error)
         raise
 
@@ -130,16 +131,17 @@ def command(context: CliContext, **values: Any) -> int:
         if outbox:  # also if the report's disk is full, or its reader has gone
             from ..service.startup import StartupAlert
 
+            # The check has run, so end the alert about an earlier failure, if there is one.
             StartupAlert(context, output.warning).resolve(outbox.settings)
             notify_report(outbox, fleet, report, options, output.warning, has_failed=not is_written)
-    return int(report.state)
+    return int(report.state)  # the states have the numbers of the exit statuses
 
 
 def _write_report(report: CheckReport, options: CheckOptions, context: CliContext, fleet: FleetCore) -> None:
     """Write the report to the file of --output, or else to standard output."""
     is_inventory_named = context.sources or os.environ.get("GRIDTUI_INVENTORY")
     named_sources = fleet.inventory.sources if is_inventory_named else ()
-    text = render_report(report, options, context, fleet, named_sources, output.coloured())
+    text = render_report(report, options, context, fleet, named_sources, colour=output.coloured())
     if options.file:
         from ..._base import store
 
@@ -164,6 +166,7 @@ def _require_own_files(timeout: float) -> None:
                 os.statvfs(unanswered[-1])  # unlike stat, it is never answered from a cache
             unanswered.pop()
 
+    # A call that hangs cannot be interrupted, so it runs in a thread that we can leave behind.
     thread = threading.Thread(target=ask_file_systems, daemon=True)
     thread.start()
     thread.join(timeout)
@@ -180,6 +183,7 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
 
     started = time.process_time()
     fleet = _open_fleet(context, options)
+    # Seconds to keep for the report. Like reading the inventory, it takes longer with more nodes.
     reserve = RESERVE_FACTOR * (time.process_time() - started)
     checked = 0
 
@@ -195,9 +199,9 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    fleet.access.note = on_notice
+    fleet.access.note = on_notice  # gets notices about connections, such as a newly stored host key
     if not fleet.prometheus:
-        import_asyncssh()
+        import_asyncssh()  # this faster import is safe only before other threads run programs
     checking = fleet.queries.check(
         options.where,
         options.exclude,
@@ -215,7 +219,10 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
 
 
 def _open_fleet(context: CliContext, options: CheckOptions) -> FleetCore:
-    """Open the fleet, and collect the warnings about the setup in it. The check decides when to print them."""
+    """Open the fleet, and collect all warnings about the setup in `fleet.access.warnings`.
+
+    They are not printed here, because the check prints only those that are new since its previous run.
+    """
     from ..prompts import passphrase_prompt
 
     timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # leave a second for the report
@@ -275,6 +282,7 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
     if not options.damped:
         return None
     settings = context.settings().notify
+    # Without --notify, send only if a file with URLs is named in the settings, or the default one exists.
     should_notify = options.notify or settings.file or settings.path.exists()
     if not should_notify:
         return None
@@ -282,6 +290,7 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
 
     try:
         outbox = Outbox(settings)
+        # Services receive the notifications. --notify needs at least one, unless there are heartbeats to send.
         needs_services = options.notify and not outbox.heartbeats
         if outbox.services or needs_services:
             outbox.require_services()
@@ -316,8 +325,8 @@ def notify_report(
 
     errors = []
     if outbox.services:
-        selection = " ! ".join(part for part in (options.where, options.exclude) if part)
-        add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
+        selection = " ! ".join(part for part in (options.where, options.exclude) if part)  # `!` means "except"
+        add_report(outbox, fleet.inventory, report, selection, thresholds=options.warn + options.crit)
         errors = outbox.deliver()
 
     has_failed = has_failed or report.state is State.UNKNOWN or outbox.is_failing()

@@ -53,6 +53,7 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
         timestamp = time.time()
         started = time.monotonic()
 
+    # The job system is passed as a function, so that it is opened only when it is needed.
     operation = Clean(lambda: fleet.jobs, force=force)
     ending = run_operation(fleet, operation, options, on_selected=ask)
     seconds = time.monotonic() - started
@@ -61,6 +62,7 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
     if as_json:
         exec_output.print_json(Task("clean"), results, timestamp, seconds)
     else:
+        # Nodes with the same output are printed together.
         groups = gather(_fill_output(result) for result in results.values())
         exec_output.print_groups(groups, fleet.fold)
         output.flush()
@@ -80,7 +82,7 @@ def _to_exec_result(outcome: Outcome[ExecResult]) -> ExecResult:
 
     if outcome.value:
         return outcome.value
-    if outcome.status is Status.RUNNING:
+    if outcome.status is Status.RUNNING:  # `left` says that the command may still be running on the node
         return ExecResult(outcome.node, ExecStatus.CANCELLED, error=outcome.message, left=True)
     return ExecResult(outcome.node, ExecStatus.SKIPPED, error=outcome.message)
 

@@ -102,23 +102,24 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
         from ..units import manage_check_units
 
         if remove:
-            manage_check_units(context, "remove", None)
+            manage_check_units(context, "remove", every=None)
             return release_key(context)
         return manage_check_units(context, "install" if install else "print", given_every, url)
     if remove:
-        _update_crontab("")
+        _update_crontab(line="")  # removes the managed line
         return release_key(context)
 
+    # An installation keeps the installed line's arguments. It keeps the schedule and inventory if none are given.
     previous = _read_managed_line(read_crontab() if install else "")
     schedule = _choose_schedule(given_every, previous.schedule)
-    choose_value("", None, previous.arguments)  # only to tell the user that these arguments are kept
+    choose_value(label="", given=None, installed=previous.arguments)  # only says that these arguments are kept
     fleet = open_service_fleet(context, previous.command)
     line = _build_line(context, fleet, schedule, previous.arguments)
     if install:
         return _install_line(fleet, line, url)
 
     output.data(line)
-    invocation.note_locked_keys(fleet, "cron")
+    invocation.note_locked_keys(fleet, caller="cron")  # names the nodes whose keys need an SSH agent
     output.note("to add this line, and test its logins and alerts, use --install")
     return exits.OK
 
@@ -138,11 +139,11 @@ def _install_line(fleet: FleetCore, line: str, notify_url: str | None) -> int:
 
     new_crontab = replace_line(read_crontab(), line)
     service = find_service(new_crontab)
-    assert service
+    assert service  # we have just added the line
     status = prepare_service(fleet, service, notify_url)
     _update_crontab(line)
 
-    for other, _ in check_lines(read_crontab()):
+    for other, _fault in check_lines(read_crontab()):
         if not is_managed(other):
             output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
     if is_daemon_missing():
@@ -188,9 +189,9 @@ def _choose_schedule(every: str | None, installed: str) -> str:
     is_edited_by_hand = installed and installed not in intervals
     if is_edited_by_hand:
         given = SCHEDULES[every] if every else None
-        return choose_value("schedule ", given, installed) or installed
+        return choose_value(label="schedule ", given=given, installed=installed) or installed
 
-    interval = choose_value("--every ", every, intervals.get(installed))
+    interval = choose_value(label="--every ", given=every, installed=intervals.get(installed))
     return SCHEDULES[interval or "1m"]
 
 
@@ -201,8 +202,9 @@ def find_service(crontab: str) -> Service | None:
     """
     from ..service.trial import Service, start_process
 
+    # Start with cron's defaults. The variables that the crontab sets above the managed line apply to it.
     variables = {"PATH": invocation.PATH, "SHELL": "/bin/sh"}
-    program = None
+    program = None  # the shell text between the schedule and `check --changed`
     for line in crontab.split("\n"):
         if match := re.match(_VARIABLE_LINE, line):
             variables[match["name"]] = match["value"].strip("\"'")
@@ -220,10 +222,11 @@ def find_service(crontab: str) -> Service | None:
         shell_command = f"{program} {shlex.join(args)}"
         return start_process([variables["SHELL"], "-c", shell_command], variables, str(Path.home()))
 
-    wants_mail = variables.get("MAILTO") != ""
+    wants_mail = variables.get("MAILTO") != ""  # only an empty MAILTO turns cron's mail off
     can_mail = wants_mail and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
-    install_command = invocation.build_install_command(argv, "cron", *_find_every_option(line))
-    return Service("cron", install_command, start, mails=can_mail, argv=argv)
+    managed_line = line  # the loop has stopped there
+    install_command = invocation.build_install_command(argv, "cron", *_find_every_option(managed_line))
+    return Service("cron", install=install_command, start=start, mails=can_mail, argv=argv)
 
 
 def _find_every_option(line: str) -> list[str]:
@@ -240,7 +243,7 @@ def is_daemon_missing() -> bool:
         with suppress(OSError):
             if b"cron" in (path / "comm").read_bytes():
                 return False
-    return os.access("/proc/1/comm", os.R_OK)
+    return os.access("/proc/1/comm", os.R_OK)  # if process 1 is hidden from us, a running cron would be too
 
 
 def require_removable_key(context: CliContext) -> None:
@@ -333,7 +336,10 @@ def is_managed(line: str) -> bool:
 
 
 def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
-    """Yield each line that calls gridtui, with the reason why it fails in cron, or ''."""
+    """Yield each line that calls gridtui, with the reason why it fails in cron, or ''.
+
+    Each line is tested with the PATH that the lines above it have set.
+    """
     path = invocation.PATH
     for line in crontab.splitlines():
         if match := re.match(r"\s*PATH\s*=\s*(?P<value>.*?)\s*$", line):
