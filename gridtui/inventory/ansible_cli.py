@@ -53,7 +53,7 @@ def command(path: str) -> list[str]:
         interpreter = shlex.split(shebang[2:])  # without `#!`
         # If the interpreter's path is long, installers write a shell wrapper: '''exec' INTERPRETER "$0" "$@"
         if second_line.startswith("'''exec'"):
-            interpreter = shlex.split(second_line)[1:-2]
+            interpreter = shlex.split(second_line)[1:-2]  # the words between `exec` and `"$0" "$@"`
     except (OSError, ValueError):  # not a script
         return [path]
 
@@ -100,7 +100,8 @@ def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subpr
 
     argv = [*command(ansible), "--list"]
     if not ansible_cfg.trusted_cwd():
-        argv += ["--playbook-dir", os.devnull]  # ignore other users' group_vars
+        # Everyone may write to the working directory, or it is gone. Ansible must not read group_vars from there.
+        argv += ["--playbook-dir", os.devnull]
     for source in sources:
         argv += ["-i", os.path.abspath(source)]
     environment = {
@@ -123,7 +124,10 @@ def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subpr
 
 
 def _reject_skipped_sources(sources: Sequence[Path], skipped: Mapping[str, str], evidence: Evidence) -> None:
-    """Raise InventoryError if Ansible has skipped a whole source, and not only a file in a directory."""
+    """Raise InventoryError if Ansible has skipped a whole source, and not only a file in a directory.
+
+    `skipped` has the reason for each skipped path. `evidence` describes Ansible's run, and is attached to the error.
+    """
     for source in sources:
         path = os.path.abspath(source)
         if path not in skipped:
@@ -159,6 +163,7 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
     if ansible is None:
         raise UsageError("ansible is not installed", hint="install ansible-core: `pip install ansible-core`")
 
+    # `all` does not include the implicit host `localhost`, so that is named too.
     argv = [*command(ansible), "all,localhost", "--list-hosts", f"--limit={pattern}"]
     for source in sources:
         argv += ["-i", os.path.abspath(source)]
@@ -173,6 +178,7 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
     if done.returncode:
         reason = done.stderr[-300:]
         if match := re.search(rb"(?:\[ERROR\]:|ERROR!) (.*)", done.stderr):
+            # Ansible may say that it is "ignoring" a pattern without a match, although it has stopped.
             reason = match[1].replace(b", ignoring", b"")
         raise UsageError(f"invalid --limit: {clean(reason, 300)}")
     # Ansible prints a heading, and then each host indented by four spaces.

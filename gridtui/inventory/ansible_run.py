@@ -8,7 +8,8 @@ In the generated inventory, the template of request number N is the variable `gr
 Variables such as `ansible_host` get the same prefix, because they would otherwise change how Ansible itself runs.
 
 A template is *pure* if its result depends only on variables, and not on files, the time or the like. A variable is
-*hidden* if it may be set in an encrypted file that cannot be decrypted.
+*hidden* if it may be set in an encrypted file that cannot be decrypted. A template's *used names* are the variables
+that it reads, directly or through other variables. A *fact* is a variable that Ansible gathers from a host.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ _EXIT_HOST_FAILED = 2
 """The exit status of ansible-playbook if some templates have no value."""
 _CACHE = "templates.json"
 _MAX_CACHED_RUNS = 20
+_DUMMY_PASSWORD_FILE = "none"  # noqa: S105
+"""Ansible gets this file instead of the user's vault passwords, because gridtui has already decrypted the values."""
 
 _BLOCK = re.compile(r"\{\{.*?\}\}|\{%.*?%\}", re.DOTALL)
 """`{{ ... }}` or `{% ... %}`."""
@@ -175,13 +178,17 @@ class _TemplateRun:
         self._decrypted: set[str] = set()
         self._is_pure = True
 
-        # Through `hostvars`, a template can reach any variable that is mentioned anywhere along the way.
         self._shared_names: set[str] = set()
+        """The names that templates may read from other hosts. Empty if no template can reach another host.
+
+        Through `hostvars`, that can be any word in the templates, or in the variables that they mention.
+        """
         if any(used & _USES_OTHERS for used in used_names):
             values = [hosts[name].variables[variable] for name, variable in requests]
             all_variables = [host.variables for host in hosts.values()]
             self._shared_names = templates.find_mentioned_names(values, all_variables)
         self._used_names = [self._shared_names if used & _USES_OTHERS else used for used in used_names]
+        """The used names of each request. For one that reaches other hosts, it is the object `_shared_names` itself."""
 
         wanted = set().union(self._shared_names, *used_names)
         always_set = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
@@ -189,8 +196,10 @@ class _TemplateRun:
         self._exported = wanted & set_anywhere
         """The variables that go into the generated inventory."""
         self._maybe_hidden = wanted - always_set
+        """The variables that have to be looked for in encrypted files, if a host does not set them."""
         self._renamed = {name for name in self._exported if _affects_ansible(name)}
         self._may_use_facts = any(name.startswith("ansible_") for name in wanted - self._exported)
+        """Whether a template mentions an `ansible_*` name that the inventory does not set."""
         self._has_secret_names = any(is_secret(name) for name in self._exported)
         self._inventory = self._build_inventory(tree)
 
@@ -217,7 +226,7 @@ class _TemplateRun:
         host_variables[f"{_PREFIX}template_{index}"] = self._export_value(variable, template)
 
         runs_on_own_host = self._used_names[index] is self._shared_names
-        if runs_on_own_host:
+        if runs_on_own_host:  # it reaches other hosts; the play from `_build_host_play` loops over this list
             host_variables.setdefault(f"{_PREFIX}templates", []).append(index)
 
         defaults = {"ansible_host": name, **self._defaults}
@@ -230,7 +239,8 @@ class _TemplateRun:
         hidden = _find_hidden(self._maybe_hidden, host, self._vault)
         self._unreadable |= hidden
 
-        variables = {name: value for name, value in host.magic_variables().items() if name in self._exported}
+        set_by_ansible = host.magic_variables()  # such as `inventory_hostname`
+        variables = {name: value for name, value in set_by_ansible.items() if name in self._exported}
         for name in sorted(self._exported & host.variables.keys()):
             variables[name] = host.variables[name]
 
@@ -244,7 +254,10 @@ class _TemplateRun:
         return _PREFIX + name if name in self._renamed else name
 
     def _export_value(self, name: str, value: Any) -> Any:
-        """Return the value of the variable `name` as Ansible gets it: decrypted, and with variables renamed."""
+        """Return the value of the variable `name` as Ansible gets it: decrypted, and with variables renamed.
+
+        It also records what it meets in `_unreadable`, `_decrypted` and `_is_pure`.
+        """
         if isinstance(value, VaultValue):
             try:
                 plain = self._vault.decrypt_value(value)
@@ -263,6 +276,7 @@ class _TemplateRun:
             return self._rename(value)  # it may be the name of a variable, like `key` in `hostvars[gate][key]`
 
         self._is_pure = self._is_pure and _is_pure(value)
+        # `{{ ansible_host }}:22` becomes `{{ gridtui_of_ansible_host }}:22`. Text outside the braces stays.
         return _BLOCK.sub(lambda block: _WORD.sub(self._rename_word, block[0]), value)
 
     def _rename_word(self, match: re.Match[str]) -> str:
@@ -305,7 +319,10 @@ class _TemplateRun:
         return results
 
     def _fetch_answers(self) -> list[tuple[Any, str]]:
-        """Return a (value, error) pair for each request: from the cache, or else by running Ansible."""
+        """Return a (value, error) pair for each request: from the cache, or else by running Ansible.
+
+        The error is Ansible's reason for a failure, or '' if there is a value.
+        """
         inventory = json.dumps(self._inventory, default=str)
         playbook = json.dumps(self._build_playbook())
         inputs = "\0".join([inventory, playbook, *_describe_installation()])
@@ -317,7 +334,8 @@ class _TemplateRun:
         if isinstance(cached, list) and len(cached) == len(self._requests):
             return cached
 
-        output, failure = _run(inventory, playbook, TIMEOUT + len(self._requests) / 10)
+        timeout = TIMEOUT + len(self._requests) / 10  # 0.1 s more for each template
+        output, failure = _run(inventory, playbook, timeout)
         answers = self._parse_output(output, failure)
         if is_cacheable and not failure:
             _write_cache(cache, key, answers)
@@ -338,6 +356,7 @@ class _TemplateRun:
             if len(unreadable) == 1:
                 return self._unreadable[unreadable[0]]
             if unreadable:
+                # Any of them may be the cause, so the message names none.
                 hint = self._unreadable[unreadable[0]].hint
                 return TemplateError("it uses a value that cannot be decrypted", hint)
 
@@ -354,7 +373,10 @@ class _TemplateRun:
         return TemplateError(reason)
 
     def _parse_output(self, output: str, failure: str) -> list[tuple[Any, str]]:
-        """Parse Ansible's output into a (value, error) pair per request. One without a result gets the `failure`."""
+        """Parse Ansible's output into a (value, error) pair per request.
+
+        `failure` is why Ansible did not finish, or ''. It becomes the error of each request that has no result.
+        """
         answers: dict[int, tuple[Any, str]] = {}
         decoder = json.JSONDecoder()
         for match in _RESULT.finditer(output):
@@ -388,6 +410,7 @@ def _build_batch_play(requests: Sequence[tuple[int, str]]) -> dict[str, Any]:
     [index, value] for each batch. The second task repeats the templates of the failed batches one by one.
     """
     batches = [requests[start : start + _BATCH_SIZE] for start in range(0, len(requests), _BATCH_SIZE)]
+    # In this template, `item` is one batch, and `one` is one of its [index, host] pairs.
     print_batch = (
         "{% set all = [] %}"
         "{% for one in item %}"
@@ -398,6 +421,7 @@ def _build_batch_play(requests: Sequence[tuple[int, str]]) -> dict[str, Any]:
     first_try = _build_task(print_batch, loop=batches, label="batch {{ item[0][0] }}")
     first_try["register"] = "gridtui_of_batches"
 
+    # Here, `item` is one [index, host] pair from a failed batch.
     retry = _build_task(
         "{{ hostvars[item[1]]['gridtui_of_template_' ~ item[0]] }}",
         loop="{{ gridtui_of_batches.results | selectattr('failed') | map(attribute='item') | flatten(1) }}",
@@ -430,7 +454,10 @@ def _parse_batch(message: Any) -> dict[int, tuple[Any, str]]:
 
 
 def _parse_value(message: Any) -> Any:
-    """Return a template's value, or None for `omit`, which makes `debug` print its default message."""
+    """Return a template's value, or None if it is Ansible's `omit`, which means "no value".
+
+    For `omit`, `debug` prints its default message, which is `Hello world!`, or else a placeholder.
+    """
     text = str(message)
     is_omitted = text == "Hello world!" or text.startswith("__omit_place_holder__")
     return None if is_omitted else message
@@ -488,7 +515,8 @@ def _run(inventory: str, playbook: str, timeout: float) -> tuple[str, str]:
 
     if done.returncode in (0, _EXIT_HOST_FAILED):
         output = done.stdout.decode("utf-8", "replace")
-        return output.replace(_PREFIX, ""), ""
+        with_original_names = output.replace(_PREFIX, "")
+        return with_original_names, ""
 
     lines = done.stderr.decode("utf-8", "replace").splitlines()
     errors = [line for line in lines if "ERROR" in line]
@@ -505,7 +533,7 @@ def _run_with_pipes(
     """
     pipe = folder / "inventory"
     os.mkfifo(pipe, 0o600)
-    (folder / "none").write_text("none")  # a dummy vault password; see `_environment`
+    (folder / _DUMMY_PASSWORD_FILE).write_text("none")
     feeder = threading.Thread(target=_feed, args=(pipe, inventory), daemon=True)
     feeder.start()
 
@@ -550,7 +578,7 @@ def _feed(pipe: Path, text: str) -> None:
 
 def _environment(folder: Path) -> dict[str, str]:
     """Return the user's environment, overriding each setting that could log, send or hide results, or prompt."""
-    dummy_password_file = str(folder / "none")
+    dummy_password_file = str(folder / _DUMMY_PASSWORD_FILE)
     return {
         **os.environ,
         "ANSIBLE_CALLBACKS_ENABLED": "ansible.builtin.minimal",

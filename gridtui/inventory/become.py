@@ -88,7 +88,7 @@ class SudoPrompt:
         return self._secret if self.is_known else await self._ask(question)
 
     def remember(self, secret: str | None) -> None:
-        """Keep a password for `REMEMBER` seconds. None forgets it."""
+        """Keep a password for `REMEMBER` seconds from now. With None, forget the current password."""
         if self._expiry:
             self._expiry.cancel()
             self._expiry = None
@@ -108,11 +108,12 @@ class SudoPassword:
     """
 
     def __init__(self, ask: Ask | None, missing: str = "") -> None:
-        """`missing` says why there is no password, if that is known."""
+        """`ask` is None if there is no way to get a password. `missing` then says why, if that is known."""
         self._ask = ask
         self._missing = missing
         self._asked = False
         self._retries = ask.tries - 1 if isinstance(ask, SudoPrompt) else 0
+        """How often the user may still type it again. Only a `SudoPrompt` can give a different answer."""
         self._secret: str | None = None
         self._lock = asyncio.Lock()
         """Held by the node that is verifying the password."""
@@ -141,7 +142,11 @@ class SudoPassword:
         return self
 
     async def get(self, node: str) -> str:
-        """Return the password. The caller must then call one of the `mark_*` methods. Raises NoPasswordError."""
+        """Return the password for the node with this name. Raises NoPasswordError.
+
+        The first call asks for it. While another node verifies it, this waits. The caller must then report sudo's
+        answer with one of the `mark_*` methods.
+        """
         if node in self._refusing:
             raise WrongPasswordError()
         if self._accepted and self._secret is not None:
@@ -172,7 +177,10 @@ class SudoPassword:
         return self._retries > 0 and not self._accepted
 
     async def retry(self, node: str) -> str | None:
-        """Ask for another password, instead of `mark_refused`. The other nodes go on waiting."""
+        """Ask for another password after `node` has refused one. Return it, or None if the user gives none.
+
+        Call this instead of `mark_refused`, and only if `may_retry`. The other nodes go on waiting.
+        """
         assert isinstance(self._ask, SudoPrompt)
         self._retries -= 1
         self._asked = False
@@ -183,7 +191,10 @@ class SudoPassword:
         return self._secret
 
     async def repeat(self, question: str) -> str | None:
-        """Return the password once a node has accepted it. Until then, ask `question`, if there is a way to ask."""
+        """Answer the `question` with which another program, such as a playbook, asks for the sudo password.
+
+        If a node has accepted the password, that is the answer. Otherwise the user is asked, if there is a way to ask.
+        """
         if self._accepted or not self._ask:
             return self._secret
         return await self._ask(question)
@@ -214,7 +225,7 @@ class SudoPassword:
 
         This is for commands that cannot answer a prompt. Raises NoPasswordError, and what `run` raises.
         """
-        reply = await _try_sudo(run, "-n", program, b"")  # -n: fail instead of asking
+        reply = await _try_sudo(run, "-n", program, input=b"")  # -n: fail instead of asking
         if not _NEEDS_PASSWORD.search(reply):
             return None
 
@@ -232,7 +243,8 @@ class SudoPassword:
             password.mark_unverified()
             raise
 
-        if reply.endswith(b"status 0\n"):
+        has_succeeded = reply.endswith(b"status 0\n")
+        if has_succeeded:
             password.mark_accepted()
         elif WRONG_PASSWORD.search(reply):
             password.mark_refused(node.name)
@@ -245,7 +257,8 @@ class SudoPassword:
 async def _try_sudo(run: RunCommand, options: str, program: str, input: bytes) -> bytes:
     """Run `program` with sudo on a node, unless the login is root. Return the error output, and a line `status N`."""
     script = f'[ "$(id -u)" = 0 ] || LC_ALL=C sudo {options} {program} 2>&1 >/dev/null; echo "status $?"'
-    return await run(f"exec {portable(script)}", input)
+    command = portable(script)  # runs the script with /bin/sh, whatever the login shell is
+    return await run(f"exec {command}", input)
 
 
 def answer_with(secret: str) -> Ask:
@@ -268,7 +281,8 @@ def take_first_line(secret: str) -> str:
 def build_root_shell(name: str, sudo: str = "sudo -S -p :") -> str:
     """Return a command that runs a script as root. Its input must be `build_password_input`, and then the script.
 
-    `name` is an argument for the shell, which `ps` shows. It may be ''.
+    `name` is an argument for the shell, which `ps` shows. It may be ''. `sudo` is the command before the shell.
+    By default, it reads the password from the input (`-S`), with `:` as the prompt (`-p`).
     """
     arguments = [name] if name else []
     command = portable(read_stripped_script(_ROOT_SHELL), _INPUT_MARK, *arguments)
@@ -314,13 +328,14 @@ def unlock_passwords(nodes: Sequence[Node], sources: Sequence[Path]) -> list[Nod
         reloaded = loader.parse(sources, vault=secrets).inventory.nodes
 
     def unlock(node: Node) -> Node:
-        complete = reloaded.get(node.name, node)
-        value = _find_value(complete)
+        full_node = reloaded.get(node.name, node)  # also has the variables from encrypted files
+        value = _find_value(full_node)
         if value is None:
             return node
 
-        scope = templates.TemplateScope({**complete.vars, "inventory_hostname": node.name}, secrets.decrypt_value)
+        scope = templates.TemplateScope({**full_node.vars, "inventory_hostname": node.name}, secrets.decrypt_value)
         try:
+            # A VaultValue prints as `<vault>`, so the password cannot get into any output.
             value = VaultValue(plain=str(templates.render(value, scope)))
         except templates.TemplateError as error:
             value = error

@@ -4,6 +4,15 @@ A condition tests a *field*. The node's name and its labels are *static* fields,
 others are *live*: they come from the node's status. These are metrics (`load`), facts (`os`), `state`, `layer` (the
 layer at which a node is unreachable) and `attested` (whether the node's TPM confirms its boot).
 
+The `status` of a node is None if nothing is known about it. Its parts are:
+
+    reach    whether the node answers: `failed` is the first layer that has failed, or None, and `pending` means that
+             this is not known yet
+    trips    the statistics of recent pings; `sent` is their number
+    sample   the latest metrics, or None
+    facts    what the node has reported about its system and hardware, or None
+    verdict  its health, such as the state `warning`
+
 Each live condition is compiled once into a predicate. An unknown value makes every comparison false, including `!=`.
 """
 
@@ -75,17 +84,18 @@ _ROUND_TRIP_READERS: Mapping[str, Callable[[Status], float | None]] = {
 def required_data(condition: Condition) -> frozenset[RequiredData]:
     """Return the live data that a condition requires. Names and labels require none."""
     field = condition.field
-    if field in MEASURED_BY_MONITOR or field == "layer":
+    comes_from_pings = field in MEASURED_BY_MONITOR
+    if comes_from_pings or field == "layer":
         return frozenset({RequiredData.REACH})
     if field in METRICS:
         return frozenset({RequiredData.SAMPLE})
     if field == "state":
-        if condition.value == "maintenance":
+        if condition.value == "maintenance":  # the user sets it, so nothing has to be measured
             return frozenset()
         if condition.value in ("up", "down"):
             return frozenset({RequiredData.REACH})
         return frozenset({RequiredData.REACH, RequiredData.SAMPLE})
-    if is_live(field):
+    if is_live(field):  # the remaining live fields are facts
         return frozenset({RequiredData.FACTS})
     return frozenset()
 
@@ -93,7 +103,7 @@ def required_data(condition: Condition) -> frozenset[RequiredData]:
 def check(condition: Condition) -> None:
     """Validate a condition as far as possible without an inventory. Raises SelectionError."""
     if condition.field in METRICS or condition.field in FACTS:
-        compile_live(condition)
+        compile_live(condition)  # only for its errors
 
 
 def is_live(field: str) -> bool:
@@ -142,7 +152,8 @@ def _compile_numeric_label_test(condition: Condition) -> Callable[[str], bool]:
 def compile_live(condition: Condition) -> NodePredicate:
     """Compile a condition on a metric, state or fact. Raises SelectionError."""
     field = condition.field
-    if field in MEASURED_BY_MONITOR:
+    comes_from_pings = field in MEASURED_BY_MONITOR
+    if comes_from_pings:
         return _compile_round_trips(condition)
     if field in METRICS:
         return _compile_metric(condition)
@@ -156,6 +167,8 @@ def compile_live(condition: Condition) -> NodePredicate:
         return _compile_number(condition)
     if field in ("has", "gpu.name"):
         return _compile_list(condition)
+
+    # The remaining facts are text. `<` and `>` make sense only for a version.
     if condition.op in _ORDERING_OPERATORS:
         return _compile_version(condition)
     return _compile_text(condition)
@@ -207,7 +220,10 @@ def _compile_state(condition: Condition) -> NodePredicate:
 
 
 def _compile_maintenance(wants_maintenance: bool) -> NodePredicate:
-    """Compile the state `maintenance`, which the inventory or a mute can set."""
+    """Compile `state=maintenance`, or `state!=maintenance` if not `wants_maintenance`.
+
+    A node is in maintenance if the inventory says so, or if the user has muted its alerts for maintenance.
+    """
 
     def test(_: str, status: Status | None) -> bool:
         if status is None:
@@ -219,7 +235,10 @@ def _compile_maintenance(wants_maintenance: bool) -> NodePredicate:
 
 
 def _compile_reach(word: str, wants_equal: bool) -> NodePredicate:
-    """Compile the state `up`, `down` or `asleep`. A node that gridtui has put to sleep does not count as down."""
+    """Compile `state=WORD`, or `state!=WORD` if not `wants_equal`. The `word` is `up`, `down` or `asleep`.
+
+    A node that gridtui has put to sleep does not count as down.
+    """
 
     def test(_: str, status: Status | None) -> bool:
         if status is None or status.reach.pending:
@@ -260,6 +279,7 @@ def _compile_attested(condition: Condition) -> NodePredicate:
         if status is None:
             return False
         facts = status.facts
+        # The fact `attestation` has the result of the latest check. After a success, that is the word `attested`.
         is_attested = status.reach.up and facts is not None and facts.extra.get("attestation") == ATTESTED
         return is_attested == wants_attested
 
@@ -298,7 +318,8 @@ def _compile_list(condition: Condition) -> NodePredicate:
             return False
         values = status.facts.gpus if is_about_gpus else status.facts.capabilities
         # With Prometheus as the source, which measures no pings, an empty list means that it is unknown.
-        if not values and status.reach.method is PingMethod.NONE:
+        is_unknown = not values and status.reach.method is PingMethod.NONE
+        if is_unknown:
             return False
         has_match = any(matches(value) for value in values)
         return has_match == wants_match
@@ -395,7 +416,7 @@ def _parse_quantity(condition: Condition, unit: Unit = "") -> float:
     if condition.op == "~":
         raise condition.build_error(f"{name} is a number, but `~` only matches text", "compare with = != < <= > >=")
     try:
-        if name == "reboot" and value.isalpha():
+        if name == "reboot" and value.isalpha():  # this metric is 1 for yes, and 0 for no
             return float(amounts.parse_bool(value))
         return amounts.parse_quantity(value, unit)
     except UsageError as error:

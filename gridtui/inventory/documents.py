@@ -83,9 +83,10 @@ def _detect_wide_encoding(data: bytes) -> str:
 
     # Without a byte order mark, ASCII text in UTF-16 shows by every second byte being zero.
     if len(data) > 3:
-        if not any(data[1:200:2]):
+        sample = data[:200]
+        if not any(sample[1::2]):
             return "UTF-16LE"
-        if not any(data[0:200:2]):
+        if not any(sample[0::2]):
             return "UTF-16BE"
     return ""
 
@@ -96,7 +97,7 @@ def _decode_line(data: bytes, number: int, file: Path) -> str:
         return data.decode("utf-8")
     except UnicodeDecodeError as error:
         if data.lstrip().startswith((b"#", b";")):
-            return data.decode("cp1252", "replace")
+            return data.decode("cp1252", "replace")  # a guess: the usual encoding of Windows
         column = len(data[: error.start].decode("utf-8")) + 1
         raise InventoryError(
             "not UTF-8 text", file=str(file), line=number, column=column, hint=_iconv_hint("WINDOWS-1252", file)
@@ -116,7 +117,10 @@ def has_unicode_space(text: str) -> bool:
 
 
 def character_hint(text: str, file: Path) -> str:
-    """Return a hint for invalid characters in `text`, typically pasted from a web page. '' if there is none."""
+    """Guess why `text`, a part of `file` such as a host name, is invalid. Return a hint, or ''.
+
+    It recognises Unicode spaces and typographic quotes, which come from web pages, and several names on one line.
+    """
     if match := _UNICODE_SPACE.search(text):
         space = match[0]
         octets = "".join(f"\\x{octet:02X}" for octet in space.encode())
@@ -167,7 +171,7 @@ def parse_yaml(text: str, file: Path, warn: Callable[[str], None]) -> Any:
     import yaml
 
     loader = _get_loader_class()(text)
-    loader.duplicates = []
+    loader.duplicates = []  # the loader appends each key that it finds twice
     try:
         data = loader.get_single_data()
     except yaml.MarkedYAMLError as error:
@@ -227,7 +231,10 @@ def compose(text: str) -> Any:
 
 
 def locate(node: Any, keys: Sequence[Any]) -> tuple[int | None, int | None]:
-    """Follow the path `keys` from a YAML node. Return the 1-based line and column of the last key that exists."""
+    """Follow the path `keys` from a YAML node. Return the 1-based line and column of the last key that exists.
+
+    A key may also be an index into a list. The result is (None, None) if not even the first key exists.
+    """
     import yaml
 
     mark = None
@@ -299,7 +306,7 @@ def _get_loader_class() -> type[Any]:
         def construct_mapping(self, node: Any, deep: bool = False) -> Any:
             pairs = node.value
             mapping = super().construct_mapping(node, deep)
-            if len(mapping) < len(pairs):
+            if len(mapping) < len(pairs):  # so a key is repeated
                 self._record_duplicates(pairs)
             return mapping
 
@@ -330,7 +337,10 @@ def _get_loader_class() -> type[Any]:
 
 
 def _decode_markers(value: Any) -> Any:
-    """Decode Ansible's JSON markers for encrypted and unsafe text."""
+    """Replace the markers with which Ansible's JSON stands for YAML's tags, at any depth.
+
+    `{"__ansible_vault": TEXT}` becomes a VaultValue, and `{"__ansible_unsafe": TEXT}` becomes the plain text.
+    """
     if isinstance(value, dict):
         if "__ansible_vault" in value:
             return VaultValue(str(value["__ansible_vault"]))
@@ -389,12 +399,12 @@ class Locator:
 
     def locate(self, place: SourceLocation) -> tuple[int | None, int | None]:
         """Return the line and the column of a place. Each is None if it is unknown."""
-        if place.column is not None or not place.keys:
+        if place.column is not None or not place.keys:  # there is nothing to look up
             return place.line, place.column
         if place not in self._positions:
             if place.line is None:
                 self._positions[place] = self._locate_in_yaml(place.file, place.keys)
-            else:
+            else:  # a variable on a line of an INI file
                 column = self._find_column(place.file, place.line, variable=str(place.keys[-1]))
                 self._positions[place] = (place.line, column)
         return self._positions[place]

@@ -2,7 +2,11 @@
 
 A plan edits a *draft*, which has the inventory's files in memory, and returns a *patch*, which the caller can show and
 write. A *mention* is one place in a file that lists a host, alone or as part of a *range* such as `web[1:3]`. A node's
-*own* variables are those that it does not inherit from a group.
+*own* variables are those that it does not inherit from a group. Its *gateway*, which `Node` calls `parent`, is the node
+through which it is reached.
+
+A loaded `ParsedInventory` has the `inventory` itself, the `tree` of groups and hosts as the files define them, and a
+reader for each `host_vars` directory. Such a reader's `places` has the location of each (host, variable) in its files.
 
 Invalid input raises UsageError. A change that cannot be made safely raises InventoryError with the place to edit by
 hand.
@@ -91,6 +95,7 @@ class NodeFields:
         if "ssh_options" in node.encrypted:
             jump_host = "<vault>"
 
+        # `public` returns the node's field of that name, or `<vault>` if it is encrypted.
         return cls(
             name=name,
             address=node.public("address") if has_address else "",
@@ -107,7 +112,7 @@ class NodeFields:
         return {name: getattr(self, name) for name in _VARIABLES if getattr(self, name) != getattr(old, name)}
 
     def check(self, old: NodeFields, inventory: Inventory) -> None:
-        """Raise UsageError if a changed value is invalid."""
+        """Raise UsageError if a value that differs from `old` is invalid. `inventory` is the one before the change."""
         self._check_name(old, inventory)
         for group in self.groups:
             if group not in inventory.groups and not re.fullmatch(r"\w[\w.-]*", group):
@@ -126,6 +131,7 @@ class NodeFields:
         self._check_as_variables(new_values)
 
     def _check_name(self, old: NodeFields, inventory: Inventory) -> None:
+        """Raise UsageError if the name has unsafe characters, ends in a port, or belongs to another node."""
         try:
             _, port = expand_pattern(check_name(self.name))
         except PatternError as error:
@@ -138,6 +144,7 @@ class NodeFields:
     def _check_labels(self, old: NodeFields) -> None:
         changed_labels = self.labels.items() - old.labels.items()
         for name, value in changed_labels:
+            # `clean` changes a text that is too long or has control characters.
             is_plain_text = clean(value, 200) == value and not re.search(_TEMPLATE_START, value)
             if not value or not is_plain_text:
                 raise UsageError(
@@ -156,7 +163,7 @@ class NodeFields:
                 usual_variable = _VARIABLES[name][-1]
                 variables[usual_variable] = value
         variables["gridtui_labels"] = self.labels
-        nodes.build(self.name, (), variables, fail, warn=lambda *_: None)
+        nodes.build(self.name, groups=(), variables=variables, fail=fail, warn=lambda *_: None)
 
 
 def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> InventoryPatch:
@@ -179,6 +186,7 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
             draft.set_field(state, new.name, name, value)
         draft.set_labels(state, new.name, _find_label_changes(old, new))
 
+        # An edit of the text can go wrong with unusual syntax, so load the result and compare it with what is wanted.
         after = draft.verify({old.name, new.name})
         wrong = _list_wrong_fields(after.inventory, old, new, groups)
         wrong += _list_wrong_variables(draft, after, old.name, new.name)
@@ -212,7 +220,7 @@ def _find_label_changes(old: NodeFields, new: NodeFields) -> dict[str, str | Non
 
 
 def _list_wrong_fields(edited: Inventory, old: NodeFields, new: NodeFields, groups: Sequence[str]) -> list[str]:
-    """Name the fields that do not have the wanted value in the edited inventory."""
+    """Name the fields that do not have their `new` value in the edited inventory. `groups` are the wanted groups."""
     actual = NodeFields.read(edited, new.name)
     wrong = []
     for name, value in new.changes(old).items():
@@ -243,15 +251,17 @@ def _list_notes(original: Inventory, edited: Inventory, new: NodeFields) -> list
     """Return what the user should know about a node's change before confirming it."""
     notes = []
     inherited = []
-    for name, value in NodeFields.read(edited, new.name).changes(new).items():
+    # Where the result differs from what the user has entered, the value comes from a group or a default.
+    actual = NodeFields.read(edited, new.name)
+    for name, value in actual.changes(new).items():
         shown_value = value or "unset"
         inherited.append(f"{_describe_field(name)} {shown_value}")
     if inherited:
         notes.append("From its groups or defaults: " + ", ".join(inherited))
 
-    if not original.sources:
+    if not original.sources:  # without a file, the inventory is only localhost
         notes.append("This creates the inventory, which replaces localhost.")
-    problem = edited.nodes[new.name].problem
+    problem = edited.nodes[new.name].problem  # why the node is unusable, or ''
     if problem:
         notes.append(problem)
     return notes
@@ -266,7 +276,7 @@ def plan_removal(inventory: Inventory, names: Sequence[str]) -> InventoryPatch:
         for node in draft.before.inventory.nodes.values():
             if node.parent in names and node.name not in names:
                 place = draft.before.locate(node.name, "gridtui_parent")
-                raise draft.before.tree.locator.build_error(f"cannot remove the gateway of {node.name}", place, "")
+                raise draft.before.tree.locator.build_error(f"cannot remove the gateway of {node.name}", place, hint="")
 
         for name in names:
             draft.remove(name)
@@ -291,7 +301,7 @@ def _open_draft(inventory: Inventory, names: Sequence[str]) -> Iterator[Inventor
                 raise UsageError(f"{name} is not in an inventory file")
         try:
             mentions = draft.find(names[0]) if names else []
-            if mentions:
+            if mentions:  # a refusal then points to the first node's first mention
                 draft.place = mentions[0].editor.path, mentions[0].line
             yield draft
         except (yaml.YAMLError, RecursionError):
@@ -320,7 +330,8 @@ class InventoryDraft:
 
         self._reject_uneditable_sources()
         if not inventory.sources and not first_source.exists():
-            editor = YamlEditor(first_source, None)
+            # There is no inventory yet, so the edit creates the default file.
+            editor = YamlEditor(first_source, original=None)
             editor.text = "all:\n"
             self._editors[first_source.resolve()] = editor
 
@@ -340,6 +351,7 @@ class InventoryDraft:
         self.place = (self._files[0].path, None)
 
     def _reject_uneditable_sources(self) -> None:
+        """Raise an error for a source that is not a file of the user's: a pipe, `serf:NODE` or a list of hosts."""
         reject_pipes(self._sources)
         if any(serf_seeds(source) for source in self._sources):
             raise self.refusal("cannot edit an inventory with a Serf source")
@@ -445,7 +457,7 @@ class InventoryDraft:
     def rename(self, old: str, new: str) -> None:
         """Rename a host in all its mentions. Refuses a host that has a file in `host_vars`."""
         for folder in self.before.host_vars:
-            for suffix in loader.SUFFIXES:
+            for suffix in loader.SUFFIXES:  # none, `.yml` and so on
                 path = folder.folder / f"{old}{suffix}"
                 if path.exists():
                     raise self.refusal(f"cannot rename {old}: {path} must be renamed too")
@@ -459,7 +471,7 @@ class InventoryDraft:
             mention.editor.rename_host(mention, new_pattern)
             mentions = self.find(old)
 
-        if old in self.load().inventory.nodes:
+        if old in self.load().inventory.nodes:  # it is listed in a way that the editors do not find
             raise self.refusal(f"cannot rename {old}: not listed as a key of `hosts`")
 
     def set_groups(self, name: str, groups: Sequence[str]) -> None:
@@ -470,7 +482,6 @@ class InventoryDraft:
             if not obsolete:
                 break
             self._leave_group(obsolete[0], name, groups)
-
         for group in groups:
             if not any(mention.group == group for mention in self.find(name)):
                 self._add_to_group(name, group)
@@ -486,16 +497,18 @@ class InventoryDraft:
         by_group = {mention.group: mention for mention in self.find(name)}
 
         missing_groups = [group for group in groups if group not in by_group]
-        if missing_groups:
+        if missing_groups:  # one move both leaves the old group and joins a new one
             obsolete.editor.move_host(obsolete, missing_groups[0])
             return
 
         # A bare mention has neither variables nor a port, so nothing is lost with it.
         bare = [mention for mention in by_group.values() if mention.pattern == name and not mention.variables]
-        if obsolete in bare and len(by_group) > 1:
+        is_listed_elsewhere = len(by_group) > 1
+        if obsolete in bare and is_listed_elsewhere:
             obsolete.editor.remove_host(obsolete)
             return
 
+        # The obsolete mention has variables or a port, or is the only one. So it has to be kept somewhere.
         replaceable = [mention for mention in bare if mention.group in (*groups, *_IMPLICIT_GROUPS)]
         if replaceable:  # the next call moves the obsolete mention, with its variables, to this place
             replaceable[0].editor.remove_host(replaceable[0])
@@ -534,7 +547,7 @@ class InventoryDraft:
         inherited = getattr(NodeFields.read(state.inventory, name), field)
         if inherited:
             message = f"cannot clear the {_describe_field(field)} of {name}: it is inherited"
-            raise state.tree.locator.build_error(message, state.locate(name, variable), "")
+            raise state.tree.locator.build_error(message, state.locate(name, variable), hint="")
 
     def set_labels(self, state: loader.ParsedInventory, name: str, labels: Mapping[str, str | None]) -> None:
         """Set some labels of a node. The value None removes a label.
@@ -543,7 +556,7 @@ class InventoryDraft:
         No new `gridtui_labels` is written, because it would hide the labels of the node's groups.
         """
         own = state.own_variables(name)
-        effective = state.inventory.nodes[name].vars
+        effective = state.inventory.nodes[name].vars  # its own and the inherited ones
         mapping = own.get("gridtui_labels")
         for key, value in labels.items():
             single_variable = LABEL + key  # if it is set, it overrides the mapping
@@ -552,7 +565,7 @@ class InventoryDraft:
                 if not value:
                     del mapping[key]
                 self._set_variable(state, name, "gridtui_labels", mapping)
-            elif value or single_variable in own:
+            elif value or single_variable in own:  # set it, or delete the node's own variable
                 self._set_variable(state, name, single_variable, value)
 
         # A removed label that is still there is inherited. An empty value hides it.
@@ -571,7 +584,7 @@ class InventoryDraft:
         is_in_host_vars = any((name, variable) in folder.places for folder in state.host_vars)
         if is_in_host_vars:
             file = state.locate(name, variable).file
-            mention = Mention(self._open(file))
+            mention = Mention(self._open(file))  # the whole file is about this host, so there is no place to name
         else:
             mention = self._choose_mention(name, variable)
         mention.editor.set_variable(mention, variable, value)

@@ -32,10 +32,11 @@ class Mention:
     pattern: str = ""
     """The host or range as it is written: `web1`, `web[1:3]:2222`."""
     start: int = 0
+    """Its position in the editor's text."""
     variables: tuple[str, ...] = ()
     """The names of the variables that are set there."""
     keys: tuple[str, ...] = ()
-    """The path in a YAML file; empty for a file in `host_vars`."""
+    """The keys that lead to it in a YAML file, such as ("all", "hosts", "web1"). Empty for a file in `host_vars`."""
 
     @property
     def line(self) -> int:
@@ -52,6 +53,7 @@ class FileEditor(ABC):
 
         data = original or b""
         self._bom = codecs.BOM_UTF8 if data.startswith(codecs.BOM_UTF8) else b""
+        """The file's byte order mark, if it has one. It is not part of `text`."""
         self.text = data.removeprefix(self._bom).decode("utf-8", "surrogateescape")
         first_break = re.search(r"\r*\n|\r", self.text)
         self.newline = first_break[0] if first_break else "\n"
@@ -103,7 +105,7 @@ class FileEditor(ABC):
         return next(_REST_OF_LINE.finditer(self.text, at)).end()
 
     def insert_lines(self, at: int, lines: Sequence[str]) -> None:
-        """Insert below the line that contains `at`, or at the top for 0."""
+        """Insert `lines` below the line that contains the position `at`. If `at` is 0, insert them at the top."""
         text = self.newline.join(lines)
         if at == 0:
             self.splice(0, 0, text + self.newline)
@@ -134,7 +136,7 @@ class IniEditor(FileEditor):
             if words:
                 pattern, *assignments = words
                 variables = tuple(assignment.partition("=")[0] for assignment in assignments)
-                yield Mention(self, group, pattern.strip("'\""), start, variables)
+                yield Mention(self, group, pattern=pattern.strip("'\""), start=start, variables=variables)
 
     def groups(self) -> set[str]:
         return {group for group, _ in self._host_lines()}
@@ -164,7 +166,7 @@ class IniEditor(FileEditor):
     def move_host(self, mention: Mention, group: str) -> None:
         line = self.text[mention.start : self.line_end(mention.start)]
         self.remove_host(mention)
-        self.add_host(group, line)
+        self.add_host(group, line)  # the whole line takes the place of a name, so its variables move too
 
     def set_variable(self, mention: Mention, variable: str, value: Any) -> None:
         """Replace the last `variable=...` on the host's line, or append one. The value None deletes it."""
@@ -189,7 +191,7 @@ class IniEditor(FileEditor):
         for match in _LINE_CONTENT.finditer(self.text):
             line = match[0]
             if section := SECTION.fullmatch(line):
-                lists_hosts = section["kind"] in (None, "hosts")
+                lists_hosts = section["kind"] in (None, "hosts")  # `[web]` or `[web:hosts]`
                 group = section["group"] if lists_hosts else ""
             if group and not line.startswith(("#", ";")):
                 yield group, match.start()
@@ -209,10 +211,11 @@ def _format_value(value: Any, old_quote: str = "") -> str:
 
     Ansible removes the shell's quotes and then reads a Python literal. So the text 1.10 needs both: `"'1.10'"`.
     """
-    is_plain = isinstance(value, str) and is_plain_text(value)
-    literal = value if is_plain else repr(value)
+    is_read_back_as_text = isinstance(value, str) and is_plain_text(value)
+    literal = value if is_read_back_as_text else repr(value)
 
-    # Keep the old value's kind of quotes, if it had any and they need no escapes.
+    # A literal with `'` gets double quotes, and any other one the quotes of the old value, if that had any.
+    # If there are none, or if they would need escapes, shlex decides.
     quote = '"' if "'" in literal else old_quote
     needs_escapes = quote in literal or "\\" in literal
     if quote in ("'", '"') and not needs_escapes:

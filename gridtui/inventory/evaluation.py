@@ -1,8 +1,12 @@
 """Evaluate and decrypt the variables that gridtui needs, for all nodes at once.
 
 `templates` resolves simple references, and `ansible_run` evaluates the rest. A variable that fails affects only its own
-node. The vault decrypts a file only if it sets a variable that is needed, so it is told which names the templates
-mention.
+node.
+
+Encrypted files of variables count as empty at first. The vault decrypts one only if it sets a variable that is needed,
+so this module adds the names that the templates mention to `vault.mentioned`. `vault.has_files` says whether there is
+any encrypted file, and `vault.is_needed()` whether one has yet to be read. Here, `has_template` is also true for an
+encrypted value.
 """
 
 from __future__ import annotations
@@ -44,7 +48,11 @@ class EvaluatedVars:
 
 
 def needs_evaluation(variable: str, value: Any) -> bool:
-    """Whether gridtui reads this variable and must evaluate or decrypt it first."""
+    """Whether this variable's value must be replaced before a node is built from it.
+
+    That is so for a template or an encrypted value that gridtui reads. It is also so for an encrypted value that only
+    playbooks read: that is replaced with None, because building a node rejects encrypted `gridtui_*` values.
+    """
     # This runs for every variable of every host, so the usual plain values are ruled out first.
     if type(value) is str:
         if "{" not in value:
@@ -63,7 +71,8 @@ def evaluate(
 ) -> dict[str, EvaluatedVars]:
     """Return the results for the nodes that need evaluation, by name.
 
-    `defaults` are connection variables from Ansible's configuration.
+    `defaults` are connection variables from Ansible's configuration. Templates that are not simple references are
+    evaluated by running Ansible.
     """
     results, for_ansible = _evaluate_simple(hosts, defaults, vault)
     if for_ansible and vault.has_files:  # `hostvars` can refer to other hosts
@@ -106,7 +115,7 @@ def _evaluate_simple(
                 continue
             result = results.setdefault(name, EvaluatedVars())
             is_unused = variable in _PLAYBOOK_ONLY or (variable in _REMOTE and _is_local(host))
-            if is_unused:
+            if is_unused:  # so it need not be evaluated, and cannot make the node fail
                 result.values[variable] = None
                 continue
 
@@ -119,7 +128,7 @@ def _evaluate_simple(
                 for_ansible.append((name, variable))
             except TemplateError as error:
                 result.problems.append(_build_problem(host, variable, error))
-            if scope.encrypted:
+            if scope.encrypted:  # `render` sets this when it meets an encrypted value
                 result.encrypted.add(variable)
     return results, for_ansible
 
@@ -131,7 +140,7 @@ def _is_local(host: EffectiveHost) -> bool:
 
 def _build_problem(host: EffectiveHost, variable: str, error: TemplateError) -> VariableProblem:
     what = f"{variable} of {host.name}"
-    if isinstance(error, VaultError):
+    if isinstance(error, VaultError):  # its text is a clause such as "no vault password matches"
         how = "is encrypted" if isinstance(host.variables[variable], VaultValue) else "needs an encrypted value"
         return VariableProblem(variable, f"{what} {how}, and {error}", error.hint)
     return VariableProblem(variable, f"{what} cannot be evaluated: {clean(str(error), 1000)}", error.hint)
@@ -158,7 +167,10 @@ class _Scopes:
         return self._build(self._hosts[name], {})
 
     def _build(self, host: EffectiveHost, defaults: Mapping[str, str]) -> TemplateScope:
+        """Build a scope from `defaults`, the variables that Ansible itself sets, and the host's own. The last win."""
+
+        def find_in_undecryptable_file(name: str) -> TemplateError | None:
+            return self._vault.find_hidden(name, host.owners)  # searches the files of the host and of its groups
+
         names = {**defaults, **host.magic_variables(), **host.variables}
-        return TemplateScope(
-            names, self._vault.decrypt_value, hidden=lambda name: self._vault.find_hidden(name, host.owners)
-        )
+        return TemplateScope(names, self._vault.decrypt_value, hidden=find_in_undecryptable_file)

@@ -168,14 +168,14 @@ def list_aliases(config: str = "") -> dict[str, str]:
         user = variables.get("ansible_user", "")
         host = variables.get("ansible_host", alias)
         port = variables.get("ansible_port", "")
-        targets[alias] = f"{user}@{host}:{port}".strip("@:")
+        targets[alias] = f"{user}@{host}:{port}".strip("@:")  # without the separator of an empty user or port
     return targets
 
 
 def _from_config(file: Path) -> _ImportedHosts:
     """Import the aliases of an ssh_config file. Raises InventoryError."""
     try:
-        file.open("rb").close()
+        file.open("rb").close()  # only to report a file that cannot be read
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
 
@@ -192,9 +192,9 @@ def _from_config(file: Path) -> _ImportedHosts:
     for alias, options in zip(valid_aliases, _resolve_aliases(valid_aliases, file), strict=True):
         variables = _build_variables(alias, options)
         address = str(variables.get("ansible_host", alias))
-        is_public = _is_code_host(address)
-        if is_public or variables.get("ansible_user") == "git":
-            reason = "code host" if is_public else "code host: its user is git"
+        is_known_code_host = _is_code_host(address)
+        if is_known_code_host or variables.get("ansible_user") == "git":
+            reason = "code host" if is_known_code_host else "code host: its user is git"
             imported.skipped.append(f"{alias} ({reason})")
             imported.code_hosts |= {alias, address}
         else:
@@ -248,7 +248,7 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
 
     variables: dict[str, object] = {}
     host = first("hostname")
-    if host != alias.lower():
+    if host != alias.lower():  # `ssh -G` prints the name in lower case
         variables["ansible_host"] = host
     port = int(first("port"))
     if port != ssh_config.PORT:
@@ -271,7 +271,10 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
 
 
 def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
-    """Import the hosts of a known_hosts file. Lines that it cannot use get `notes`. Raises InventoryError."""
+    """Import the hosts of a known_hosts file. Raises InventoryError.
+
+    It appends a sentence to `notes` for each kind of line that it cannot use.
+    """
     entries = _read_known_hosts(file)
     # Older versions of OpenSSH add a line with the same key for each address of a host.
     code_host_keys = set()
@@ -286,9 +289,9 @@ def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
     for names, key in entries:
         if names.startswith("#"):
             continue
-        if names.startswith("@"):
+        if names.startswith("@"):  # `@revoked` or `@cert-authority`
             marked_lines += 1
-        elif names.startswith("|1|"):
+        elif names.startswith("|1|"):  # the form `|1|SALT|HASH`
             hashed_names.add(names)
         else:
             _add_known_host(imported, names, is_code_host=key in code_host_keys)

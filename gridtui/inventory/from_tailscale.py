@@ -41,7 +41,7 @@ def import_hosts() -> str:
         raise InventoryError(f"tailscale status did not answer within {TIMEOUT:g} s") from None
     except OSError as error:
         raise InventoryError(f"cannot run {program}: {error.strerror}") from None
-    except (ValueError, TypeError, AttributeError):
+    except (ValueError, TypeError, AttributeError):  # it is not JSON, or has another structure
         raise InventoryError("cannot read the output of `tailscale status --json`") from None
 
 
@@ -77,7 +77,10 @@ def _format_status(status: dict[str, Any]) -> str:
 
 
 def _choose_name_and_address(peer: dict[str, Any], has_dns: bool, taken: Container[str]) -> tuple[str, str]:
-    """Return a peer's name in the inventory, and its address. Either may be ''."""
+    """Return a peer's name in the inventory, and its address. Either may be ''.
+
+    `has_dns` says whether the tailnet resolves the names of its peers. `taken` are the names of earlier peers.
+    """
     full_name = (peer.get("DNSName") or "").rstrip(".")  # such as `web1.tail1234.ts.net`
     if has_dns and full_name:
         address = full_name

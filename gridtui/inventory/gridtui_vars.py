@@ -173,7 +173,10 @@ def _read_variable(parsed: GridtuiVars, name: str, value: Any) -> None:
 
 
 def is_reserved(label: str) -> bool:
-    """Whether a label may not have this name, because selections use it for a metric or a fact."""
+    """Whether a label may not have this name, because selections use it for a metric or a fact.
+
+    The metrics in `YIELD_TO_LABELS` are exceptions, because earlier releases allowed labels with their names.
+    """
     if label in FACTS:
         return True
     return label in METRICS and label not in YIELD_TO_LABELS
@@ -187,7 +190,7 @@ def _parse_labels(value: Any) -> dict[str, str]:
 
     labels: dict[str, str] = {}
     for label, item in value.items():
-        text = _parse_label(label, item)
+        text = _parse_label(label, item)  # checks the name even if there is no value
         if item is not None:
             labels[label] = text
     return labels
@@ -253,7 +256,7 @@ def _parse_check(name: str, item: Any) -> CustomCheck:
     sudo = _parse_bool(f"{where}.sudo", fields.get("sudo"))
 
     check = CustomCheck(name, command, interval, sudo=sudo)
-    return replace(check, timeout=timeout) if timeout else check
+    return replace(check, timeout=timeout) if timeout else check  # without one, the class's default applies
 
 
 def _parse_check_seconds(name: str, value: Any) -> float | None:
@@ -335,6 +338,7 @@ def _check_finding_ids(name: str, value: Any) -> None:
 def _check_engine(name: str, value: Any) -> None:
     if value in (None, ""):
         return
+    # Any word is accepted that has the form of a label's name.
     if not isinstance(value, str) or not _LABEL_NAME.fullmatch(value):
         raise VariableError(f"{name} must be the name of a job engine", "write ssh, slurm, htcondor or kubernetes")
 

@@ -46,7 +46,7 @@ def find_host_list(sources: Iterable[Path | str]) -> str:
     for source in sources:
         path = Path(source)
         if is_host_list(path):
-            document = files.read_json(path) or {}
+            document = files.read_json(path) or {}  # {"all": {"hosts": {NAME: VARIABLES}}}
             hosts = document.get("all", {}).get("hosts", {})
             entries += [_format_entry(name, variables) for name, variables in hosts.items()]
     return "".join(f"{entry}," for entry in sorted(entries))

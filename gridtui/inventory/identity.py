@@ -8,6 +8,9 @@ A new place inherits the origin of a place with similar nodes whose files are go
 `inventory.yaml` in the configuration directory, also does so while those files exist. Other copies stay separate,
 because people make them to check with other rules.
 
+The *fleet* of an inventory is its machines. Two sets of nodes are *similar* if at least half of all nodes are in both.
+A place is *superseded* if the inventory was moved or copied from it.
+
 Earlier releases had no list of places. An *old place* is one that is known only from its recording.
 """
 
@@ -68,7 +71,10 @@ def find_origin(inventory: Inventory, on_error: Callable[[GridtuiError], None] |
 
 
 def _look_up_origin(inventory: Inventory, on_error: Callable[[GridtuiError], None] | None) -> list[str]:
-    """Return the origin from the list of places, and bring the list up to date. By default, it is the own paths."""
+    """Return the origin from the list of places, and bring the list up to date.
+
+    If the list has no entry for the inventory and gets none, the origin is the inventory's own paths.
+    """
     paths = _resolve(inventory.sources)
     origin = paths
     had_list = os.path.exists(state_folder() / _FILE)
@@ -78,7 +84,8 @@ def _look_up_origin(inventory: Inventory, on_error: Callable[[GridtuiError], Non
             origin = place.origin
 
         # An empty or incomplete inventory says nothing about its fleet, and a pipe has no place.
-        if not inventory.nodes or inventory.left_out or is_missing(paths):
+        has_unreadable_files = bool(inventory.left_out)
+        if not inventory.nodes or has_unreadable_files or is_missing(paths):
             return origin
         if place and not place.superseded and not place.notice and place.nodes == _hash_nodes(inventory):
             return origin  # the entry is up to date
@@ -106,7 +113,10 @@ def find_move(sources: Sequence[Path]) -> tuple[Path, ...]:
 
 
 def _find_move_of_place(missing_place: _Place, places: Sequence[_Place]) -> tuple[Path, ...]:
-    """Look for an inventory at the other places of its origin, newest first, and then at the default place."""
+    """Return the sources to which the inventory of `missing_place` has moved, or (), and record the move in the list.
+
+    The other places of its origin are tried first, from the newest to the oldest, and then the default place.
+    """
     related = [place.paths for place in reversed(places) if place.origin == missing_place.origin and not place.gone]
     for candidate in (*related, _get_default()):
         inventory = _try_load(candidate)
@@ -119,8 +129,9 @@ def _find_move_of_place(missing_place: _Place, places: Sequence[_Place]) -> tupl
         if not is_similar and candidate not in related:
             continue
 
+        # The nodes at a related place may have been edited. It counts if it still has the origin after `_register`.
         with _edit_places() as current_places:
-            if not _get_place(current_places, missing_place.paths):  # an old place
+            if not _get_place(current_places, missing_place.paths):  # an old place is not in the list yet
                 current_places.append(missing_place)
             origin = _register(current_places, inventory).origin
         if is_similar or origin == missing_place.origin:
@@ -129,9 +140,10 @@ def _find_move_of_place(missing_place: _Place, places: Sequence[_Place]) -> tupl
 
 
 def _find_move_by_names(paths: list[str]) -> tuple[Path, ...]:
-    """Look at the default place for an inventory of which only the names of its checked nodes are known.
+    """Return the sources of the default place if the missing inventory at `paths` seems to have moved there, or ().
 
-    Names alone are enough to go on checking, but not to inherit the state.
+    This is for an inventory that has left only the names of the nodes that `gridtui check` remembers. Names alone are
+    enough to go on checking, but not to inherit the state. So `paths` is recorded with the origin of the default place.
     """
     names = _read_checked_names(paths)
     inventory = _try_load(_get_default()) if names else None
@@ -215,7 +227,7 @@ def _register(places: list[_Place], inventory: Inventory) -> _Place:
     nodes = _hash_nodes(inventory)
     place = _get_place(places, paths)
     if place and _is_replaced(places, place, inventory):
-        place.paths = []
+        place.paths = []  # the old fleet keeps its entry and its origin, but has no files any more
         place = None
     if not place:
         origin = _choose_origin(places, paths, nodes)
@@ -254,7 +266,7 @@ def _is_replaced(places: list[_Place], place: _Place, inventory: Inventory) -> b
     related = [other for other in places if other.origin == place.origin]  # including `place`
     if any(_is_similar(other.nodes.items(), nodes.items()) for other in related):
         return False
-    if place.superseded:
+    if place.superseded:  # the old fleet has left this place, so different nodes are not an edit of it
         return True
 
     # The old fleet may have moved to the default place, and not have been used since.
@@ -270,6 +282,7 @@ def _is_replaced(places: list[_Place], place: _Place, inventory: Inventory) -> b
 
     if inventory.dynamic:  # a script may return entirely different nodes each time
         return False
+    # An edit keeps at least one name or one address.
     old_names_and_addresses = {*place.nodes, *place.nodes.values()}
     return old_names_and_addresses.isdisjoint([*nodes, *nodes.values()])
 
@@ -281,6 +294,7 @@ def _find_previous(places: list[_Place], paths: list[str], nodes: Mapping[str, s
     """
     old_places = list(_list_old_places(places))
     all_places = [*old_places, *places]
+    # An origin is in use while its inventory is still at its latest place. Only the default place may inherit it then.
     origins_in_use = [place.origin for place in all_places if not place.gone and not place.superseded]
 
     candidates = []
@@ -392,7 +406,7 @@ def _write_places(places: Sequence[_Place], new_places: Sequence[_Place]) -> Non
     """Write the list of places, without the oldest of those that are gone. `new_places` were not in it before."""
     # Keep the last place of an origin with state, or another inventory could take that origin.
     expendable = [place for place in places if place.gone and (place.superseded or not _has_state(place.origin))]
-    forgotten = expendable[:-_MAX_GONE]
+    forgotten = expendable[:-_MAX_GONE]  # all but the newest ones
     kept = [place for place in places if place not in forgotten]
 
     # `added` lists the places that this release has added. From it, the job queue learns which inventories an earlier
@@ -403,7 +417,7 @@ def _write_places(places: Sequence[_Place], new_places: Sequence[_Place]) -> Non
 
     document = {
         "schema": 1,
-        "places": [vars(place) for place in kept],
+        "places": [vars(place) for place in kept],  # each as a dictionary of its fields
         "added": [place.paths for place in kept if place.paths in added_paths],
     }
     store.write(path, json.dumps(document))  # not `write_json`, because paths need not be UTF-8
@@ -413,6 +427,7 @@ def _write_places(places: Sequence[_Place], new_places: Sequence[_Place]) -> Non
 
 
 def _locate_recording(paths: Sequence[str]) -> Path:
+    """Return the file with the history of an inventory with this origin. `identify` is a short hash of its words."""
     return state_folder() / "history" / f"{identify(paths)}.db"
 
 
@@ -465,10 +480,12 @@ def _guess_paths(sources: Sequence[str], recording: Path) -> list[str] | None:
 
 
 def _read_recording(file: Path) -> tuple[list[str], dict[str, str]]:
-    """Return a recording's sources and nodes, or nothing if it cannot be read."""
+    """Return a recording's sources, and each node's `_hash_address` by name. Both are empty if it cannot be read."""
     from .._base.store.database import Database
 
-    migrations = ["version 1", "version 2"]  # placeholders: a view runs none, and only needs their number
+    # `Database.view` opens the file read-only. It takes the steps that build the schema, but runs none and only counts
+    # them. So placeholders will do.
+    migrations = ["version 1", "version 2"]
     with suppress(StateError, ValueError), closing(Database.view(file, migrations)) as database:
         sources = database.value("SELECT value FROM about WHERE name = 'sources'") or ""
         rows = database.rows("SELECT name, body FROM nodes")

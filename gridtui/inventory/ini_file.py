@@ -3,7 +3,8 @@
 A section is of one of three *kinds*: `[web]` lists hosts, `[web:children]` lists groups, and `[web:vars]` sets
 variables. As in Ansible, a value is read as a Python literal if possible, and otherwise as text.
 
-Errors are reported to `tree.fail`. That may return instead of raising, so parsing goes on after it.
+The `tree` collects the groups, hosts and variables. `tree.group(name)` creates a group if it is new. Errors are
+reported to `tree.fail(message, place, hint)`. That may return instead of raising, so parsing goes on after it.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ def read(text: str, file: Path, tree: InventoryTree) -> None:
             _parse_host(line, raw_line, group, place, tree)
         elif kind == "vars":
             _parse_group_variable(line, group, place, tree)
-        elif child := _GROUP.fullmatch(line):
+        elif child := _GROUP.fullmatch(line):  # the section is `:children`
             tree.group(child["group"])
             uses.append(_GroupUse(child["group"], place, parent=group))
         else:
@@ -135,6 +136,8 @@ def _parse_group_variable(line: str, group: str, place: SourceLocation, tree: In
         return
     tree.set_variable(group, name, value, place)
 
+    # In `name=web  # note`, the comment becomes part of the text. A Python literal such as `22  # note` drops it, and
+    # in a template, `#` and `;` may be meant.
     is_taken_literally = value == text.strip() and "{" not in text
     if is_taken_literally and re.search(r"\s[#;]", text):
         shown = clean(name, 80)
@@ -149,7 +152,7 @@ def _parse_host(line: str, raw_line: str, group: str, place: SourceLocation, tre
         reason = str(error).lower()
         tree.fail(f"cannot parse this line: {reason}", place, "close the quote")
         return
-    if not words or not _check_pattern(words, line, place, tree):
+    if not words or not _check_pattern(words, line, place, tree):  # the latter reports its error
         return
 
     pattern, *assignments = words
@@ -157,7 +160,8 @@ def _parse_host(line: str, raw_line: str, group: str, place: SourceLocation, tre
     for word in assignments:
         name, equals, text = word.partition("=")
         if not equals:
-            column = raw_line.index(word) + 1 if word in raw_line else None  # the word has lost its quotes
+            # A word that had quotes in it is not found in the line, and then its column is unknown.
+            column = raw_line.index(word) + 1 if word in raw_line else None
             hint = _host_line_hint(line, words, word, place.file)
             tree.fail(f"`{clean(word, 80)}` is not `name=value`", SourceLocation(place.file, place.line, column), hint)
             return
@@ -188,7 +192,7 @@ def _split_words(line: str) -> list[str]:
 def _check_pattern(words: list[str], line: str, place: SourceLocation, tree: InventoryTree) -> bool:
     """Report an error and return False if a host line begins with the syntax of YAML or of ssh."""
     pattern = words[0]
-    if pattern.endswith(":"):
+    if pattern.endswith(":"):  # a key of YAML, or a host whose port is missing
         has_variables = any("=" in word for word in words)
         hint = "put a port after `:`" if has_variables else _rename_hint(place.file)
         tree.fail(f"host `{clean(pattern, 80)}` ends in `:`", place, hint)
@@ -196,7 +200,7 @@ def _check_pattern(words: list[str], line: str, place: SourceLocation, tree: Inv
     if pattern == "---":
         tree.fail("`---` begins a YAML file, but this file is read as INI", place, _rename_hint(place.file))
         return False
-    if "@" in pattern or "//" in pattern:
+    if "@" in pattern or "//" in pattern:  # `root@web1` or `ssh://web1`
         hint = _ssh_syntax_hint(line)
         if hint:
             tree.fail(f"invalid host name `{mask_password(pattern)}`", place, hint)
@@ -243,7 +247,7 @@ def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
         return text
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
+            warnings.simplefilter("ignore")  # Python warns about text such as an invalid escape in a string
             value = ast.literal_eval(text)
     except (ValueError, SyntaxError):
         return text
@@ -254,9 +258,9 @@ def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
 
 
 def is_plain_text(text: str) -> bool:
-    """Whether a value is read back as the same text."""
-    tree = InventoryTree(lambda *_: None, documents.Locator())
-    return bool(_parse_value(text, SourceLocation(Path()), tree) == text)
+    """Whether a value is read back as the same text. That is so for `web1`, but not for `22` or `True`."""
+    silent_tree = InventoryTree(fail=lambda *_: None, locator=documents.Locator())
+    return bool(_parse_value(text, SourceLocation(Path()), silent_tree) == text)
 
 
 def _convert_literal(value: Any) -> Any:
@@ -271,6 +275,6 @@ def _convert_literal(value: Any) -> Any:
         return converted
     if isinstance(value, bytes):
         return value.decode("utf-8", "replace")
-    if value is ...:
+    if value is ...:  # Python reads the text `...` as its constant Ellipsis
         return "..."
     return str(value) if isinstance(value, complex) else value

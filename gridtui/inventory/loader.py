@@ -11,6 +11,9 @@ host's *effective* variables are merged from these, from the lowest precedence t
 6. host_vars
 
 As in Ansible's default, mappings are replaced, not merged.
+
+Errors are reported to `tree.fail(message, place, hint)`, which may raise them or only collect them. The *vault* has the
+files that are encrypted with ansible-vault. The *locator* reads files, and finds the line and column for a message.
 """
 
 from __future__ import annotations
@@ -118,7 +121,7 @@ class VarsDirectory:
         """Return the variables in one file of the host or group `owner`. Raises InventoryError."""
         text = self.tree.locator.read(file)
         if text.startswith(documents.VAULT_HEADER):
-            return self.vault.variables(file, text, owner)
+            return self.vault.variables(file, text, owner)  # empty until the vault is unlocked
 
         data = documents.parse_yaml(text, file, self.tree.warn)
         if not data:
@@ -128,7 +131,7 @@ class VarsDirectory:
             raise InventoryError(
                 f"variables must be a mapping, not a {shown}", file=str(file), line=1, hint="write `name: value`"
             )
-        variables = dict(filter_variables(data, SourceLocation(file), self.tree))
+        variables = dict(filter_variables(data, SourceLocation(file), self.tree))  # drops names that are not text
         are_valid = self.tree.check_values(variables, SourceLocation(file))
         return variables if are_valid else {}
 
@@ -196,7 +199,11 @@ class ParsedInventory:
 def parse(
     paths: Sequence[Path], drafts: Mapping[Path, bytes] | None = None, vault: Vault | None = None
 ) -> ParsedInventory:
-    """Load sources as if the files in `drafts` had those contents. Raises InventoryError."""
+    """Load sources, and keep what tells where each variable is set. Raises InventoryError at the first error.
+
+    `drafts` has contents to use instead of those on disk, by resolved path. The default `vault` decrypts files only if
+    gridtui needs a variable from them.
+    """
     locator = Locator(drafts)
     return _load(paths, locator.raise_error, locator, vault or Vault())
 
@@ -236,6 +243,7 @@ def validate(paths: Sequence[Path], most: int = 100) -> tuple[list[InventoryErro
         pass
 
     if inventory:
+        # These errors make only single nodes unusable, so they were not reported to `collect`.
         for node_error in inventory.errors[:most]:
             errors.setdefault(str(node_error), node_error)
     if errors:
@@ -251,18 +259,19 @@ def _load(paths: Sequence[Path], fail: ErrorCallback, locator: Locator, vault: V
     """Load sources, and report errors to `fail`. If one of them needs Ansible, then Ansible loads them all."""
     sources = [Path(path) for path in paths]
     tree = read_sources(sources, fail, locator)
-    if tree is None:
+    if tree is None:  # a source needs Ansible
         tree = InventoryTree(fail, locator)
         inventory = _load_with_ansible(sources, tree)
         return ParsedInventory(replace(inventory, dynamic=True), tree)
 
-    tree.finalize()
+    tree.finalize()  # completes the groups `all` and `ungrouped`
     # The first pass skips encrypted files of variables. If it shows that they are needed, a second pass reads them.
     while True:
         group_vars = _find_vars_directories(sources, tree, "group_vars", vault)
         host_vars = _find_vars_directories(sources, tree, "host_vars", vault)
         inventory = _build_inventory(tree, sources, vault, group_vars, host_vars)
-        if not vault.unlock():
+        needs_second_pass = vault.unlock()
+        if not needs_second_pass:
             return ParsedInventory(inventory, tree, group_vars, host_vars)
 
 
@@ -277,7 +286,7 @@ def list_vars_directories(sources: Sequence[Path], name: str) -> list[Path]:
         parent = source if source.is_dir() else source.parent
         parents.append(os.path.abspath(parent))
 
-    cwd = ansible_cfg.trusted_cwd()
+    cwd = ansible_cfg.trusted_cwd()  # '' if it is gone, or if everyone may write to it
     is_already_last = parents and parents[-1] == cwd
     if cwd and not is_already_last:
         parents.append(cwd)
@@ -300,7 +309,10 @@ def _build_inventory(
     group_vars: Sequence[VarsDirectory] = (),
     host_vars: Sequence[VarsDirectory] = (),
 ) -> Inventory:
-    """Compute the effective variables of every host and build the nodes."""
+    """Compute the effective variables of every host and build the nodes.
+
+    `group_vars` and `host_vars` are left out if Ansible has loaded the tree, because it has already merged them.
+    """
     if sources and not tree.hosts:
         tree.warn(f"this inventory has no machines; add them, e.g. `{yaml_file.EXAMPLE}`", SourceLocation(sources[0]))
 
@@ -324,7 +336,7 @@ def _merge_hosts(
 ) -> dict[str, EffectiveHost]:
     """Return every host with its effective variables, in Ansible's order."""
     hosts: dict[str, EffectiveHost] = {}
-    # Many hosts are in the same groups, so each combination of groups is merged once.
+    # Many hosts are in the same groups, so the result of `_merge_groups` is kept for each combination of groups.
     merged_groups: dict[tuple[str, ...], tuple[tuple[str, ...], dict[str, Any]]] = {}
     for name in tree.ordered_hosts():
         host = tree.hosts[name]
@@ -338,7 +350,7 @@ def _merge_hosts(
             variables.update(folder.read(name))
         for magic in _MAGIC & variables.keys():
             del variables[magic]
-        hosts[name] = EffectiveHost(name, groups, variables, host.file or sources[0])
+        hosts[name] = EffectiveHost(name, groups, variables, source=host.file or sources[0])
     return hosts
 
 
@@ -346,7 +358,7 @@ def _merge_groups(
     tree: InventoryTree, direct_groups: Sequence[str], group_vars: Sequence[VarsDirectory]
 ) -> tuple[tuple[str, ...], dict[str, Any]]:
     """Return the sorted names of these groups and their ancestors, and the variables that a host inherits from them."""
-    lineage = tree.lineage(direct_groups)
+    lineage = tree.lineage(direct_groups)  # with their ancestors but without `all`, lowest precedence first
     variables = dict(tree.groups["all"].vars)
     for group in lineage:
         variables.update(group.vars)
@@ -369,10 +381,10 @@ def _locate_variable(
     variable: str,
 ) -> SourceLocation:
     """Find where the effective value of a host's variable was set. If that is unknown, return the first source."""
-    lineage = tree.lineage(tree.hosts[name].groups)
+    lineage = tree.lineage(tree.hosts[name].groups)  # with their ancestors but without `all`, lowest precedence first
     groups = [group.name for group in reversed(lineage)] + ["all"]
 
-    # From the highest precedence to the lowest.
+    # From the highest precedence to the lowest. `tree.places` has the variables that are set in the sources themselves.
     places = [folder.places.get((name, variable)) for folder in reversed(host_vars)]
     places.append(tree.places.get(("host", name, variable)))
     for folder in reversed(group_vars):
@@ -391,7 +403,7 @@ def _freeze(tree: InventoryTree, built: Mapping[str, Node], sources: Sequence[Pa
     groups = {}
     for name in tree.groups:
         hosts: set[str] = set()
-        for descendant in tree.descendants(name):
+        for descendant in tree.descendants(name):  # including the group itself
             hosts.update(tree.groups[descendant].hosts)
         groups[name] = tuple(sorted(hosts, key=positions.__getitem__))
 
@@ -432,7 +444,7 @@ def _load_with_ansible(sources: Sequence[Path], tree: InventoryTree) -> Inventor
             host.vars.update(variables)
 
     vault = Vault()
-    vault.mark_encrypted(tree, sources)
+    vault.mark_encrypted(tree, sources)  # Ansible prints values from encrypted files as plain text
     return _build_inventory(tree, sources, vault)
 
 
@@ -446,10 +458,11 @@ def _add_ansible_group(tree: InventoryTree, name: str, content: Mapping[str, Any
             tree.fail(str(error), place, "")
             continue
         parsed_host = tree.hosts.setdefault(host, ParsedHost(host))
+        # These two dictionaries are sets that keep their order.
         parsed_host.groups[group.name] = None
         group.hosts[host] = None
 
     for child_name in content.get("children") or ():
         child = tree.group(clean(child_name, 200))
-        if child_name != "ungrouped":
+        if child_name != "ungrouped":  # a new tree already has that group, below `all`
             tree.add_child(group.name, child.name, place)

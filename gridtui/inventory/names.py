@@ -103,7 +103,10 @@ def mask_password(pattern: str) -> str:
 
 
 def ssh_syntax_hint(text: str, yaml: bool) -> str:
-    """Return a hint on how to write `root@web1` or `web1 -p 2222` in a YAML or INI inventory. '' for other text."""
+    """Return a hint on how to write `root@web1` or `web1 -p 2222` in an inventory. '' for other text.
+
+    The hint is in the syntax of YAML if `yaml` is true, and otherwise in that of INI: `write web1 ansible_user=root`.
+    """
     may_be_ssh_syntax = "@" in text or "//" in text or " -" in text
     if not may_be_ssh_syntax:
         return ""
@@ -186,7 +189,7 @@ def _expand_ranges(pattern: str) -> list[str]:
     middles = _expand_range(inside, pattern)
     if len(middles) * len(tails) > MAX_HOSTS:
         raise PatternError(f"`{clean(pattern, 80)}` expands to more than {MAX_HOSTS:,} hosts")
-    return [f"{head}{middle}{tail}" for middle in middles for tail in tails]
+    return [f"{head}{middle}{ending}" for middle in middles for ending in tails]
 
 
 def _expand_range(inside: str, pattern: str) -> list[str]:
@@ -230,7 +233,7 @@ def _parse_range(inside: str, shown: str) -> tuple[str, str, int]:
     try:
         step = int(step_text)
     except ValueError:
-        step = 0
+        step = 0  # gets the error below
     if step < 1:
         raise PatternError(f"{shown}: the step must be a whole number above 0")
     return begin or "0", end, step
@@ -326,7 +329,10 @@ def _find_runs(numbers: list[int]) -> Iterator[tuple[int, int]]:
 
 
 def _count_range(text: str, follows_digit: bool) -> int:
-    """Return how many numbers a `_NODE_SET_RANGE` has. `follows_digit` is about its bracket. Raises NodeSetError."""
+    """Check a range such as `1-20/2`, and return how many numbers it has. Raises NodeSetError.
+
+    `follows_digit` says whether there is a digit just before the range's opening bracket, as in `n1[8-9]`.
+    """
     shown = text.strip()
     match = _NODE_SET_RANGE.fullmatch(text)
     if not match:

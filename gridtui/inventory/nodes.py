@@ -6,6 +6,9 @@ Ansible's ssh plugin: `ansible_ssh_host` overrides `ansible_host`.
 The `_read_*` functions report an invalid value to `fail`. That may return instead of raising, and then they go on as if
 the variable were not set. A node is *unusable* if a template or an encrypted value that it needs has failed. The rest
 of the inventory still works then.
+
+The `result` or `evaluated` of a host is what came of its templates and encrypted values: their new `values`, the names
+of those that come from `encrypted` ones, and the `problems` of those that failed. It is None if there were none.
 """
 
 from __future__ import annotations
@@ -159,7 +162,7 @@ class _NodeBuilder:
         self._defaults = {variable: value for variable, (value, _) in self._configured.items()}
         self._evaluated = evaluation.evaluate(hosts, tree, self._defaults, vault)
 
-        serf_label = gridtui_vars.LABEL + "serf"
+        serf_label = gridtui_vars.LABEL + "serf"  # a Serf source gives this label to each of its hosts
         self._has_serf_members = any(serf_label in host.variables for host in hosts.values())
         self._mentions_label: dict[str, bool] = {}
         """The answers of `_may_use_serf_tags`, by the `repr` of the value."""
@@ -174,9 +177,12 @@ class _NodeBuilder:
 
         on_error = partial(self._report_error, host)
         on_warning = partial(self._report_warning, host)
-        node = build(host.name, host.groups, host.variables, on_error, on_warning, result, self._defaults)
+        node = build(
+            host.name, host.groups, host.variables, on_error, on_warning, evaluated=result, defaults=self._defaults
+        )
 
-        # A Serf member must not be able to put its own text into a command.
+        # Checks are commands. The members of a Serf source (`serf:NODE`) publish their own labels, and must not be able
+        # to put their text into a command that way.
         has_templated_checks = node.checks and result and "gridtui_checks" in result.values
         if has_templated_checks and self._may_use_serf_tags(host.variables["gridtui_checks"]):
             message = f"gridtui_checks of {host.name} uses a label, which any Serf member can set"
@@ -263,7 +269,7 @@ def build(
             if variable in evaluated.values and variable not in evaluated.encrypted:
                 node_vars[variable] = evaluated.values[variable]
 
-    own = gridtui_vars.read(effective, fail, warn)
+    own = gridtui_vars.read(effective, fail, warn)  # gridtui's own variables, `gridtui_*`
     login = _read_login(effective, fail, warn)
     return Node(
         name=name,
@@ -283,10 +289,11 @@ def build(
         slow_interval=own.slow_interval,
         ping_interval=own.ping_interval,
         encrypted=encrypted_fields,
-        job_user=None if login.local else own.job_user,
+        job_user=None if login.local else own.job_user,  # the local node has no login, so it cannot have another one
         checks=own.checks,
         ping_only=own.ping_only and not login.local,
         bwlimit=own.bwlimit,
+        # Automatic sleep is not for gridtui's own machine, nor for a device that it does not log in to.
         auto_power=own.auto_power and not login.local and not own.ping_only,
         wake_command=own.wake_command,
         sleep_command=own.sleep_command,
@@ -339,20 +346,23 @@ def override_login(node: Node, extra: Mapping[str, Any]) -> Node:
     for name, value in extra.items():
         if name not in templates.CONNECTION or templates.has_template(value):
             continue
+        # As in Ansible, the inventory's `ansible_ssh_user` wins even over `-e ansible_user=...`.
         longer_name = name.replace("ansible_", "ansible_ssh_")
-        if longer_name not in node.vars:  # the longer name wins, wherever it is set
+        if longer_name not in node.vars:
             given[name] = value
     if not given:
         return node
 
-    overrides = build("", (), given, fail, warn=lambda *_: None)
+    # Parse them by building a node without a name, so that even its address is empty unless it is given.
+    overrides = build(name="", groups=(), variables=given, fail=fail, warn=lambda *_: None)
     fields = {}
     for field in ("address", "port", "user", "identity"):
         value = getattr(overrides, field)
         if value:
             fields[field] = value
     options = MappingProxyType({**node.ssh_options, **overrides.ssh_options})
-    return replace(node, **fields, ssh_options=options, encrypted=node.encrypted.difference(fields))
+    still_encrypted = node.encrypted.difference(fields)
+    return replace(node, **fields, ssh_options=options, encrypted=still_encrypted)
 
 
 def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], None]) -> None:
@@ -361,6 +371,7 @@ def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], Non
     `fail` gets the node's name, a message and a hint.
     """
     for node in nodes.values():
+        # An encrypted parent is not reported, because the message would reveal it.
         if node.parent is None or node.parent in nodes or "parent" in node.encrypted:
             continue
         near = difflib.get_close_matches(node.parent, nodes, 1)
@@ -393,7 +404,7 @@ def _find_fields(variables: Iterable[str]) -> frozenset[str]:
     """Return the names of the fields of `Node` that these variables may set."""
     fields: set[str] = set()
     for variable in variables:
-        if variable.startswith("gridtui_label"):
+        if variable.startswith("gridtui_label"):  # `gridtui_labels` or `gridtui_label_KEY`
             fields.add("labels")
         else:
             short_name = re.sub("^(ansible_ssh_|ansible_|gridtui_)", "", variable)
@@ -453,7 +464,7 @@ def _read_port(
 
     Returns None if it is not set or invalid. `_read_options` explains the two kinds of options.
     """
-    name = "ansible_ssh_args"
+    name = "ansible_ssh_args"  # the variable that an error is reported for
     value: Any = early_options.get("port")
     if value is None:
         name, value = _find_first_set(variables, ("ansible_ssh_port", "ansible_port"))

@@ -41,7 +41,7 @@ class FilePatch:
 
         # The unmasked lines are compared, so that a changed secret shows as a change.
         for hunk in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(_CONTEXT_LINES):
-            _, _, _, first_new_index, _ = hunk[0]
+            _kind, _old_start, _old_end, first_new_index, _new_end = hunk[0]
             yield f"@ line {first_new_index + 1}"
             for kind, old_start, old_end, new_start, new_end in hunk:
                 if kind == "equal":
@@ -76,8 +76,8 @@ class InventoryPatch:
         All new contents are first written to temporary files. Only then, and only if no other program has changed
         a file, each file is replaced atomically.
         """
-        guard.allow_changes()
-        temporaries: dict[Path, str] = {}
+        guard.allow_changes()  # raises in read-only mode
+        temporaries: dict[Path, str] = {}  # the temporary file with the new content, by the path of its file
         try:
             for file in self.files:
                 _check_unchanged(file)
@@ -149,7 +149,7 @@ def _mask_secrets(lines: list[str]) -> Iterator[str]:
     """Yield the lines with secret values masked. Such a value continues on the lines that are indented further."""
     secret_indent: int | None = None  # the indentation of the line on which the current secret began
     for line in lines:
-        indent = len(line) - len(line.lstrip(" \t-"))
+        indent = len(line) - len(line.lstrip(" \t-"))  # the `-` of a YAML list counts as indentation
         if secret_indent is not None and not line.strip():
             yield line
         elif secret_indent is not None and indent > secret_indent:
@@ -161,7 +161,11 @@ def _mask_secrets(lines: list[str]) -> Iterator[str]:
 
 
 def _mask_line(line: str, indent: int) -> tuple[str, bool]:
-    """Mask the secret values on one line. Return the line, and whether it had any."""
+    """Mask the secret values on a line that is indented by `indent`. Return the line, and whether it had any.
+
+    A value counts as secret if its name suggests that, if it begins a text block of YAML (`name: |`), or if the line
+    has a private key. For example, `web1 ansible_password=x ansible_port=22` keeps all but the `x`.
+    """
     has_secret = False
     # Go from right to left, so that masking does not move the assignments that are still to come.
     for assignment in reversed(list(_ASSIGNMENT.finditer(line))):

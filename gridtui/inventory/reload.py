@@ -71,7 +71,8 @@ class InventoryWatch:
     ) -> None:
         """Call `reload` after each change, until cancelled.
 
-        With `rerun`, also call it regularly for a dynamic inventory, whose result can change without its files.
+        `get_inventory` returns the inventory that is in use at that moment. With `rerun`, `reload` is also called
+        regularly for a dynamic inventory, whose result can change without its files.
         """
         reloaded_at = time.monotonic()
         while True:
@@ -94,7 +95,10 @@ class InventoryWatch:
                 await asyncio.sleep(self.interval)
 
     def poll(self, sources: tuple[Path, ...]) -> bool:
-        """Whether files have changed, and have since stopped changing. Reports each change once."""
+        """Scan the files of `sources`. Return True if they have changed, and have since stopped changing.
+
+        Each change is reported once. Later scans use these `sources` too.
+        """
         self._sources = sources
         previous = self._latest
         self._latest = self._scan()
@@ -178,7 +182,11 @@ def reject_pipes(sources: Sequence[Path]) -> None:
 
 
 def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
-    """Like `load`, but also raise InventoryError for a new error that would only skip a file or disable a node."""
+    """Load the inventory that is to replace `before`. Without `sources`, that is only localhost.
+
+    Besides the errors of `load`, it raises InventoryError if a source is a pipe or has moved, and for a new error that
+    would only skip a file or make a node unusable.
+    """
     try:
         reject_pipes(sources)
         moved = find_move(sources)
@@ -191,7 +199,8 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
 
     _reject_new_errors(before, after)
     after = replace(after, nodes=MappingProxyType(ReloadedNodes(after.nodes)))
-    find_origin(after)  # reads files now, so that the event loop need not
+    # This finds and caches the paths that name the inventory's history. It reads files, which the event loop must not.
+    find_origin(after)
     return after
 
 
@@ -206,6 +215,7 @@ def _reject_new_errors(before: Inventory, after: Inventory) -> None:
 
     for name, node in after.nodes.items():
         if node.problem and name in before.nodes and not before.nodes[name].problem:
+            # A node's `problem` is the text of one of the inventory's errors.
             raise next(error for error in after.errors if str(error) == node.problem)
 
 
@@ -227,7 +237,10 @@ def describe_changes(before: Mapping[str, Node], after: Mapping[str, Node]) -> s
 
 
 def find_obsolete_logins(before: Mapping[str, Node], after: Mapping[str, Node]) -> list[Node]:
-    """Return the logins of the old nodes whose connections none of the new nodes can use."""
+    """Return the logins of the old nodes whose connections none of the new nodes can use.
+
+    A login is a `Node` with the user to log in as. Logins with the same `login_key` share a connection.
+    """
     still_used = {login_key(login) for login in _list_logins(after)}
     return [login for login in _list_logins(before) if login_key(login) not in still_used]
 

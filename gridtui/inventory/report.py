@@ -37,14 +37,14 @@ def is_secret(name: str) -> bool:
 def _mask_value(name: str, value: Any) -> Any:
     """Return the value of the variable or key `name`, with secrets masked at every depth."""
     if isinstance(value, VaultValue):
-        return str(value)
+        return str(value)  # always `<vault>`
     if isinstance(value, Mapping):
         if is_secret(name):  # any of its entries may be secret
             return {str(key): MASK for key in value}
         return {str(key): _mask_value(str(key), item) for key, item in value.items()}
-    if isinstance(value, str) and "PRIVATE KEY-----" in value:
+    if isinstance(value, str) and "PRIVATE KEY-----" in value:  # a key in the PEM format
         return MASK
-    if is_secret(name) and value not in (None, "", True, False):
+    if is_secret(name) and value not in (None, "", True, False):  # these four reveal nothing
         return MASK
     if isinstance(value, list | tuple):
         return [_mask_value(name, item) for item in value]
@@ -65,6 +65,7 @@ def as_json(inventory: Inventory, names: Iterable[str]) -> dict[str, Any]:
 
 def node_as_json(node: Node) -> dict[str, Any]:
     """Return one node's entry in `as_json`, with secrets masked."""
+    # `public` returns the node's field of that name, or `<vault>` if it is encrypted.
     document = {
         "name": node.name,
         "address": node.public("address"),
@@ -89,7 +90,7 @@ def as_yaml(node: Node) -> str:
 
     document = node_as_json(node)
     document["ssh_options"] = _mask_field(node, "ssh_options")
-    document["identity"] = node.public("identity")
+    document["identity"] = node.public("identity")  # `<vault>` if it is encrypted
     document["thresholds"] = _to_json_types(_mask_field(node, "thresholds"))
     document["intervals"] = {"fast": node.interval, "slow": node.slow_interval, "ping": node.ping_interval}
     document["vars"] = document.pop("vars")  # moves them to the end
@@ -115,7 +116,7 @@ def graph(inventory: Inventory, group: str = "all") -> list[str]:
         if not name:  # a script may report a group without a name
             continue
         # What is pushed last is drawn first: the subgroups, and then the hosts.
-        if name != "all":
+        if name != "all":  # Ansible draws no hosts directly below `all`
             stack += [("host", host, depth + 1) for host in reversed(inventory.members[name])]
         stack += [("group", child, depth + 1) for child in reversed(inventory.children[name])]
     return lines

@@ -11,6 +11,10 @@ A value that contains spaces or operators must be quoted.
 The text is parsed into a tree of operands. *Binding* it to an inventory *compiles* each operand. A *static* operand
 needs only the inventory, and becomes a set of names. A *live* one, such as `load<1`, depends on the nodes' statuses,
 and becomes a *predicate*: a function that tests one node.
+
+A condition's *field* is a metric, a fact, or a label from the inventory. Labels may have the names of the few metrics
+in `YIELD_TO_LABELS`, and then the label is meant. The bare word `attested` means `attested=true`, unless a node has
+that name.
 """
 
 from __future__ import annotations
@@ -101,12 +105,12 @@ class Selection:
         if self._exclude is not None:
             exclude = self._exclude.bind(inventory)
             if isinstance(compiled, frozenset) and exclude.static is not None:
-                compiled = compiled - exclude.static
+                compiled = compiled - exclude.static  # both are sets of names
             else:
                 compiled = _combine_pair(_as_predicate(compiled), "!", exclude.matches)
 
         static = compiled if isinstance(compiled, frozenset) else None
-        return NodeMatcher(inventory, static, _as_predicate(compiled))
+        return NodeMatcher(inventory, static=static, _test=_as_predicate(compiled))
 
     def resolve(self, inventory: Inventory, status: Callable[[str], Status | None] = lambda _: None) -> list[str]:
         """Return the selected names in inventory order. `status` gives a node's status. Raises SelectionError."""
@@ -122,7 +126,13 @@ class Selection:
         """Return this selection without the nodes that `exclude` selects."""
         if self._exclude is not None:
             raise ValueError("a selection can have only one exclusion")
-        return Selection(self.text, self.needs | exclude.needs, self._root, exclude, self.fields | exclude.fields)
+        return Selection(
+            self.text,
+            needs=self.needs | exclude.needs,
+            _root=self._root,
+            _exclude=exclude,
+            fields=self.fields | exclude.fields,
+        )
 
     def _bounds(self, inventory: Inventory) -> _Bounds:
         bounds = _find_bounds(self._root, inventory)
@@ -162,7 +172,7 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
 
     parser = _SelectionParser(text)
     root = parser.parse_chain(depth=0)
-    if parser.position < len(text):
+    if parser.position < len(text):  # only a `)` stops the parser before the end
         raise parser.build_error("unmatched `)`")
 
     needs: set[RequiredData] = set()
@@ -177,7 +187,7 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
 
     selection = Selection(text, frozenset(needs), root, fields=frozenset(fields))
     if inventory is not None:
-        selection.bind(inventory)
+        selection.bind(inventory)  # only for its errors
     return selection
 
 
@@ -255,16 +265,19 @@ class _SelectionParser:
         value = self.read_value()
         unit = self.read_unit(field)
 
-        condition = Condition(field, match["op"], value + unit, match.start(), self.text)
+        condition = Condition(field, match["op"], value + unit, position=match.start(), selection=self.text)
         self.conditions.append(condition)
         return condition
 
     def parse_node_set(self) -> _NodeSet:
-        """Parse a node set. The word `attested` also counts as a condition, because only an inventory can tell."""
+        """Parse a node set.
+
+        The word `attested` is also added to `conditions`. Only an inventory can tell whether it is the name of a node.
+        """
         start = self.position
         word = self.read_word()
         if word == ATTESTED:
-            self.conditions.append(Condition(word, "=", "true", start, self.text))
+            self.conditions.append(Condition(word, "=", "true", position=start, selection=self.text))
         return _NodeSet(word, start, self.text)
 
     def read_value(self) -> str:
@@ -292,7 +305,7 @@ class _SelectionParser:
             return ""
 
         unit = match[0]
-        fits_metric = amounts.is_quantity(f"1{unit}", METRICS[field].unit)
+        fits_metric = amounts.is_quantity(f"1{unit}", METRICS[field].unit)  # any number would do for this test
         if not fits_metric:
             return ""
         self.position = match.end()
@@ -328,7 +341,7 @@ class _SelectionParser:
 
 
 def _is_label(field: str, inventory: Inventory) -> bool:
-    """Whether a label takes the place of the live field of that name."""
+    """Whether `field` means a label of this inventory, although there is a live field of the same name."""
     if field != ATTESTED and field not in YIELD_TO_LABELS:
         return False
     return any(field in node.labels for node in inventory.nodes.values())
@@ -374,7 +387,10 @@ def _compile_chain(chain: _Chain, inventory: Inventory) -> _Compiled:
 def _combine_leading_sets(
     first: frozenset[str], rest: list[tuple[str, _Compiled]]
 ) -> tuple[frozenset[str], list[tuple[str, _Compiled]]]:
-    """Apply the (operator, operand) pairs in `rest` to `first`, up to the first live one. Also return those left."""
+    """Apply the (operator, operand) pairs in `rest` to `first`, and stop before the first live operand.
+
+    Returns the names that are selected so far, and the pairs that were not applied.
+    """
     selected = set(first)
     for index, (op, operand) in enumerate(rest):
         if not isinstance(operand, frozenset):

@@ -3,6 +3,9 @@
 A *source* is what `-i` names: a file, a directory of files, a host list (`web1,web2,`) or `serf:NODE`. The last two are
 kept as files in the state directory. A *static* file is plain YAML or INI, which gridtui reads itself. Scripts, plugins
 and TOML need Ansible.
+
+A `tree` collects the groups and hosts of all files. `fail` receives each error, and may raise it or only collect it. A
+`locator` reads files and finds positions in them. Its `drafts` are edited contents that replace those on disk.
 """
 
 from __future__ import annotations
@@ -67,7 +70,11 @@ def notice(paths: Sequence[Path] = ()) -> str:
 def _find_with_origin(
     paths: Sequence[Path], cwd: Path = Path(), environ: Mapping[str, str] = os.environ
 ) -> tuple[list[Path], str]:
-    """Like `find`, but also return where Ansible's configuration names the sources. That is '' for other sources."""
+    """Return the sources to load, and where Ansible's configuration names them. The latter is '' if it is not used.
+
+    The first of these wins: `paths` from `-i`, $GRIDTUI_INVENTORY, `inventory.yaml` in `cwd` or in gridtui's
+    configuration directory, and Ansible's configuration.
+    """
     if paths:
         return [_locate(str(path)) for path in paths], ""
 
@@ -99,14 +106,15 @@ def _locate(source: str) -> Path:
     if source.startswith("serf:") and not os.path.lexists(source):
         from urllib.parse import quote
 
-        name = quote(source.removeprefix("serf:"), safe="@")
+        name = quote(source.removeprefix("serf:"), safe="@")  # `serf_seeds` reads the members back from this file name
         if not name or len(name) > _MAX_SERF_NAME:
             raise InventoryError(
                 "invalid source: name one or a few members", file=source, hint="write serf:NODE[,NODE]"
             )
         return settings.state_folder() / "serf" / f"{name}.json"
 
-    if "," in source and "/" not in source and not os.path.lexists(source):
+    looks_like_host_list = "," in source and "/" not in source
+    if looks_like_host_list and not os.path.lexists(source):
         from .host_list import store_host_list
 
         return store_host_list(source)
@@ -173,7 +181,7 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
     As in Ansible, an invalid file in a directory is skipped with a warning. A file that is named itself must be valid.
     """
     directories = {source: list_files(source) for source in sources if source.is_dir()}
-    if directories and has_custom_file_rules():
+    if directories and has_custom_file_rules():  # only Ansible knows which files to read then
         return None
 
     files: list[Path] = []
@@ -228,7 +236,10 @@ class _FileReader:
                 return tree
 
     def _parse_texts(self, texts: Sequence[tuple[Path, str | None]]) -> InventoryTree | None:
-        """Parse the files that are not skipped yet into a new tree. None, as text or result, means "needs Ansible"."""
+        """Parse the files that are not skipped yet into a new tree. Return None if one of them needs Ansible.
+
+        In `texts`, a file has None instead of its text if it is already known to need Ansible.
+        """
         tree = InventoryTree(self._fail, self._locator)
         for file, text in texts:
             if file in self.skipped:
@@ -257,6 +268,7 @@ class _FileReader:
 def _read_static(source: Path, locator: Locator) -> str | None:
     """Return the text of a static inventory, or None if it needs Ansible. Raises InventoryError."""
     if not os.path.lexists(source) and source.resolve() not in locator.drafts:
+        # The user may have typed `-i web1` for the host list `-i web1,`.
         may_be_host = source.parent == Path() and source.suffix not in (*_YAML_SUFFIXES, ".ini", ".toml")
         hint = f"for a host, add a comma: -i {clean(str(source), 80)}," if may_be_host else ""
         raise InventoryError("no such inventory", file=str(source), hint=hint)
@@ -324,7 +336,7 @@ def _add_ini(source: Path, text: str, tree: InventoryTree) -> None:
 def _is_ini(source: Path, text: str) -> bool:
     """Whether `text` is a valid INI inventory with at least one host."""
     locator = Locator()
-    trial = InventoryTree(locator.raise_error, locator)
+    trial = InventoryTree(fail=locator.raise_error, locator=locator)
     try:
         ini_file.read(text, source, trial)
     except InventoryError:
@@ -337,6 +349,6 @@ def _is_yaml(source: Path, text: str) -> bool:
     if _LOOKS_LIKE_YAML.search(text):
         return True
     try:
-        return isinstance(documents.parse_yaml(text, source, lambda _: None), dict)
+        return isinstance(documents.parse_yaml(text, source, warn=lambda _: None), dict)
     except InventoryError:
         return False

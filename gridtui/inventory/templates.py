@@ -139,7 +139,8 @@ def _render_text(text: str, scope: TemplateScope, depth: int) -> Any:
     expressions = [_EXPRESSION.fullmatch(inside) for inside in _REFERENCE.findall(text)]
     outside_references = _REFERENCE.sub("", text)
     has_other_syntax = any(mark in outside_references for mark in ("{{", "{%", "{#"))
-    if None in expressions or has_other_syntax:
+    has_unsupported_reference = None in expressions
+    if has_unsupported_reference or has_other_syntax:
         raise NeedsAnsible("only Ansible can evaluate its template")
 
     values = [_evaluate_expression(expression, scope, depth) for expression in expressions if expression]
@@ -193,6 +194,7 @@ def _read_variable(name: str, path: str, scope: TemplateScope, depth: int) -> An
     if name not in owner_scope.names:
         if _may_be_known_to_ansible(name):
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
+        # If an undecryptable file may set the variable, it does not count as undefined, and so no default applies.
         raise owner_scope.hidden(name) or not_set
 
     value = owner_scope.names[name]
@@ -207,6 +209,7 @@ def _read_variable(name: str, path: str, scope: TemplateScope, depth: int) -> An
         value = value[key]
 
     value = render(value, owner_scope, depth + 1)
+    # An encrypted value of another host makes this host's result secret too.
     scope.encrypted |= owner_scope.encrypted
     return value
 
@@ -250,7 +253,7 @@ def _follow_names(
             for text in _list_texts(value):
                 names |= find_names(text)
         if _ANY_VARIABLE in names:
-            names.update(*variables_of_hosts)
+            names.update(*variables_of_hosts)  # adds the name of every variable of every host
 
         new_names = names - reached
         reached |= new_names
@@ -286,7 +289,7 @@ def _find_variable_names(text: str) -> set[str]:
     words = re.findall(r"(?<![\w.])[A-Za-z_]\w*", without_calls)  # a word after a dot is a key
 
     names = set(words) - _JINJA_KEYWORDS
-    if re.search(r"\bvars\b|\bvarnames\b", text):
+    if re.search(r"\bvars\b|\bvarnames\b", text):  # as in `lookup('vars', 'port_' ~ role)`
         names.add(_ANY_VARIABLE)
     return names
 

@@ -133,9 +133,12 @@ class InventoryTree:
         self.locator.raise_error(f"too large: this inventory expands to more than {limit}", place, hint)
 
     def check_values(self, variables: Mapping[str, Any], place: SourceLocation) -> bool:
-        """Check the size, depth and quoting of `variables`. Report the first error to `fail`, and then return False."""
+        """Check the size, depth and quoting of `variables`, and return whether they are valid.
+
+        The first error is reported to `fail`. `place` is the block or the line that sets them.
+        """
         for name, value in variables.items():
-            # A name such as `Ansible_host`. The test of the first letter is only a shortcut.
+            # Warn about a name such as `Ansible_host` or `GRIDTUI_SLOTS`. Testing the first letter first saves time.
             if name[:1] in "AG" and name.lower().startswith(TRACKED):
                 warning = f"{clean(name, 80)} is not {clean(name.lower(), 80)}: write it in lower case"
                 self.warn(warning, place.inside(name))
@@ -150,7 +153,10 @@ class InventoryTree:
         return True
 
     def _check_nesting(self, name: str, value: Any, place: SourceLocation) -> bool:
-        """Count the entries of a list or mapping, level by level. If it is too deep, report that and return False."""
+        """Check the list or mapping `value` of the variable `name`. If it is too deep, report that and return False.
+
+        Its entries are counted towards `MAX_ENTRIES`, level by level.
+        """
         containers = [value]
         for _ in range(MAX_DEPTH):
             self.count(sum(len(container) for container in containers), place)
@@ -169,7 +175,10 @@ class InventoryTree:
         self.groups[child].parents[parent] = None
 
     def add(self, pattern: str, group: str, variables: Mapping[str, Any], place: SourceLocation) -> None:
-        """Add the hosts of `pattern` to `group`, with their host variables."""
+        """Add the hosts of a `pattern` such as `web[1:3]:2222` to `group`, and set their `variables`.
+
+        If the pattern or a variable is invalid, that is reported to `fail`, and nothing is added.
+        """
         try:
             names, port = expand_pattern(pattern)
             for name in names:

@@ -88,7 +88,8 @@ class Vault:
     def variables(self, path: Path, text: str, owner: str) -> dict[str, Any]:
         """Register an encrypted file of the group or host `owner`, and return its variables.
 
-        They are empty while the files are locked, or if this one cannot be decrypted.
+        `text` is the file's encrypted content. The result is empty while the files are locked, or if this one cannot be
+        decrypted. Each value is wrapped in a VaultValue, which prints as `<vault>`.
         """
         file = self._files.setdefault(path, _VaultFile(path, text, _digest(text), owner))
         if self._unlocked:
@@ -99,7 +100,7 @@ class Vault:
     def mark_encrypted(self, tree: InventoryTree, sources: Sequence[Path]) -> None:
         """Mark the hosts' values from encrypted files as encrypted: ansible-inventory prints them as plain text."""
         for path in list_encrypted_files(sources):
-            self.variables(path, path.read_text("utf-8", "replace"), "all")  # only to register the file
+            self.variables(path, path.read_text("utf-8", "replace"), owner="all")  # only to register the file
 
         for file in self._files.values():
             try:
@@ -116,7 +117,7 @@ class Vault:
 
         for file in self._files.values():
             hashes = self._name_hashes(file)
-            if not hashes:
+            if not hashes:  # it cannot be decrypted, or has no variables
                 continue
             if _ALWAYS_NEEDED in hashes:
                 return True
@@ -132,15 +133,17 @@ class Vault:
         return True
 
     def find_hidden(self, name: str, owners: Container[str]) -> TemplateError | None:
-        """Return an error if an undefined variable may be set in an undecryptable file of one of `owners`, or None.
+        """Explain why the variable `name` seems to be undefined, if a file that cannot be decrypted may set it.
 
-        If a file may set the variable, it is also added to `mentioned`, so that `unlock` finds the file needed.
+        Returns that error, or None. Only the files of `owners` count, which are a host and its groups. If any of these
+        files may set the variable, `name` is added to `mentioned`, so that `unlock` finds the file needed.
         """
         for file in self._files.values():
             if file.owner not in owners:
                 continue
             hashes = self._name_hashes(file)
-            if hashes is not None and file.hash_name(name) not in hashes:
+            is_known_to_lack_name = hashes is not None and file.hash_name(name) not in hashes
+            if is_known_to_lack_name:
                 continue
 
             self.mentioned.add(name)
@@ -168,6 +171,7 @@ class Vault:
         except VaultError:
             return None
         hashes = frozenset(file.hash_name(name) for name in names)
+        # gridtui reads its own variables, and those that say how to connect, such as `ansible_host`.
         if any(name in CONNECTION or name.startswith("gridtui_") for name in names):
             hashes |= {_ALWAYS_NEEDED}
 
@@ -188,7 +192,7 @@ class Vault:
             raise plain
 
         try:
-            data = documents.parse_yaml(plain, file.path, lambda _: None)
+            data = documents.parse_yaml(plain, file.path, warn=lambda _: None)
         except InventoryError as error:
             # Omit the reason: YAML errors can quote the decrypted text.
             invalid = VaultError(f"line {error.line} of its plain text is not valid YAML")
@@ -225,7 +229,7 @@ def list_encrypted_files(sources: Sequence[Path]) -> Iterator[Path]:
     for source in sources:
         absolute = source.absolute()
         folders.add(absolute if absolute.is_dir() else absolute.parent)
-    cwd = ansible_cfg.trusted_cwd()
+    cwd = ansible_cfg.trusted_cwd()  # '' if it is gone, or if everyone may write to it
     if cwd:
         folders.add(Path(cwd))
 
@@ -273,7 +277,7 @@ def _parse_header(header: str) -> str:
 
 
 def _try_password(body: str, password: bytes) -> bytes | None:
-    """Return the plain text, or None for a wrong password. Raises VaultError."""
+    """Decrypt `body`, the text after a vault's header. Return None for a wrong password. Raises VaultError."""
     import hmac
 
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # a dependency of asyncssh
@@ -301,7 +305,10 @@ def _try_password(body: str, password: bytes) -> bytes | None:
 
 
 def _read_password(label: str, path: Path) -> bytes:
-    """Read a password file or run a password program. Raises VaultError."""
+    """Read a password file or run a password program. Raises VaultError.
+
+    `label` is the name that Ansible's configuration gives the password, as in `prod@FILE`.
+    """
     if str(path) in ("prompt", "prompt_ask_vault_pass"):
         raise VaultError("Ansible is configured to prompt for the password, which gridtui never does", HINT)
 
@@ -319,6 +326,7 @@ def _read_password(label: str, path: Path) -> bytes:
 
     if not password.strip():
         raise VaultError(f"the vault password file {path} is empty", _CORRECT_HINT)
+    # As in Ansible, a program's password may begin or end with spaces, and a file's may not.
     return password.strip(b"\r\n") if is_program else password.strip()
 
 

@@ -4,6 +4,10 @@ An *entry* is a key with its value, and `keys` is the way to one from the root, 
 mapping is written in *block* style, with one entry per line, or in *flow* style: `{a: 1, b: 2}`. An *alias* (`*name`)
 repeats the value that has the *anchor* `&name`. A *position* is an index into the text.
 
+The base class has the `text`, and the methods that change it: `splice(start, end, new)` replaces a span, and
+`insert_lines(at, lines)` adds lines below the one with the position `at`. A *mention* is one place that lists a host. A
+*path* is a list of entries: the root, and then the entry for each of some `keys`.
+
 Unusual syntax can give a wrong result, so callers must verify it by loading it.
 """
 
@@ -75,7 +79,9 @@ class YamlEditor(FileEditor):
                 # An alias has variables whose names are not known here. YAML's merge key stands for them.
                 variables = ("<<",) if entry.kind == "alias" else tuple(entry.children)
                 keys = (*group_keys, "hosts", pattern)
-                yield Mention(self, group_keys[-1], pattern, entry.start, variables, keys)
+                yield Mention(
+                    self, group=group_keys[-1], pattern=pattern, start=entry.start, variables=variables, keys=keys
+                )
 
     def groups(self) -> set[str]:
         return {keys[-1] for keys, _ in self._list_groups()}
@@ -100,7 +106,7 @@ class YamlEditor(FileEditor):
 
         new_keys = (*self._find_group(group), "hosts", mention.pattern)
         self.remove_host(mention)
-        self.put(new_keys, None)
+        self.put(new_keys, value=None)
         new = self._follow(new_keys)[-1]
 
         involves_flow = old.in_flow or new.in_flow
@@ -111,7 +117,7 @@ class YamlEditor(FileEditor):
             self.put(new_keys, variables)
             return
 
-        if not involves_flow:
+        if not involves_flow:  # in flow style, the rest of the line may be other entries
             old_text += comment
         reindented = old_text.replace("\n" + old_indent, "\n" + self._indent(new))
         self.splice(new.start, new.end, reindented)
@@ -145,7 +151,7 @@ class YamlEditor(FileEditor):
             keys, _ = definitions[-1]
             return keys
 
-        if name in ("all", "ungrouped"):
+        if name in ("all", "ungrouped"):  # a host that is only in `all` counts as ungrouped
             return ("all",)
         is_all_the_only_top_group = list(self._root.children) == ["all"]
         return ("all", "children", name) if is_all_the_only_top_group else (name,)
@@ -161,9 +167,9 @@ class YamlEditor(FileEditor):
             self._insert(path, missing_keys, value)
         elif isinstance(value, dict) and value and entry.children:
             self._update_mapping(keys, entry, value)
-        elif entry.kind in ("empty", "block"):
+        elif entry.kind in ("empty", "block"):  # replace all after the key, so that the value is on its line
             self.splice(entry.key_end, entry.end, f": {self._format(value)}")
-        else:
+        else:  # replace only the value
             anchor = _ANCHOR.match(self.text, entry.value_start)  # it stays, because aliases may need it
             start = anchor.end() if anchor else entry.value_start
             self.splice(start, entry.end, self._format(value, quote=self.text[start]))
@@ -172,7 +178,7 @@ class YamlEditor(FileEditor):
         """Make the mapping of the `entry` at `keys` equal to `new`, and leave its unchanged entries alone."""
         entry_text = self._indent(entry) + self.text[entry.start : entry.end]
         old = yaml.safe_load(entry_text)[keys[-1]]
-        for key in {**new, **old}:
+        for key in {**new, **old}:  # the keys of both, each once
             if key not in new:
                 self.delete((*keys, key))
             elif new[key] != old.get(key):
@@ -227,7 +233,7 @@ class YamlEditor(FileEditor):
             self.splice(parent.value_start, parent.end, "{<<: " + alias + ", " + flow_entry + "}")
         elif parent.kind == "flow":
             self._append_in_flow(parent, flow_entry)
-        elif parent.in_flow or _should_start_flow(path, keys, value):
+        elif parent.in_flow or _should_start_flow(path, keys, value):  # its value becomes a new flow mapping
             self.splice(parent.key_end, parent.end, ": {" + flow_entry + "}")
         else:
             self._append_in_block(path, keys, value)
@@ -240,7 +246,7 @@ class YamlEditor(FileEditor):
             self.splice(closing_brace, closing_brace, flow_entry)
         elif self._starts_line(last) and self._ends_line(last.end):
             self.insert_lines(last.end, [self._indent(last) + flow_entry])
-            self.splice(last.end, last.end, ",")
+            self.splice(last.end, last.end, ",")  # only now, because it moves the positions after it
         else:
             self.splice(last.end, last.end, f", {flow_entry}")
 
@@ -279,7 +285,8 @@ class YamlEditor(FileEditor):
         `quote` is the first character of the value that it replaces. If that is a quote, a text gets the same one.
         """
         is_text = isinstance(value, str)
-        if _JSON_START.match(self.text) or (is_text and quote == '"'):
+        is_json_file = _JSON_START.match(self.text)
+        if is_json_file or (is_text and quote == '"'):  # a string of JSON is also valid in YAML
             return json.dumps(value, ensure_ascii=False)
 
         # Inside a list, a value is quoted so that it is also valid in flow style. The brackets are then removed.
@@ -348,7 +355,7 @@ class YamlEditor(FileEditor):
             self._read_collection(entry, first, events)
         elif isinstance(first, yaml.AliasEvent):
             entry.kind = "alias"
-        elif entry.value_start == entry.end:
+        elif entry.value_start == entry.end:  # a key without a value: the entry ends after its colon, if it has one
             entry.kind = "empty"
             colon = _COLON.match(self.text, entry.key_end)
             entry.end = colon.end() if colon else entry.key_end
@@ -364,6 +371,7 @@ class YamlEditor(FileEditor):
 
         event = next(events)
         while not isinstance(event, yaml.CollectionEndEvent):
+            # Read the next item of a list, or the next key of a mapping, as a value. Only its positions are needed.
             item = YamlEntry(key_end=event.start_mark.index)
             self._read_value(item, event, events)
             entry.end = item.end

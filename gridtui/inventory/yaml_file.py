@@ -1,7 +1,8 @@
 """Parse Ansible's YAML inventory format: groups with the *sections* `hosts`, `children` and `vars`.
 
-`keys` is the way from the document's root to a value, such as ("all", "hosts", "web1"). Errors are reported to
-`tree.fail`. That may return instead of raising, so parsing goes on after it.
+`keys` is the way from the document's root to a value, such as ("all", "hosts", "web1"). The `tree` collects the groups,
+hosts and variables. Errors are reported to `tree.fail(message, place, hint)`. That may return instead of raising, so
+parsing goes on after it.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def read(data: Any, file: Path, tree: InventoryTree) -> None:
         return
     if not isinstance(data, dict):
         message = f"an inventory is a mapping of groups, not {_describe_type(data)}"
-        tree.fail(message, SourceLocation(file, 1), "begin with `all:`")
+        tree.fail(message, SourceLocation(file, line=1), "begin with `all:`")
         return
 
     for name, content in data.items():
@@ -48,11 +49,12 @@ def _parse_top_group(name: Any, content: Any, file: Path, tree: InventoryTree) -
 
     This uses a stack instead of recursion, because groups can be nested deeper than Python's recursion limit.
     """
-    if not _check_group(name, content, (name,), file, tree):
+    keys = (name,)
+    if not _check_group(name, content, keys, file, tree):
         return
 
     # The stack has the unfinished parser of each group, from the top down to the current one.
-    stack = [_parse_group(name, content, (name,), file, tree)]
+    stack = [_parse_group(name, content, keys, file, tree)]
     while stack:
         subgroup_parser = next(stack[-1], None)
         if subgroup_parser is None:
@@ -67,8 +69,8 @@ _GroupParser = Iterator["_GroupParser"]
 
 def _parse_group(name: str, content: Any, keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> _GroupParser:
     """Add a group that has passed `_check_group`. Instead of calling itself for a subgroup, it yields that parser."""
-    tree.count(1, SourceLocation(file, keys=keys))
-    tree.group(name)
+    tree.count(1, SourceLocation(file, keys=keys))  # one more entry towards the limit on the inventory's size
+    tree.group(name)  # creates it if it is new
 
     sections = _read_sections(name, content or {}, keys, file, tree)
     for key, section in sections.items():
@@ -82,7 +84,10 @@ def _parse_group(name: str, content: Any, keys: tuple[Any, ...], file: Path, tre
 
 
 def _check_group(name: Any, content: Any, keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> bool:
-    """Report a group with an invalid name, content or depth, and then return False."""
+    """Return whether a group can be parsed. An invalid name, content or depth is reported to the tree.
+
+    At the top level, content that is not a mapping gets only a warning.
+    """
     place = SourceLocation(file, keys=keys)
     if not isinstance(name, str) or not name:
         tree.fail(f"group name {name!r} is not text", place, "put it in quotes")
@@ -154,7 +159,7 @@ def _parse_hosts(group: str, section: dict[Any, Any], keys: tuple[Any, ...], fil
             tree.fail(f"host name {pattern!r} is not text", place, "put it in quotes")
             continue
 
-        ssh_hint = ssh_syntax_hint(pattern, yaml=True)
+        ssh_hint = ssh_syntax_hint(pattern, yaml=True)  # '' unless it is written like `root@web1`
         if ssh_hint:
             tree.fail(f"invalid host name `{mask_password(pattern)}`", place, ssh_hint)
         elif content and not isinstance(content, dict):

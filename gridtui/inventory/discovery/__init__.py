@@ -15,9 +15,11 @@ from ..sources import serf_seeds
 def refresh_members(sources: Sequence[Path], settings: Callable[[], Settings]) -> list[str]:
     """Update the files of the Serf sources among `sources`, and return warnings. Blocks. Raises InventoryError.
 
-    Call this before the sources are loaded.
+    A Serf source, `serf:NODE`, is a file with the members that NODE last reported. Call this before the sources are
+    loaded. `settings` is called only if there is such a source.
     """
-    if not any(map(serf_seeds, sources)):
+    has_serf_source = any(map(serf_seeds, sources))
+    if not has_serf_source:
         return []
     from .serf import refresh_sources
 

@@ -28,7 +28,10 @@ class AnnouncedHost:
 
 
 async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[AnnouncedHost]:
-    """Listen for `seconds` on the interfaces with these IPv4 addresses, or on all. Raises GridtuiError."""
+    """Listen for `seconds`, and return the servers that have announced themselves, sorted. Raises GridtuiError.
+
+    `interfaces` are the IPv4 addresses of the interfaces to listen on. By default, all are used.
+    """
     types_by_name: dict[str, str] = {}
 
     def on_change(service_type: str, name: str, state_change: ServiceStateChange, **_: object) -> None:
@@ -58,7 +61,10 @@ async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[A
 async def _resolve_service(
     network: AsyncZeroconf, name: str, service_type: str, allows_loopback: bool
 ) -> AnnouncedHost | None:
-    """Ask for the host behind an announced service. Return None unless it has a valid name, address and port."""
+    """Ask for the host behind an announced service. Return None unless it has a valid name, address and port.
+
+    With `allows_loopback`, an address such as 127.0.0.1 is valid too.
+    """
     try:
         info = AsyncServiceInfo(service_type, name)
     except Exception:  # anyone on the network can announce an invalid name

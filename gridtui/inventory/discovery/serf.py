@@ -3,6 +3,9 @@
 Serf is a gossip service whose *members* know each other. Each member can publish *tags*, which are untrusted. The
 members that a source names are its *seeds*. The inventory's other sources are *static*, and their nodes are *declared*.
 
+A source is passed around as the path of its file. `serf_seeds(path)` returns the text after `serf:`, or '' for a static
+source.
+
 The file is an ordinary inventory in the state directory, so Ansible reads it too. If no member answers, it still has
 the last known members.
 """
@@ -71,12 +74,17 @@ def refresh_sources(paths: Sequence[Path], settings: SshSettings) -> list[str]:
 
 
 def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: SshSettings) -> str:
-    """Update the file of one Serf source. Return a warning, or ''."""
+    """Update the file at `path` of one Serf source. Return a warning, or ''.
+
+    `declared` is the inventory of the `static` sources. The seeds are asked first, and then a few of the members that
+    were alive last time. If none answers, the old file stays; without one, InventoryError is raised.
+    """
     source = f"serf:{serf_seeds(path)}"
     seeds = _parse_seeds(path)
     old_text = _read_file(path)
     known = inventories.load([*static, path]).nodes if old_text else {}
 
+    # Each seed needs a node to log in to. A declared one is preferred, and then one from the old file.
     new_seeds = {name: seeds[name] for name in seeds if name not in known and name not in declared.nodes}
     new_nodes = _load_seeds(new_seeds, static, path) if new_seeds else {}
     all_nodes = {**new_nodes, **known, **declared.nodes}
@@ -151,7 +159,7 @@ def _parse_seeds(path: Path) -> dict[str, dict[str, Any]]:
             variables["ansible_user"] = match["user"]
         if match["port"]:
             variables["ansible_port"] = int(match["port"])
-        name = host.replace(":", "-")
+        name = host.replace(":", "-")  # for an IPv6 address
         seeds[name] = variables
     return seeds
 
@@ -217,7 +225,7 @@ def _parse_members(output: bytes) -> list[Any]:
 
 def _start_query(node: Node, settings: SshSettings) -> subprocess.Popen[bytes]:
     """Start the process that asks a node for the members. Raises InventoryError if the node cannot be used."""
-    if node.problem or node.is_login_encrypted:
+    if node.problem or node.is_login_encrypted:  # `problem` says why a node's variables are unusable
         raise InventoryError(node.problem or "its address or user is encrypted, and the arguments of ssh would show it")
     argv = system.command_argv(node, settings, "serf members -format=json")
     return subprocess.Popen(
@@ -247,6 +255,7 @@ def build_document(
         status = member["status"]
         declared_node = declared.nodes.get(name)
         labels = _read_labels(tags, declared_node)
+        # The variable `gridtui_label_KEY` sets one label. The label `serf` is `alive` or `failed`.
         variables: dict[str, Any] = {LABEL + key: value for key, value in labels.items()}
         variables[LABEL + "serf"] = status
         if not declared_node:
@@ -308,8 +317,8 @@ def _list_groups(tags: Mapping[str, str], labels: Mapping[str, str], declared: I
     groups = []
     for word in words:
         group = re.sub(r"\W", "_", word.strip(), flags=re.ASCII)
-        is_closed = _RESERVED_GROUP.match(group) or declared.groups.get(group)
-        if _TAG.fullmatch(group) and not is_closed:
+        is_reserved_or_declared = _RESERVED_GROUP.match(group) or declared.groups.get(group)
+        if _TAG.fullmatch(group) and not is_reserved_or_declared:
             groups.append(group)
     return groups
 
@@ -318,6 +327,7 @@ def _read_labels(tags: Mapping[str, str], declared_node: Node | None) -> dict[st
     """Return the tags that may become labels. They never replace a label that the node was declared with."""
     labels = {}
     for key, value in tags.items():
+        # gridtui sets the label `serf` itself. `attested` and the reserved names have a meaning in selections.
         if key in (*_OWN_TAGS, ATTESTED, "serf") or is_reserved(key):
             continue
         if declared_node and key in declared_node.labels:
