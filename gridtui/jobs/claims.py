@@ -4,6 +4,11 @@ Earlier releases did not store a job's inventory. A queue is *mixed* if it has s
 `queue/earlier.py`. An inventory *claims* the submissions that are its own. Attempts that it has not claimed are
 *foreign*. An attempt's *places* are its nodes, or `SCHEDULERS` if a scheduler has it.
 
+A *submission* is one job or array of jobs, and is known by its `number`. An *attempt* is one run of a job, and
+`attempt.key.id.number` is its submission. `queue.placed()` lists the *active* attempts: those on a node or in a
+*scheduler*, such as Slurm. Without a scheduler, gridtui's own *runner* script starts the attempt on a node. A
+*dispatcher* is the process that starts and follows jobs, and it holds a lock, the *lease*.
+
 The inventory dispatches its claimed jobs as a stand-in for the first inventory, because their attempts keep the keys of
 that one. So only one inventory does that at a time.
 """
@@ -33,7 +38,9 @@ class Claims:
         self._inventory = inventory
         self._nodes = nodes
         self._addresses = queue.inventories.earlier.read_evidence().addresses
+        """For each node that the earlier release has used for jobs, the addresses that its name has had."""
         self._busy_nodes = queue.list_busy_nodes()
+        """The nodes that have attempts, except for nodes that a scheduler has chosen."""
 
     def is_own(self, number: int) -> bool:
         """Whether the loaded inventory has claimed a submission."""
@@ -43,7 +50,7 @@ class Claims:
         """Whether the name has only ever meant the machine that it means in the loaded inventory."""
         if name not in self._nodes:
             return False
-        current_address = self._nodes[name].public("address")
+        current_address = self._nodes[name].public("address")  # `<vault>` if it is encrypted
         return self._addresses.get(name) == [current_address]
 
     def list_doubtful(self) -> dict[str, list[AttemptKey]]:
@@ -53,13 +60,16 @@ class Claims:
         """
         doubtful = defaultdict(list)
         for attempt in self._list_foreign():
-            is_on_node = may_use_runner(attempt.engine)
+            is_on_node = may_use_runner(attempt.engine)  # also true if an early release has stored no engine
             if is_on_node and attempt.node in self._nodes and not self.is_certain(attempt.node):
                 doubtful[attempt.node].append(attempt.key)
         return doubtful
 
     def list_closed(self) -> set[str]:
-        """Return the places that a dispatcher must avoid: it would remove the attempts there that it does not know."""
+        """Return the places with foreign attempts, which the dispatcher of the loaded inventory must avoid.
+
+        It does not know these attempts, and so it would remove them.
+        """
         closed: set[str] = set()
         for attempt in self._list_foreign():
             closed.update(self._list_places(attempt))
@@ -74,15 +84,20 @@ class Claims:
     def claim(self, named: Collection[int] = (), found: Collection[AttemptKey] = ()) -> None:
         """Claim the submissions whose attempts are on the inventory's machines, and the `named` ones that have none.
 
-        `found` has doubtful attempts that their nodes have confirmed. Does nothing while such jobs are being
-        dispatched.
+        `named` has the numbers that the user has given. `found` has doubtful attempts that their nodes have confirmed.
+        Does nothing while another dispatcher holds the lease for the jobs of earlier releases.
         """
+        # The first `choose` avoids taking the lease for nothing. The queue may change until the second one.
         if self.choose(named, found):
             with contextlib.suppress(LockedError), self._queue.lease.hold(is_stand_in=True):
                 self._queue.claim(self.choose(named, found), self._inventory)
 
     def choose(self, named: Collection[int], found: Collection[AttemptKey]) -> set[int]:
-        """Return the submissions that `claim` would take."""
+        """Return the submissions that `claim` would take with these arguments.
+
+        A submission with attempts is taken if all their places are confirmed to be the inventory's, and it shares none
+        with a refused submission. One without attempts is taken only if it is `named`.
+        """
         attempts = self._list_foreign()
         # Nothing tells whose scheduler has an attempt. If the user names one such job, all count as this inventory's.
         is_scheduler_named = any(
@@ -111,21 +126,22 @@ class Claims:
     def _list_places(self, attempt: Attempt) -> tuple[str, ...]:
         """Return the nodes of an active attempt, or `SCHEDULERS`."""
         is_on_node = features_of(attempt.engine).uses_runner or attempt.node in self._busy_nodes
+        # `peers` are the further nodes of a job that runs on several.
         return (attempt.node, *attempt.peers) if is_on_node else (SCHEDULERS,)
 
     def _is_open(self, number: int) -> bool:
         """Whether the user may give a waiting submission to the loaded inventory.
 
-        That is so if nobody has claimed it, or if another inventory has that shares nodes with this one: a copy or a
-        part.
+        That is so if nobody has claimed it. It is also so if the inventory that has claimed it is another one that
+        shares nodes with the loaded one, such as a copy or a part of it.
         """
         records = self._queue.inventories
-        claim = records.earlier.find_claim(number)
-        if not claim:
+        claimant_id = records.earlier.find_claim(number)
+        if not claimant_id:
             return True
-        if claim == self._inventory:
+        if claimant_id == self._inventory:  # there is nothing left to claim
             return False
-        shared_nodes = records.get(claim).list_shared(records.get(self._inventory))
+        shared_nodes = records.get(claimant_id).list_shared(records.get(self._inventory))
         return bool(shared_nodes)
 
     def _list_foreign(self) -> list[Attempt]:

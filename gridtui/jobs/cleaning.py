@@ -1,4 +1,9 @@
-"""Remove what jobs and the audit log have left on nodes. cleanup.sh decides on the node whether that is safe."""
+"""Remove what jobs and the audit log have left on nodes. cleanup.sh decides on the node whether that is safe.
+
+The *controller* is this machine, which has the job queue. A *submission* is one job or array of jobs, with its number.
+An *attempt* is one run of a job. A node has the inventory's login, and may have a separate *job login*
+(`gridtui_job_user`). `get_jobs` is called only if a queue exists.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,9 @@ def build_cleanup(
 ) -> str:
     """Return the script that cleans one login, with what this controller's queue still needs. Raises StateError.
 
-    If jobs need the files, it exits with `refusal_status`, and its message may propose `force_option`.
+    `unselected` are the nodes that are not cleaned. With `dry_run`, the script only prints the paths. With `force`, it
+    also removes results that nobody has fetched. If jobs need the files, it exits with `refusal_status`, and its
+    message may propose `force_option`.
     """
     arguments = ["dry" if dry_run else "", "force" if force else ""]
     if queue_exists():
@@ -57,10 +64,11 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
     if not queue_exists():
         return {}
     system = get_system(get_jobs())
-    queue = system.queues.own
+    queue = system.queues.own  # the queue of the loaded inventory
     awaited: dict[str, int] = {}
     for submission in queue.active_submissions():
         number = submission.number
+        # `counts` has the number of the submission's jobs in each state. Those of another inventory are skipped.
         is_waiting = JobState.QUEUED in submission.counts or JobState.HELD in submission.counts
         if not is_waiting or queue.inventories.find_owner(number) != queue.id:
             continue
@@ -68,6 +76,7 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
             for node in find_candidates(system.access.fleet, queue.spec(number).where):
                 awaited[node] = number
 
+    # A drained node takes no new jobs.
     drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
     return {name: number for name, number in awaited.items() if name not in drained}
 
@@ -75,11 +84,12 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
 def _describe_queue(jobs: Jobs, unselected: Collection[str]) -> list[str]:
     """Return the arguments of cleanup.sh that describe the queue. `unselected` are the nodes that are not cleaned."""
     with Queue.open() as queue:
-        unfetched = queue.engines.list_unfetched()
-        active = [placed.attempt.key for placed in queue.placed()]
+        unfetched = queue.engines.list_unfetched()  # the node of each attempt that may have results left there
+        active = [placed.attempt.key for placed in queue.placed()]  # the attempts on nodes or in a scheduler
         has_unfinished = any(count for state, count in queue.counts().items() if state not in ENDED)
     on_unselected_nodes = [key for key, node in unfetched.items() if node in unselected]
-    epoch, _ = get_system(jobs).queues.own.controllers.read()
+    # The epoch rises whenever another machine takes over the queue.
+    epoch, _adopter = get_system(jobs).queues.own.controllers.read()
     return [
         jobs.queue_id,
         str(epoch),
@@ -98,7 +108,7 @@ class Clean(Operation[ExecResult]):
 
     name = "clean"
     changes = True
-    is_witnessed = False  # it removes what the witnesses have stored
+    is_witnessed = False  # otherwise some nodes would store the audit log's head again, just after its removal
 
     def __init__(self, get_jobs: Callable[[], Jobs], *, force: bool = False) -> None:
         self._get_jobs = get_jobs
@@ -112,10 +122,10 @@ class Clean(Operation[ExecResult]):
     async def inspect(self, node: NodeHandle) -> Outcome[ExecResult]:
         if not node.is_dry_run:
             return Outcome(node.name, Status.PLANNED)  # the script makes its checks just before it removes anything
-        return await self._run_script(node, Status.PLANNED)
+        return await self._run_script(node, success=Status.PLANNED)
 
     async def apply(self, node: NodeHandle, plan: Outcome[ExecResult]) -> Outcome[ExecResult]:
-        return await self._run_script(node, Status.CHANGED)
+        return await self._run_script(node, success=Status.CHANGED)
 
     async def _run_script(self, node: NodeHandle, success: Status) -> Outcome[ExecResult]:
         """Run the script as the node's job login, and then as the inventory's login if that is another one.
@@ -123,15 +133,17 @@ class Clean(Operation[ExecResult]):
         The outcome has the status `success` if the script has named any path, and OK if there was nothing to remove.
         """
         task = Task("exec /bin/sh", stdin=self._script.encode())
-        done = await node.reach(node.entry.for_jobs()).execute(task)
+        job_login = node.reach(node.entry.for_jobs())  # the inventory's login if the node has no separate one
+        done = await job_login.execute(task)
         if done.cause is Cause.LOGIN_REJECTED and await _lacks_job_user(node):
+            # The job login does not exist, so only the inventory's login is left to clean.
             done = await node.execute(task)
         elif done.ok and node.entry.job_user:
             second = await node.execute(task)
             done = replace(second, stdout=done.stdout + second.stdout)
 
-        if done.cause:
-            return Outcome(node.name, choose_status(done.cause), done.cause, explain_failure(done), done)
+        if done.cause:  # it has failed
+            return Outcome(node.name, choose_status(done.cause), done.cause, message=explain_failure(done), value=done)
         return Outcome(node.name, success if done.stdout else Status.OK, value=done)
 
     def describe_change(self, plan: Outcome[ExecResult]) -> str:
@@ -139,8 +151,12 @@ class Clean(Operation[ExecResult]):
 
 
 async def _lacks_job_user(node: NodeHandle) -> bool:
-    """Return whether the inventory names a job login that the node does not have, as after an undo of `base`."""
-    if node.entry.for_jobs() is node.entry:
+    """Return whether the inventory names a job login that the node does not have.
+
+    That happens, for example, after the playbook `base` was undone.
+    """
+    has_separate_job_login = node.entry.for_jobs() is not node.entry
+    if not has_separate_job_login:
         return False
     done = await node.run('id -u -- "$1" >/dev/null 2>&1 || echo missing', node.entry.job_user or "", check=False)
     return done.stdout == b"missing\n"

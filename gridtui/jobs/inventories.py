@@ -3,6 +3,10 @@
 `queue/inventories.py` stores these inventories. A `Queue` is opened for one of them, and has its id. The *fleet* is
 this process's view of the inventory that it has *loaded*, and its *own* queue is the one for that inventory.
 
+A *submission* is one job or array of jobs, and is known by its `number`. An *attempt* is one run of a job, and a *busy*
+node has one. A *dispatcher* starts and follows the jobs of one queue, and holds a lock for that, the *lease*.
+`queue.dispatcher_info()` is None while there is none. A *view* is the fleet, or a part of its nodes, as jobs see it.
+
 A process dispatches the jobs of its own queue. While no other process does, it also *stands in* for the inventories
 that have some of the same nodes: copies, parts and wholes. It then sees only the *shared* nodes, which have the same
 name, machine and login in both.
@@ -66,6 +70,7 @@ class SharedNodes:
         return [name for name in self._fleet.candidates(chosen) if name in self.nodes]
 
     async def events(self) -> AsyncIterator[Event]:
+        """Yield the status updates of these nodes. All other events are dropped."""
         async for event in self._fleet.events():
             if isinstance(event, StatusUpdated) and event.node in self.nodes:
                 yield event
@@ -90,6 +95,7 @@ class InventoryQueues:
         self._followed: StoredInventory | None = None
         """The description that `follow_renames` has last seen."""
         self._has_loaded_first = False
+        """Whether `describe` has tried to read the nodes of the first inventory from its files."""
         self._last_nodes: dict[str, Mapping[str, Node]] = {}
         """The nodes that the fleet last had, for each inventory that it has been."""
         self.rerouted: list[Node] = []
@@ -107,7 +113,8 @@ class InventoryQueues:
     def get(self, inventory: str) -> Queue:
         """Return the queue for the inventory with this id.
 
-        If that inventory is mixed, the queue has only the jobs that the fleet has claimed.
+        The id '' stands for all inventories. If the inventory is mixed, the queue has only the jobs that the fleet has
+        claimed.
         """
         if inventory and self.is_mixed(inventory):
             return self._open(inventory, claimed_by=self.own.id)
@@ -136,7 +143,8 @@ class InventoryQueues:
     def claim_certain(self) -> None:
         """Claim the jobs of an earlier release that are known to be on the fleet's machines."""
         records = self.whole.inventories
-        if records.first_id in records.list_active() and self.own.id != records.first_id:
+        first_has_unfinished_jobs = records.first_id in records.list_active()
+        if first_has_unfinished_jobs and self.own.id != records.first_id:
             self.store_own()
             self.describe(self.earlier)  # may find that the queue is mixed
             if records.earlier.is_mixed:
@@ -161,7 +169,11 @@ class InventoryQueues:
         return self._description
 
     def _note_rerouted(self, old_nodes: Mapping[str, Node], old: StoredInventory, new: StoredInventory) -> None:
-        """After a reload, add the nodes to `rerouted` whose entries are the same, but now lead somewhere else."""
+        """After a reload, add the nodes to `rerouted` that the inventory has not changed, but ssh_config has.
+
+        `old_nodes` and `old` are from before the reload, and `new` from after it. A `login_key` has only what the
+        inventory says about a login, but the descriptions include where ssh_config leads it.
+        """
         unchanged = old.list_shared(new)
         for name, node in self._fleet.nodes.items():
             is_same_login = name in old_nodes and login_key(old_nodes[name].for_jobs()) == login_key(node.for_jobs())
@@ -180,14 +192,15 @@ class InventoryQueues:
     def own(self) -> Queue:
         """The queue for the fleet's inventory, which need not be stored yet."""
         if self._stored is not self.loaded:
-            return self._open(self.whole.inventories.find(self.loaded, self._own_id))
+            # Not stored since the last load, so find the id that it has or would get.
+            return self._open(self.whole.inventories.find(self.loaded, previous=self._own_id))
         return self._open(self._own_id)
 
     def store_own(self) -> Queue:
         """Store the current nodes of the fleet's inventory if they are new, and return its queue."""
         loaded = self.loaded
         if self._stored is not loaded:
-            self._own_id = self.whole.inventories.store(loaded, self._own_id)
+            self._own_id = self.whole.inventories.store(loaded, previous=self._own_id)
             self._stored = loaded
             if loaded.nodes:
                 self._last_nodes[self._own_id] = self._fleet.nodes
@@ -202,7 +215,8 @@ class InventoryQueues:
     def follow_renames(self, queue: Queue, answers: NewAddresses) -> None:
         """Give a queue's attempts the names that their machines have now.
 
-        Call it with the lease, before the dispatcher starts.
+        Call it with the lease, before the dispatcher starts. `answers` is what the nodes from `list_readdressed` have
+        said about their attempts. The attempts of a mixed queue are not renamed.
         """
         if not self.is_mixed(queue.id):
             queue.renames.record_nodes(self._identify_nodes(queue), answers)
@@ -223,7 +237,8 @@ class InventoryQueues:
         if self._followed is not loaded:
             if self.rerouted or queue.renames.has_renamed_attempts(loaded.nodes or {}):
                 return False
-            self.follow_renames(queue, NewAddresses())  # its connections to the old addresses stay open
+            # No node has to be asked, because the dispatcher's connections to the old addresses stay open.
+            self.follow_renames(queue, answers=NewAddresses())
         return True
 
     def get_owner(self, number: int) -> Queue:
@@ -247,7 +262,7 @@ class InventoryQueues:
         return self._restrict(self._list_shared(queue))
 
     def build_engine_view(self, queue: Queue) -> JobView:
-        """Return the nodes that may be contacted for the jobs of a queue."""
+        """Return the nodes that may be contacted for the jobs of a queue: its former ones, if it has any."""
         former = self.find_former(queue)
         if former:
             return cast("JobView", SharedNodes(self._fleet, former))
@@ -256,6 +271,7 @@ class InventoryQueues:
     def build_dispatch_view(self, queue: Queue) -> JobView:
         """Return the nodes on which the jobs of a queue may be dispatched."""
         if self.is_mixed(queue.id):
+            # A closed node has attempts that the fleet has not claimed, and that its dispatcher would remove.
             return self._restrict(self._fleet.nodes.keys() - self.claims.list_closed())
         return self.build_view(queue)
 
@@ -268,7 +284,10 @@ class InventoryQueues:
         return self.describe(queue).list_shared(self.loaded)
 
     def find_former(self, queue: Queue) -> dict[str, Node]:
-        """Return the nodes that the fleet had for a queue's inventory, if a reload has replaced them all."""
+        """Return the nodes that the fleet had for a queue's inventory, if a reload has replaced them all, or else {}.
+
+        A node is left out if it no longer leads to the machine and login that are stored for that inventory.
+        """
         if queue.id not in self._last_nodes or queue is self.own or self._list_shared(queue):
             return {}
         stored = self.describe(queue).nodes or {}  # another process may have stored an edit since
@@ -311,6 +330,8 @@ class InventoryQueues:
             names = find_candidates(self.build_view(queue), spec.where)
         except SelectionError:  # it names a node or a group that only its own inventory has
             return False
+        # `spec.nodes` is how many nodes each job needs. If the fleet has all nodes of the job's inventory and they are
+        # too few, that inventory's own dispatcher could do no better.
         return len(names) >= spec.nodes or self.covers(queue)
 
     def build_error(self, number: int, verb: str) -> UsageError:
@@ -337,7 +358,11 @@ class InventoryQueues:
         return [queue for queue in self._list_other_active() if self._seems_replaced(queue)]
 
     def _seems_replaced(self, queue: Queue) -> bool:
-        """Whether a queue's files now have the same names for its busy nodes, but no machine in common with it."""
+        """Whether a queue's inventory seems to be the loaded one, before all nodes got new addresses.
+
+        It then has the same files, and the fleet still has the names of its busy nodes, but no node is shared. A queue
+        that is mixed or has a dispatcher never counts.
+        """
         has_same_files = self.loaded.files and self.describe(queue).files == self.loaded.files
         if not has_same_files:
             return False
@@ -351,7 +376,10 @@ class InventoryQueues:
         return [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
 
     def list_unattended(self) -> list[Queue]:
-        """Return the other inventories' queues that have no dispatcher, and jobs that the fleet can bring forward."""
+        """Return the other inventories' queues that have no dispatcher, and that this process could do work for.
+
+        First, it claims the jobs of earlier releases that are certainly the fleet's.
+        """
         self.claim_certain()
         others = self._list_other_active()
         return [
@@ -362,9 +390,10 @@ class InventoryQueues:
 
     def has_work(self, queue: Queue) -> bool:
         """Whether this process could do something for a queue: pass on requests, follow attempts, or start jobs."""
-        if queue.controllers.describe_adoption():
+        is_taken_over = bool(queue.controllers.describe_adoption())  # another machine now controls the queue
+        if is_taken_over:
             return False
-        if queue.requests.list_cancels() or queue.requests.list_releases():
+        if queue.requests.list_cancels() or queue.requests.list_releases():  # to release is to undo `job hold`
             return True
         if self.find_former(queue) and queue.list_busy_nodes():
             return True
@@ -386,7 +415,7 @@ class StandIns:
         self._running: dict[str, Stop] = {}
         """By inventory, the means to stop its stand-in."""
         self._not_before: dict[str, float] = {}
-        """By inventory, when the pause after a failure or a step back ends."""
+        """By inventory, when the pause ends that follows a failure, or a request to stop such as `STEP_BACK`."""
         self._errors: dict[str, str] = {}
         """By inventory, the last error that was reported. It is not repeated."""
 
@@ -435,12 +464,13 @@ class StandIns:
                 return True  # one of the two inventories has changed
             if self._queues.get(queue.id) is not queue:
                 return True  # this inventory is now opened as another queue
+            # `dispatcher` is set below, before this is called. It is current once it has caught up with the schedulers.
             return dispatcher.is_current and not self._queues.has_work(queue)
 
         has_failed = False
         try:
             async with self._open_dispatcher(queue, stop) as dispatcher:
-                await dispatcher.run(stop, is_done)
+                await dispatcher.run(stop, until=is_done)
         except LockedError:
             pass  # another process was faster
         except GridtuiError as error:
