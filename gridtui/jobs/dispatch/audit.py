@@ -43,11 +43,15 @@ class AuditStep:
         """Write everything that the audit log lacks, one batch after another."""
         async with self._lock:
             with contextlib.suppress(StateError):  # the dispatcher reports it
-                while await self._record_batch() == BATCH_SIZE:
+                while await self._record_batch() == BATCH_SIZE:  # after a full batch, more may be left
                     pass
 
     async def _record_batch(self) -> int:
-        """Write one batch to the audit log. Returns the number of events written, which is 0 if writing failed."""
+        """Write one batch to the audit log. Returns the number of events written, which is 0 if writing failed.
+
+        An event with the status "lost" has no reachable node. The nodes of the other events are offered to the audit
+        log as witnesses of the new entries.
+        """
         by_submission: dict[int, list[_Event]] = {}
         with self._queue.nonblocking():
             events = self._queue.announcements.list_unaudited(BATCH_SIZE)
@@ -57,8 +61,11 @@ class AuditStep:
             records = [self._describe(number, own_events) for number, own_events in by_submission.items()]
 
         reached = {node for _, node, status in events if status != "lost"}
-        nodes = [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
-        if not records or not await self._fleet.audit.add(records, nodes):
+        witnesses = [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
+        if not records:
+            return 0
+        is_stored = await self._fleet.audit.add(records, witnesses)
+        if not is_stored:
             return 0
         self._queue.announcements.mark_audited(events)
         return len(events)

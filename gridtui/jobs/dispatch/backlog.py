@@ -5,6 +5,12 @@ A node's *backlog* has jobs that it can start without a dispatcher. `handover.py
 
 A node pauses its backlog while a dispatcher is connected (`runner/feeder.sh`). The dispatcher plans these jobs like all
 others. But it leaves each in its backlog until the moment of its start, so that the nodes go on if it dies.
+
+A *placement* is the planner's choice of a node for a job. A job's *index* is its number within its array, or None. Jobs
+of one submission differ only in that, so one can take the place of another. A *report* has a node's answer about an
+attempt. Its phase is WAITING for an attempt in the backlog, and UNKNOWN if the node does not have the attempt or has
+not answered yet. `engine.capabilities(node)` is None unless the node is connected. A node's *record* has the
+dispatcher's state for it; raising its `version` makes the planner compute its free resources anew.
 """
 
 from __future__ import annotations
@@ -79,19 +85,23 @@ class BacklogStep:
         self._queue = context.queue
         self._tracker = context.tracker
         self._choices: dict[int, _Choices] = {}
+        """By submission number. `add_stored` sets them for each round, and `start` uses them up."""
         self._stopped: set[AttemptKey] = set()
         """Attempts that are cancelled, held or on a closed node."""
         self._recalled: set[AttemptKey] = set()
         """Attempts that had left the backlog when they were recalled. They are not recalled again."""
         self._refusals: dict[tuple[int, str], float] = {}
         """By submission number and node: until when the node is not asked to start such a job."""
-        engine.find_entry = self._find_entry
+        engine.find_entry = self._find_entry  # the engine calls it for each request that it sends
 
     def _find_entry(self, request: StartRequest) -> BacklogEntry | None:
         """Return what a node needs to start and retry a job by itself, or None if it must not do that."""
         key = request.key
         submission = self._context.handed_over.get(key.id.number)
-        if submission is None or find_central_option(request.spec):
+        if submission is None:
+            return None
+        option_that_needs_dispatcher = find_central_option(request.spec)
+        if option_that_needs_dispatcher:
             return None
         failures, _, _ = self._read_failures(key)
         retries_left = max(0, request.spec.retries - failures)
@@ -108,7 +118,10 @@ class BacklogStep:
     # ---- starting ----
 
     def add_stored(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
-        """Return the jobs to plan: the `ready` ones of the queue, and the first of each backlog. Raises StateError."""
+        """Return the jobs to plan: the `ready` ones of the queue, and the first few of each backlog.
+
+        This also prepares the choices for `start`, and forgets expired refusals. Raises StateError.
+        """
         self._choices = {}
         if not self._tracker.backlogs:
             return ready
@@ -117,10 +130,10 @@ class BacklogStep:
         for number in self._tracker.backlogs.keys() & self._context.handed_over.keys():
             handed = self._context.handed_over[number]
             unstored = by_number.get(number)
-            if unstored is None:
+            if unstored is None:  # all its ready jobs are in backlogs
                 spec = self._queue.spec(number)
                 unstored = ReadyJobs(number, handed.user, handed.priority, spec, handed.submitted, ready=())
-            merged = self._merge(unstored, handed.active)
+            merged = self._merge(unstored, on_nodes=handed.active)
             if merged.ready:
                 by_number[number] = merged
         return list(by_number.values())
@@ -131,7 +144,7 @@ class BacklogStep:
         `on_nodes` is the number of its jobs that nodes have, running or stored.
         """
         number = unstored.number
-        avoid = dict(unstored.avoid)
+        avoid = dict(unstored.avoid)  # by index: the nodes that the planner is to avoid for this job
         choices = _Choices(
             unstored=(index for index in unstored.ready if index not in unstored.avoid),
             stored={},
@@ -144,7 +157,7 @@ class BacklogStep:
         stored_indices = []
         for attempt in startable:
             _, not_before, failed_on = self._read_failures(attempt.key)
-            if not is_due(not_before, time.time()):
+            if not is_due(not_before, time.time()):  # its retry delay is not over
                 continue
             index = attempt.key.id.index
             stored_indices.append(index)
@@ -182,12 +195,12 @@ class BacklogStep:
     def start(self, placement: Placement) -> Placement | None:
         """Use a planned placement for the most suitable job of its submission.
 
-        If that job is in a backlog, it is started from here and None is returned, as it is if no job may start.
-        Otherwise the result is the placement of a job that is in no backlog, which the caller has to start.
+        If that job is in no backlog, return its placement, which the caller has to start. If it is in a backlog, start
+        it from here and return None. Also return None if no job may start.
         """
         number = placement.id.number
         choices = self._choices.get(number)
-        if choices is None:
+        if choices is None:  # the submission has no jobs in backlogs
             return placement
         if (number, placement.node) in self._refusals:
             return None
@@ -199,7 +212,7 @@ class BacklogStep:
                 return placement
         elif placement.node in nodes_with_jobs:  # a job that need not move
             attempt = choices.stored[placement.node].popleft()
-        else:
+        else:  # prefer a job that is in no backlog, or else take the last one from the busiest node
             # With --at-once, running and stored jobs together must stay within the limit.
             must_use_stored = nodes_with_jobs and choices.is_limited
             index = _NONE_LEFT if must_use_stored else next(choices.unstored, _NONE_LEFT)
@@ -210,12 +223,15 @@ class BacklogStep:
             busiest_node = max(nodes_with_jobs, key=lambda node: len(self._tracker.node(node).attempts))
             attempt = choices.stored[busiest_node].pop()
 
-        if attempt.handed_over and not attempt.in_flight:
+        if attempt.handed_over and not attempt.in_flight:  # it still waits, and no request for it is under way
             self._spawn_start(attempt, placement)
         return None
 
     def _spawn_start(self, attempt: TrackedAttempt, placement: Placement) -> None:
-        """Start a stored job in the background. Meanwhile, its resources are set aside on the placement's node."""
+        """Start a stored job in the background. Meanwhile, its resources are set aside on the placement's node.
+
+        If the job does not start, the node gets no further job of its submission for `RETRY_DELAY` seconds.
+        """
         key = attempt.key
         record = self._tracker.node(placement.node)
         allocation = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
@@ -239,9 +255,10 @@ class BacklogStep:
         """Send a stored job's files to the placement's node, and start it there, moving it if necessary."""
         spec = self._queue.spec(attempt.key.id.number)  # its snapshot may be newer than the attempt
         request = replace(attempt.request, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
-        scripts = None
+        scripts = None  # the launcher and the input script, with which the node starts the job
         with contextlib.suppress(StagingError):  # an ordinary start reports it
             scripts = await self._engine.send_files(request)
+        # A backlog belongs to one login. If the inventory now names another one, the job has to move to that.
         is_on_same_node = attempt.node == request.node
         if scripts and is_on_same_node and await self._engine.has_current_login(attempt.node, request.key):
             await self._start_in_place(attempt, placement, request, scripts)
@@ -251,7 +268,10 @@ class BacklogStep:
     async def _start_in_place(
         self, attempt: TrackedAttempt, placement: Placement, request: StartRequest, scripts: tuple[str, str]
     ) -> None:
-        """Start a job on the node whose backlog has it. The queue gets the placement first."""
+        """Start a job on the node whose backlog has it. The placement is stored in the queue before the node is asked.
+
+        `scripts` is the result of `send_files`. The node's reply goes to the inbox.
+        """
         may_start = await self._reassign(request.key, placement, is_recalled=False)
         if not may_start or not attempt.handed_over:
             return
@@ -263,7 +283,7 @@ class BacklogStep:
         elif report.phase is Phase.RUNNING and attempt.handed_over:
             attempt.request = request
             attempt.placed = time.time()
-            self._tracker.confirm_handover(attempt, 0.0)
+            self._tracker.confirm_handover(attempt, elapsed=0.0)
         self._context.inbox.add_reports([report])
 
     async def _move(
@@ -274,6 +294,7 @@ class BacklogStep:
         No node has the job between the recall and the start, so all slow steps come before. `scripts` is None if the
         files could not be sent. The job is then moved, but left to an ordinary start.
         """
+        # If the queue has copies on nodes, they must name the new node first, so that an adopted copy finds the job.
         if self._context.copy_queue:
             await self._context.retry_locked(lambda: self._queue.dispatch.announce_move(request.key, request.node))
             await self._context.replicate()
@@ -288,7 +309,7 @@ class BacklogStep:
             return
 
         self._tracker.remove(request.key)
-        moved = self._tracker.add(request, attempt.user, loop_time(), time.time())
+        moved = self._tracker.add(request, attempt.user, now=loop_time(), placed=time.time())
         moved.send_task = attempt.send_task
         moved.batch = attempt.batch
         self._engine.assign_login(request)
@@ -320,14 +341,18 @@ class BacklogStep:
             to_recall = []
             for key, attempt in record.attempts.items():
                 if key.id.number not in self._context.handed_over or attempt.group:
-                    continue
+                    continue  # it is in no backlog; a job with a `group` of ranks (several nodes, or MPI) never is
                 if node in closed or (attempt.handed_over and key in requested):
                     self._stopped.add(key)
                     to_recall.append(attempt)
             self._spawn_recall(node, to_recall)
 
     def _spawn_recall(self, node: str, attempts: Iterable[TrackedAttempt]) -> None:
-        """Recall those of the attempts that the node has confirmed, in the background, if it is connected."""
+        """Recall attempts from a node in the background, if the node is connected.
+
+        An attempt is skipped if the node has not confirmed it yet, if another request for it is under way, or if an
+        earlier recall came too late.
+        """
         due = [
             attempt
             for attempt in attempts
@@ -344,6 +369,7 @@ class BacklogStep:
             attempt.batch = batch
 
     async def _recall(self, node: str, keys: Sequence[AttemptKey]) -> None:
+        """Recall attempts, put the node's reports in the inbox, and remember those that had already started."""
         reports = await self._engine.recall(node, keys)
         self._recalled.update(report.key for report in reports if report.phase not in (Phase.WAITING, Phase.UNKNOWN))
         self._context.inbox.add_reports(reports)
@@ -355,12 +381,15 @@ class BacklogStep:
         return any(attempt.handed_over and self._engine.capabilities(attempt.node) for attempt in attempts)
 
     def drop(self, reports: Iterable[AttemptReport]) -> None:
-        """Remove jobs from the backlogs of the nodes that have reported them, because the queue has them elsewhere."""
+        """Recall, in the background, jobs that nodes have in their backlogs although the queue has them elsewhere.
+
+        Each report is either of such a waiting attempt, or of an ended one after which the node has stored a retry.
+        """
         by_node: dict[str, list[AttemptKey]] = {}
         for report in reports:
             tracked = self._tracker.node(report.node).attempts
             # After an attempt's end, the node has stored the next one. That stays if the queue expects the job there.
-            if report.phase is Phase.WAITING or all(key.id != report.key.id for key in tracked):
+            if report.phase is Phase.WAITING or not any(key.id == report.key.id for key in tracked):
                 by_node.setdefault(report.node, []).append(report.key)
         for node, keys in by_node.items():
             task = self._context.spawn(self._engine.recall(node, keys))
@@ -369,9 +398,9 @@ class BacklogStep:
     # ---- attempts that a node has added ----
 
     def follow(self, ended: Iterable[TrackedAttempt]) -> None:
-        """Track the next attempts that nodes have stored after these ended, and ask for their states.
+        """Track the retries that nodes have put in their backlogs by themselves after the `ended` attempts.
 
-        Raises StateError.
+        The nodes are asked for their states in the background. Raises StateError.
         """
         users: dict[AttemptKey, str] = {}
         for previous in ended:
@@ -382,7 +411,9 @@ class BacklogStep:
 
         by_node: dict[str, list[TrackedAttempt]] = {}
         for request in self._queue.dispatch.start_requests(list(users)):
-            attempt = self._tracker.add(request, users[request.key], loop_time(), time.time(), handed_over=True)
+            attempt = self._tracker.add(
+                request, users[request.key], now=loop_time(), placed=time.time(), handed_over=True
+            )
             by_node.setdefault(attempt.node, []).append(attempt)
         for node, attempts in by_node.items():
             self._context.spawn(self._poll(node, attempts))

@@ -6,6 +6,9 @@ scheduler, such as Slurm, that chooses the nodes itself.
 
 All of this state can be rebuilt from the queue, which is authoritative. Times are event loop times, so a controller
 that was suspended does not consider its nodes lost.
+
+An attempt is *placed* once it is assigned to a node or a scheduler, and *published* once the queue has its result. A
+*licence* is a named resource of which all jobs share a fixed number of units.
 """
 
 from __future__ import annotations
@@ -157,6 +160,7 @@ class TrackedNode:
     version: int = 0
     """Counts changes of the reserved resources, to invalidate the cached offer."""
     trace: LoadTrace = field(default_factory=LoadTrace)
+    """The history of the CPUs that this queue's jobs hold here, to tell their load from that of other programs."""
 
 
 class AttemptTracker:
@@ -208,8 +212,9 @@ class AttemptTracker:
     ) -> TrackedAttempt:
         """Track an attempt, with each rank on its own node, and return its first rank.
 
-        An attempt that is tracked already is returned unchanged. `now` is event loop time, and `placed` is the time
-        of the placement as `time.time()`. `node` is used if the request names none.
+        This also counts its licences and CPUs as used. An attempt that is tracked already is returned unchanged. `now`
+        is event loop time, and `placed` is the time of the placement as `time.time()`. `node` is used if the request
+        names none, as with a self-placing engine.
         """
         existing = self._attempts.get(request.key)
         if existing:
@@ -218,6 +223,7 @@ class AttemptTracker:
             TrackedAttempt(rank, user, rank.node or node, AttemptReport(rank.key, Phase.UNKNOWN))
             for rank in request.split_ranks()
         ]
+        # A request without a node goes to a scheduler, which manages the ranks itself.
         group = RankGroup(ranks) if request.spec.has_ranks and request.node else None
         self.licences.update(request.spec.licences)
         for attempt in ranks:
@@ -247,8 +253,16 @@ class AttemptTracker:
         oldest_first = sorted(new, key=lambda key: new[key].attempt.placed)
         for request in queue.dispatch.start_requests(oldest_first):
             placed = new[request.key]
+            # A queued job whose request names a node waits in the backlog there. Without a node, it is in a scheduler.
             handed_over = bool(request.node) and placed.state is JobState.QUEUED
-            first = self.add(request, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
+            first = self.add(
+                request,
+                placed.user,
+                now,
+                placed=placed.attempt.placed,
+                node=placed.attempt.node,
+                handed_over=handed_over,
+            )
             if handed_over:
                 phase = Phase.UNKNOWN  # the node may have started it since
             elif placed.state in _STORED_PHASES:
@@ -302,7 +316,7 @@ class AttemptTracker:
     def _update_usage(self, attempt: TrackedAttempt, cpus: float, when: float) -> None:
         """Add `cpus` to the user's usage, and record the node's new load. A negative number releases CPUs.
 
-        An attempt in a backlog uses none.
+        `when` is the time of the change as `time.time()`. An attempt in a backlog uses no CPUs.
         """
         held = self._usage.get(attempt.user, 0.0)
         if not attempt.handed_over:
@@ -367,7 +381,7 @@ class DispatchInbox:
     """Results of background tasks, waiting for the dispatcher's next round."""
 
     def __init__(self, has_work: asyncio.Event, by_node: bool) -> None:
-        """`by_node` is false if one scheduler reports for all nodes."""
+        """`has_work` wakes the dispatcher. `by_node` is false if one scheduler reports for all nodes."""
         self.has_work = has_work
         self._by_node = by_node
         self.reports: dict[tuple[AttemptKey, str], AttemptReport] = {}
@@ -402,7 +416,9 @@ class DispatchContext:
     inbox: DispatchInbox
     spawn: Callable[[Coroutine[Any, Any, object]], asyncio.Task[None]]
     copy_queue: Callable[[], Awaitable[None]] | None = None
+    """Updates the queue's copies on nodes (`jobs.replicas`). None if it has none."""
     handed_over: Mapping[int, HandedSubmission] = field(default_factory=dict)
+    """The submissions whose jobs are to wait in backlogs, by number."""
     finishing: set[asyncio.Task[None]] = field(default_factory=set)
     """Tasks that a stopping dispatcher waits for, briefly."""
 
@@ -426,7 +442,11 @@ class DispatchContext:
         self.inbox.add_reports(report for report in reports if not self._is_outdated(report, asked_at))
 
     def _is_outdated(self, reply: AttemptReport, asked_at: float) -> bool:
-        """Whether a scheduler has reported a change since it was asked. The older phase would look like a requeue."""
+        """Whether the scheduler has reported a change of this attempt by itself since the call at `asked_at`.
+
+        The reply may then have an older phase, which would look as if the job had been queued again. A final reply is
+        never outdated.
+        """
         if not self.engine.self_placing or reply.phase in FINAL_PHASES:
             return False
         attempt = self.tracker.get(reply.key)

@@ -8,6 +8,10 @@ has the jobs that it can start without a dispatcher.
 All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists.
 Commits precede messages. An attempt is stored before its node gets the request, and it is removed from the node only
 after its result and outputs are stored.
+
+A *submission* is one job or an array, and has a number. A *licence* is a named resource of which all jobs share a fixed
+number of units. A *drain* closes a node to new jobs. Inside `queue.nonblocking()`, a locked queue raises StateError
+soon, instead of stalling the event loop.
 """
 
 from __future__ import annotations
@@ -89,7 +93,12 @@ class _Visit:
         self.is_starting_jobs = True
 
     def advance(self, loops: Collection[EngineLoop]) -> bool:
-        """Check the engines after a round. Returns whether the visit is over."""
+        """Check the engines after a round. Returns whether the visit is over.
+
+        Once all engines have started what fits, `is_starting_jobs` becomes false, which pauses them. The visit then
+        ends when they are settled: the nodes have answered, and have obeyed all requests. After the timeout it ends at
+        once if `awaited` is None, and else when the awaited fetches and all transfers are complete.
+        """
         is_late = time.monotonic() > self._deadline
         if is_late and self._awaited is None:
             return True
@@ -162,7 +171,7 @@ class Dispatcher:
 
     @property
     def is_current(self) -> bool:
-        """Whether schedulers have been asked about held attempts, and have been sent the stored drains."""
+        """Whether the queue and the schedulers agree: each has been polled for its attempts, and sent the drains."""
         forwarded = self._drains_forwarded or not self._queue.engines.drain_requests()
         return forwarded and all(engine_loop.is_current for engine_loop in self._engine_loops.values())
 
@@ -186,6 +195,7 @@ class Dispatcher:
                     with contextlib.suppress(StateError), self._queue.nonblocking():
                         self._queue.dispatch.clear_wait_reasons()  # they are stale without a dispatcher
         except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
+            # Callers expect a plain GridtuiError, not a group. Anything else is a bug, and is raised as it is.
             _, unexpected_errors = group.split(GridtuiError)
             if unexpected_errors:
                 raise
@@ -222,11 +232,11 @@ class Dispatcher:
         if self._replicas:
             await self._replicas.copy()
         for engine_loop in self._engine_loops.values():
-            engine_loop.power_step.report_awake()
+            engine_loop.power_step.report_awake()  # warn of nodes that were woken for jobs, and now stay on
 
         finishing: list[asyncio.Task[None]] = []
         for engine_loop in self._engine_loops.values():
-            finishing += engine_loop.finishing
+            finishing += engine_loop.finishing  # background tasks that should not be cut off, such as removals
         if finishing:
             await asyncio.wait(finishing, timeout=REMOVAL_TIMEOUT)
 
@@ -249,6 +259,7 @@ class Dispatcher:
         def is_done() -> bool:
             if visit.has_begun:
                 return visit.advance(self._engine_loops.values())
+            # This is the call before the first round. Only now can tasks be spawned, because `run` has begun.
             visit.has_begun = True
             self._background.spawn(self._request_frequent_rounds())
             if asked:
@@ -267,7 +278,12 @@ class Dispatcher:
             self._has_work.set()
 
     def _restore(self) -> None:
-        """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
+        """Create a loop for each engine that has attempts or had some recently. The loops take over the stored
+        attempts.
+
+        Raises UsageError if only the default engine is in use, and it cannot be loaded. With several engines, one that
+        cannot be loaded only counts as unavailable.
+        """
         self._queue.dispatch.clear_wait_reasons()
         attempts = [placed.attempt for placed in self._queue.placed()]
         default = self.engines.default
@@ -276,6 +292,7 @@ class Dispatcher:
         if engine_names.union(ready_by_engine) == {default}:
             self.engines.get(default)  # raises if it cannot be loaded
 
+        # A scheduler may still have ended attempts to remove. "" is the engine of attempts from an old release.
         recently_used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
         for name in sorted(engine_names.union(recently_used) - {""}):
             self._get_engine_loop(name)
@@ -291,7 +308,7 @@ class Dispatcher:
     def _assign_engines(self, keys_by_node: Mapping[str, set[AttemptKey]]) -> None:
         """Find the engines of attempts that an old release has stored without one."""
         candidates = self.engines.earlier_engines()
-        if len(candidates) == 1:
+        if len(candidates) == 1:  # no need to ask
             self._get_engine_loop(candidates[0]).adopt(chain.from_iterable(keys_by_node.values()))
             return
         for node, keys in keys_by_node.items():
@@ -307,7 +324,7 @@ class Dispatcher:
         if self._is_paused:
             engine_loop.is_paused = self._is_paused(name)
             if isinstance(engine_loop.start_step, StartStep):
-                engine_loop.start_step.is_leaving = True
+                engine_loop.start_step.is_leaving = True  # avoid nodes whose jobs would end with our connection
         return engine_loop
 
     def _create_engine_loop(self, name: str) -> EngineLoop:
@@ -333,13 +350,13 @@ class Dispatcher:
         """
         routed: dict[str, list[ReadyJobs]] = defaultdict(list)
         reasons = {}
-        spec = None
+        last_spec = None
         engine = ""
         for submission in ready:
             try:
-                if submission.spec is not spec:  # thousands of submissions may share one
+                if submission.spec is not last_spec:  # thousands may share one, and so have the same engine
                     engine = self._router.engine_for(submission.spec)
-                    spec = submission.spec
+                    last_spec = submission.spec
                 routed[engine].append(submission)
             except UsageError as error:
                 reasons[submission.number] = str(error)
@@ -354,7 +371,11 @@ class Dispatcher:
         return reasons
 
     def _list_steps(self) -> Iterator[Callable[[], None]]:
-        """Yield the steps of one round. Each runs before the next is yielded, so the later ones see its effects."""
+        """Yield the steps of one round. Each runs before the next is yielded, so the later ones see its effects.
+
+        First each engine applies its reports, stores its results and sends the user's requests. Then the jobs that are
+        ready after that are divided among the engines, and each plans and starts its own.
+        """
         for engine_loop in tuple(self._engine_loops.values()):
             yield engine_loop.receive
             yield engine_loop.publish
@@ -371,7 +392,7 @@ class Dispatcher:
         for engine_loop in engine_loops:
             ready = ready_by_engine[engine_loop.engine.name]
             if any(other is not engine_loop and other.start_step.has_plan for other in engine_loops):
-                # The plan of that other engine may count on the free licence units.
+                # Another engine has planned jobs that have not started yet, and they may need the free licence units.
                 ready = [submission for submission in ready if not submission.spec.licences]
             yield partial(engine_loop.plan, ready)
             yield engine_loop.place
@@ -393,8 +414,9 @@ class Dispatcher:
             if took > TIME_SLICE:
                 await asyncio.sleep(min(took, MAX_YIELD))
                 began = self._loop.time()
-        await asyncio.sleep(self._loop.time() - began)
+        await asyncio.sleep(self._loop.time() - began)  # pause for as long as the last steps took
 
+        # The whole round has worked, so an earlier problem with the queue is over.
         self._queue_failed_at = None
         if self._queue_warned:
             self._queue_warned = False
@@ -440,7 +462,7 @@ class Dispatcher:
         """Give an engine the attempts that it knows, and remove them from `keys`. Returns whether it has answered."""
         with contextlib.suppress(SshError, EngineError, UsageError):
             reports = await self.engines.get(name).poll(node, list(keys))
-            if not reports:
+            if not reports:  # an engine that answers reports every key, if only as UNKNOWN
                 return False
             known = keys & {report.key for report in reports if report.phase is not Phase.UNKNOWN}
             if known:
@@ -450,13 +472,17 @@ class Dispatcher:
         return False
 
     async def _forward_drains(self) -> None:
-        """Forward the requests of `Jobs.drain` and `Jobs.undrain`, and repeat them while an engine is unavailable."""
+        """Pass the requests of `Jobs.drain` and `Jobs.undrain` on to the schedulers, for as long as the dispatcher
+        runs.
+
+        New requests are sent at the next tick. Those for an unavailable engine stay in the queue, and are repeated.
+        """
         tried: _DrainRequests = {}
         tried_at = 0.0
         while True:
             with contextlib.suppress(StateError):
                 with self._queue.nonblocking():
-                    self._queue.requests.end_abandoned_drains()
+                    self._queue.requests.end_abandoned_drains()  # temporary drains whose process has died
                 requests = self._queue.engines.drain_requests()
                 if requests != tried or self._loop.time() - tried_at >= poll.POLL_INTERVAL:
                     await self._send_drains(requests, tried)
@@ -485,7 +511,7 @@ class Dispatcher:
 
     async def _tick(self) -> None:
         """Do the periodic work: delete old submissions, show that this dispatcher lives, and check the engines."""
-        pruned_at = -PRUNE_INTERVAL
+        pruned_at = -PRUNE_INTERVAL  # so that it is due at once
         while True:
             if self._loop.time() - pruned_at >= PRUNE_INTERVAL:
                 may_have_more = await self._prune()
@@ -497,7 +523,7 @@ class Dispatcher:
             stalled = max(0.0, self._loop.time() - asleep_since - TICK)
             self._queue.lease.update_heartbeat()
 
-            self._idle_ticks += 1
+            self._idle_ticks += 1  # active jobs and wake-ups reset it
             is_idle = self._idle_ticks > IDLE_TICKS
             if is_idle and self._idle_ticks % IDLE_TICKS != 0:
                 continue
@@ -524,11 +550,11 @@ class Dispatcher:
                 inventories = self._queue.inventories.list_ids()
                 numbers = self._queue.dispatch.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
         except StateError:
-            return True
+            return True  # try again at the next tick
         if numbers:
             # Shielded: the submissions are gone, so nothing would remove their logs later.
             await asyncio.shield(self._loop.run_in_executor(None, _remove_logs, inventories, numbers))
-        if len(numbers) < PRUNE_BATCH:
+        if len(numbers) < PRUNE_BATCH:  # after the last batch, delete the stored inputs that no submission uses
             self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.specs.list_snapshots))
         return len(numbers) == PRUNE_BATCH
 

@@ -6,6 +6,11 @@ such as Slurm, that chooses the nodes itself. With the engine `ssh`, jobs can be
 from which the node can start them without a dispatcher.
 
 The steps share a `DispatchContext` and leave their results in its inbox. They never call this loop.
+
+The dispatcher works in *rounds*. In each, it calls `receive`, `publish`, `send_requests`, `plan` and `place`. A report
+has the phase UNKNOWN if the node does not have the attempt. A tracked attempt is `in_flight` while a request for it is
+being sent, and `started` once its node has confirmed it. A node that retries a job by itself marks the ended attempt as
+`is_continued`. The poll step is a `PollStep`, and the start step a `StartStep`, unless the engine is self-placing.
 """
 
 from __future__ import annotations
@@ -85,9 +90,11 @@ class EngineLoop:
         """The selections and needs of the waiting jobs."""
         self._demands_expire = 0.0
         self._named_orphans: set[tuple[str, int]] = set()
+        """The pairs of node and submission number that `_name_orphan` has warned of."""
         self._asked: Collection[str] = ()
+        """The nodes that were passed to `ask`."""
 
-        self.adopt(())
+        self.adopt(keys=())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
         if features_of(self.engine.name).uses_runner:
@@ -100,13 +107,13 @@ class EngineLoop:
         self.start_step: StartStep | ClusterStartStep
         if not self.engine.self_placing:
             self._poll_step = PollStep(context)
-            self.start_step = StartStep(context, self.place_step, self._poll_step.up)
+            self.start_step = StartStep(context, self.place_step, reachable=self._poll_step.up)
             self._fetch_step = FetchStep(context, logs)
             self._requests = RequestStep(context)
         else:
             self._poll_step = ClusterPollStep(context)
             self.start_step = ClusterStartStep(context, self.place_step, self._poll_step)
-            self._fetch_step = FetchStep(context, logs, self._poll_step.refresh)
+            self._fetch_step = FetchStep(context, logs, is_available=self._poll_step.refresh)
             self._requests = ClusterRequestStep(context, self._poll_step)
         self._rank_step = RankStep(context, logs)
         self.power_step = PowerStep(context, self.place_step)
@@ -114,7 +121,7 @@ class EngineLoop:
         # Only the engine `ssh` has backlogs.
         self._backlog_step: BacklogStep | None = None
         self._handover_step: HandoverStep | None = None
-        ssh = self.engine.unguarded
+        ssh = self.engine.unguarded  # the engine without the wrapper that translates its errors
         if isinstance(ssh, SshEngine) and isinstance(self.start_step, StartStep):
             self._backlog_step = BacklogStep(context, ssh)
             self._handover_step = HandoverStep(context, ssh, self.place_step, self.power_step, self.start_step.sender)
@@ -122,7 +129,10 @@ class EngineLoop:
             context.handed_over = self._queue.handovers.read()
 
     def adopt(self, keys: Iterable[AttemptKey]) -> None:
-        """Track all stored attempts of this engine. It first claims those in `keys` that have no engine yet."""
+        """Track all attempts that the queue has for this engine.
+
+        An old release has stored attempts without an engine. Those of them that are in `keys` first get this one.
+        """
         self._queue.engines.adopt(keys, self.engine.name, self.engine.self_placing)
         own = [placed for placed in self._queue.placed() if placed.attempt.engine == self.engine.name]
         self._tracker.restore(self._queue, own, loop_time())
@@ -132,7 +142,7 @@ class EngineLoop:
         """Whether the queue reflects what happened in a scheduler while no dispatcher was running."""
         if isinstance(self._poll_step, PollStep) or not self._poll_step.has_attempts:
             return True
-        return self._poll_step.checked and not self._inbox.reports
+        return self._poll_step.checked and not self._inbox.reports  # the first poll has ended, and is applied
 
     @property
     def is_filling(self) -> bool:
@@ -148,9 +158,11 @@ class EngineLoop:
     def has_placed_all(self) -> bool:
         """Whether the jobs that can start now have been sent, and the handed-over rest is in backlogs."""
         if not isinstance(self.start_step, StartStep) or not isinstance(self._poll_step, PollStep):
+            # A scheduler: nothing is left to send, or it is unavailable. The node "" means the engine as a whole.
             return not self._ready or bool(self.engine.last_error(""))
         if self.is_filling:
             return False
+        # A node that has not been contacted yet may still take some of the waiting jobs.
         needed_nodes = self._poll_step.needed if self._ready else ()
         offers = self.place_step.offers(needed_nodes, restrictions={}, now=time.time())
         return (
@@ -180,7 +192,10 @@ class EngineLoop:
         return [submission for submission in self._ready if submission.number in self._tracker.backlogs]
 
     def list_silent_nodes(self) -> set[str]:
-        """Return the nodes that have not reported their attempts to this dispatcher."""
+        """Return the nodes that have not reported their attempts to this dispatcher.
+
+        An attempt that this dispatcher has sent itself does not make its node silent.
+        """
         if self.engine.self_placing:
             return set()
         return {attempt.node for attempt in self._tracker if not (attempt.is_reported or attempt.send_task)}
@@ -193,7 +208,7 @@ class EngineLoop:
         if self._backlog_step and self._backlog_step.is_recalling:
             return False
         if self._context.handed_over and self._queue.handovers.has_delayed(time.time(), _SHORT_DELAY):
-            return False
+            return False  # a job is about to end its retry delay, and then has to go to a backlog
         if any(self._tracker.node(name).polling for name in self._asked):
             return False
         for name in self.list_silent_nodes() & self._fleet.nodes.keys():
@@ -218,13 +233,14 @@ class EngineLoop:
         """
         self._tracker.discount_stall(stalled, loop_time())
         self.requests_pending = True
-        for node, keys in self._poll_step.check(elapsed).items():
+        to_give_up = self._poll_step.check(elapsed)
+        for node, keys in to_give_up.items():
             if self.engine.self_placing:
                 self._abandon_cancelled(keys)
             else:
                 self._give_up_node(node, keys)
         self._rank_step.tick()
-        self._queue.dispatch.set_start_progress(self.engine.progress)
+        self._queue.dispatch.set_start_progress(self.engine.progress)  # for example of input transfers
 
     def _abandon_cancelled(self, keys: Sequence[AttemptKey]) -> None:
         """End cancelled attempts whose scheduler has been unavailable for too long."""
@@ -259,7 +275,7 @@ class EngineLoop:
             report = concluded[0]
             attempt = self._tracker.get(report.key)
             if attempt:
-                self._apply_reports({report.key: report}, {report.key: attempt.node}, time.time())
+                self._apply_reports({report.key: report}, reported_by={report.key: attempt.node}, now=time.time())
             del concluded[0]
 
         if self._inbox.reports:
@@ -269,9 +285,11 @@ class EngineLoop:
         """Store one batch of fetched results in the queue, and then remove these attempts from their nodes."""
         batch = self._inbox.outputs[:BATCH_SIZE]
         results = [(result.key, result.directory, result.ok, result.note) for result in batch]
+        # The files that stay on nodes, the failures that a retry would not fix, and the verdicts of `--verify`.
         unfetched = {result.key: result.remaining for result in batch if result.remaining and result.remaining.files}
         final = {result.key for result in batch if result.final}
         verifications = {result.key: result.verification for result in batch if result.verification}
+        # This leaves out the attempts that no longer count.
         states = self._queue.dispatch.publish(results, time.time(), unfetched, final, verifications)
         self._follow(result.key for result in batch)
         del self._inbox.outputs[:BATCH_SIZE]
@@ -304,6 +322,7 @@ class EngineLoop:
         self.power_step.is_paused = self.is_paused
 
         # Have nodes measured: those that the jobs select, and all (the selection "") while attempts may be running.
+        # That includes abandoned attempts, which were given up because their node was silent.
         self._fleet.sample_for(submission.spec.where for submission in ready)
         has_abandoned = isinstance(self._poll_step, PollStep) and self._poll_step.abandoned
         self._fleet.sample_for([""] if self._tracker or has_abandoned else [])
@@ -317,7 +336,8 @@ class EngineLoop:
     def _collect_waiting(self, ready: Sequence[ReadyJobs]) -> Sequence[ReadyJobs]:
         """Return the jobs to plan for: the `ready` ones of the queue, and those in backlogs.
 
-        A paused loop only plans for handed-over jobs that are in no backlog yet.
+        A paused loop only plans for handed-over jobs that are in no backlog yet. This also reads anew which submissions
+        are handed over, into `context.handed_over` and `_handed_ready`.
         """
         if self._backlog_step:
             handed_over = self._queue.handovers.read()
@@ -346,6 +366,7 @@ class EngineLoop:
         """Start one batch of the planned jobs. Once the plan is used up, send the handed-over rest to backlogs."""
         self.start_step.place(BATCH_SIZE)
         if self._handover_step and isinstance(self._poll_step, PollStep) and not self.start_step.has_plan:
+            # Read them again, because some have just been started.
             ready = self._queue.dispatch.ready_jobs(time.time()) if self._handed_ready else ()
             ready = [submission for submission in ready if submission.number in self._handed_ready]
             self._handover_step.fill(ready, self._poll_step.wanted)
@@ -364,7 +385,7 @@ class EngineLoop:
         for key in batch.to_take_back:
             self._untrack(key)
         if has_moved:  # the queue now expects some of them on another node
-            self.adopt(())
+            self.adopt(keys=())
         if batch.lost:
             reporter = self.engine.name if self.engine.self_placing else "the node"
             self._mark_lost(batch.lost, f"{reporter} has no record of the attempt")
@@ -378,6 +399,7 @@ class EngineLoop:
     def _sort_report(self, report: AttemptReport, batch: _SortedReports) -> None:
         """Record the contact with the report's node, and note in `batch` what has to be done about the report."""
         attempt = self._tracker.get(report.key)
+        # A report may name no node. For a scheduler, the node "" stands for the scheduler itself.
         if report.node or self.engine.self_placing:
             self._tracker.record_contact(report.node, loop_time())
             batch.reported_by[report.key] = report.node
@@ -393,7 +415,7 @@ class EngineLoop:
         attempt.is_reported = True
 
         if self._is_in_backlog(report):
-            if attempt.handed_over and not attempt.started:
+            if attempt.handed_over and not attempt.started:  # only the first confirmation is news
                 batch.accepted[report.key] = report
         elif attempt.group:
             self._sort_rank_report(attempt.group, attempt, report, batch)
@@ -401,11 +423,11 @@ class EngineLoop:
             if not attempt.in_flight:
                 batch.to_take_back.append(report.key)
         elif self._fetch_step.postpone_loss(attempt, report):
-            pass  # the report returns to the inbox when the last checkpoint is here
+            pass  # a crashed job's last checkpoint is fetched first, and then the report returns to the inbox
         elif report.phase is not Phase.UNKNOWN:
             batch.accepted[report.key] = report
             self._update_attempt(attempt, report)
-        elif not attempt.in_flight:
+        elif not attempt.in_flight:  # otherwise the node does not know it only because the request is on its way
             self._sort_missing_attempt(attempt, batch)
 
     def _is_in_backlog(self, report: AttemptReport) -> bool:
@@ -415,10 +437,10 @@ class EngineLoop:
     def _sort_untracked_report(self, report: AttemptReport, batch: _SortedReports) -> None:
         """Handle the report of an attempt that this loop does not track."""
         if report.phase is Phase.UNKNOWN:
-            return
+            return  # neither side has it
         if self._is_in_backlog(report):
             batch.strays.append(report)
-        elif self._queue.controllers.is_orphan(report.key):
+        elif self._queue.controllers.is_orphan(report.key):  # the queue was adopted from a copy that lacked it
             self._name_orphan(report)
         else:
             batch.accepted[report.key] = report  # the queue decides whether it counts again, or is to be removed
@@ -428,7 +450,7 @@ class EngineLoop:
     ) -> None:
         """Handle the report of one rank. The queue only gets reports on the job as a whole."""
         combined = self._rank_step.combine(group, rank, report)
-        if combined:
+        if combined:  # all ranks run. The job's final report arrives through `_rank_step.concluded` instead.
             batch.accepted[combined.key] = combined
             if rank.request.spec.checkpoints and report.key.rank == 0 and not rank.ended:
                 self._fetch_step.save_checkpoint(rank)
@@ -447,10 +469,10 @@ class EngineLoop:
     def _update_attempt(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Record a tracked attempt's new state, fetch its checkpoint, and slow down if a scheduler has refused it."""
         if attempt.handed_over:
-            self._tracker.confirm_handover(attempt, report.elapsed or 0.0)
+            self._tracker.confirm_handover(attempt, elapsed=report.elapsed or 0.0)  # it has left the backlog
         if report.is_continued:
             attempt.is_continued = True
-        self._tracker.move(attempt, report.node, loop_time())
+        self._tracker.move(attempt, report.node, loop_time())  # a scheduler may have chosen a node, or another one
         attempt.report = report
         if attempt.request.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
             self._fetch_step.save_checkpoint(attempt)
@@ -460,8 +482,9 @@ class EngineLoop:
     def _may_take_back(self, attempt: TrackedAttempt) -> bool:
         """Whether an attempt that its node does not know should be deleted, so that its job is planned again.
 
-        That is true if it should be in a backlog. It may also be true if an earlier dispatcher did not send it: the
-        job may have been held since, or the node drained.
+        That is true if it should be in a backlog. With the engine `ssh`, it may also be true for an attempt that an
+        earlier dispatcher has stored but not sent, because the job may have been held since, or the node drained. Such
+        an attempt is taken back if this loop is paused or the submission is handed over, and is otherwise sent again.
         """
         if attempt.handed_over:
             return True
@@ -484,17 +507,21 @@ class EngineLoop:
     def _apply_reports(
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float
     ) -> None:
-        """Store reports in the queue, and do what it answers: fetch outputs, or remove attempts from their nodes."""
+        """Store reports in the queue, and do what it answers: fetch outputs, or remove attempts from their nodes.
+
+        `reported_by` has the node from which each report came. It locates attempts that are not tracked.
+        """
         actions = self._queue.dispatch.apply_reports(list(reports.values()), now, self.engine.name)
         still_counting = reports.keys() - {*actions.remove, *actions.keep}
         untracked = [key for key in still_counting if key not in self._tracker]
-        if untracked:
+        if untracked:  # for example, they were given up, and their node has returned in time
             self.adopt(untracked)
         for attempt in self._tracker.get_all(actions.fetch):
             self._tracker.mark_ended(attempt)
             self._fetch_step.start(attempt, reports[attempt.key])
 
         to_fetch = set(actions.fetch)
+        # Track the retries that nodes have stored, and recall unwanted ones. For fetched attempts, `publish` follows.
         self._follow(key for key, report in reports.items() if report.is_continued and key not in to_fetch)
         if self._backlog_step:
             self._backlog_step.drop(report for report in reports.values() if report.is_continued)
@@ -506,6 +533,7 @@ class EngineLoop:
             else:
                 self._update_if_in_backlog(key, report)
             node = reported_by.get(key, "")
+            # An attempt that gets no fetch may have the only copy of some work. Its files then stay on the node.
             is_given_up = key in to_remove or report.phase is Phase.LOST
             if is_given_up and salvage.is_worth_keeping(self._context, node, report):
                 to_remove.discard(key)
@@ -520,7 +548,7 @@ class EngineLoop:
         if attempt and attempt.handed_over:
             attempt.report = report
             self.requests_pending = True
-            self._tracker.node(attempt.node).version += 1
+            self._tracker.node(attempt.node).version += 1  # have the node's free resources computed anew
 
     def _mark_lost(self, keys: Sequence[AttemptKey], reason: str, *, may_still_run: bool = False) -> None:
         self._queue.dispatch.mark_lost(keys, reason, time.time(), may_still_run=may_still_run)
@@ -534,11 +562,11 @@ class EngineLoop:
         if attempt is None:
             return
         for rank in attempt.ranks[1:]:
-            self._remove(rank.node, [rank.key], rank.keeps_files)
+            self._remove(rank.node, [rank.key], keep_files=rank.keeps_files)
         if attempt.fetch_task:
             attempt.fetch_task.cancel()  # its outputs must not replace those of the current attempt
         if attempt.send_task and attempt.in_flight:
-            is_needed_by_others = any(other in self._tracker for other in attempt.batch)
+            is_needed_by_others = any(other in self._tracker for other in attempt.batch)  # one task sends them all
             if not is_needed_by_others:
                 attempt.send_task.cancel()
 
@@ -549,14 +577,18 @@ class EngineLoop:
         *,
         keep_files: bool = False,
     ) -> None:
-        """Remove attempts from their nodes. If that fails, the next poll reports them again."""
+        """Stop tracking attempts, and remove them from their nodes. If that fails, the next poll reports them again.
+
+        `reported_by` has the nodes of attempts that are not tracked. With `keep_files`, a node only stops reporting the
+        attempts, and keeps their files.
+        """
         reported_by = reported_by or {}
         by_node: dict[str, list[AttemptKey]] = defaultdict(list)
         for key in keys:
             attempt = self._tracker.get(key)
             node = attempt.node if attempt else reported_by.get(key)
             if node is not None:  # otherwise already removed
-                by_node[self.engine.address(node)].append(key)
+                by_node[self.engine.address(node)].append(key)  # "" if one call covers all nodes
             self._untrack(key)
         for node, node_keys in by_node.items():
             self._remove(node, node_keys, keep_files)
@@ -572,6 +604,8 @@ class EngineLoop:
                 await self.engine.remove(node, keys)
 
         task = self._context.spawn(remove())
+        # A stopping dispatcher waits briefly for a removal that goes through a scheduler, that first needs a copy of
+        # the queue, or that is for a further rank, of which the queue has no record.
         is_further_rank = keys[0].rank > 0
         if self.engine.self_placing or self._context.copy_queue or is_further_rank:
             self._context.await_at_stop(task)

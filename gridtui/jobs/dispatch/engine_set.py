@@ -24,7 +24,10 @@ class EngineSet:
         on_warning: WarningCallback,
         borrowed: Mapping[str, GuardedEngine] = NOTHING,
     ) -> None:
-        """`borrowed` has the `loaded` engines of a running dispatcher, whose connections are reused while it runs."""
+        """`create` makes the engine of a name, and `default` is the setting `jobs.engine`.
+
+        `borrowed` has the `loaded` engines of a running dispatcher, whose connections are reused while it runs.
+        """
         self._create = create
         self.default = default
         self._on_warning = on_warning
@@ -52,7 +55,11 @@ class EngineSet:
             return GuardedEngine(_UnloadableEngine(name, reason), self._on_warning)
 
     def earlier_engines(self) -> list[str]:
-        """Return the engines that may have an attempt of a queue before version 4, the likeliest first."""
+        """Return the engines that may have an attempt which was stored without its engine, the likeliest first.
+
+        Queues before version 4 stored none. They could only use `ssh` or a plug-in, which is an engine of another
+        package.
+        """
         plugins = engines.find_plugins()
         is_plugin = self.default in plugins or self.default not in engines.BUILT_IN
         likeliest = self.default if is_plugin else SSH_ENGINE

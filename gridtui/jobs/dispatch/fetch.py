@@ -6,6 +6,11 @@ replacing local files that the job has not seen. *Early* files are those that we
 
 A result is published only when everything has arrived. If the dispatcher dies before that, the next one fetches again.
 Files that match no output pattern stay on the node.
+
+A *checkpoint* is a set of files that is saved while a job runs, and with which its next attempt starts. A job with
+`spec.verify` runs several times, and its outputs are delivered only when enough results agree. A report's `files` is
+the number of files that the job has created or changed, or None if that is unknown. Its `tail` is the whole log, if
+that is short.
 """
 
 from __future__ import annotations
@@ -121,11 +126,13 @@ class FetchStep:
         self.verify_step = VerifyStep(context, logs)
         self._slots = asyncio.Semaphore(context.settings.fetches)
         self._active: set[AttemptKey] = set()
+        """The attempts that are being fetched. Removing one ends its retries."""
         self._unwritable: set[AttemptKey] = set()
         """Attempts whose outputs cannot be written locally. One warning covers all of them."""
         self._merge_lock = asyncio.Lock()
         self._checkpoint_tasks: dict[AttemptKey, asyncio.Task[None]] = {}
         self._new_checkpoints: set[AttemptKey] = set()
+        """Attempts with a checkpoint on their node that no fetch has begun for."""
 
     def save_checkpoint(self, attempt: TrackedAttempt) -> None:
         """Fetch a running attempt's newest checkpoint in the background."""
@@ -193,16 +200,18 @@ class FetchStep:
         """Whether the report contains the whole log, and there is nothing else to fetch."""
         spec = attempt.request.spec
         if spec.project and report.files == 0:
+            # It has written nothing, but may have deleted files, or may have had some fetched early.
             has_outputs = report.has_changes or self._logs.early(attempt.key).exists()
         elif spec.outputs == FUNCTION_OUTPUTS:
             has_outputs = report.files is None  # a short function result is part of the log
         else:
             has_outputs = bool(spec.outputs)
+        # A fetch also lists the files that stay, merges ranks, copies the log, verifies and handles checkpoints.
         if has_outputs or report.files or attempt.group or spec.log or spec.verify or spec.checkpoints:
             return False
         if report.output:  # the number of bytes printed
             return len(report.tail) == report.output
-        return report.no_output
+        return report.no_output  # `output` is also 0 if the number is unknown
 
     def abandon(self, key: AttemptKey) -> None:
         """Stop retrying the fetch of an attempt."""
@@ -214,13 +223,14 @@ class FetchStep:
         self._unwritable.discard(key)
 
     async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
-        """Fetch, then remove partial files of an abandoned attempt from its destination."""
+        """Fetch an attempt. Once that is finished or abandoned, remove the directory in which its files arrived."""
         key = attempt.key
         spec = attempt.request.spec
         try:
             await self._fetch_with_retries(attempt, report)
         finally:
-            if key not in self._active and (spec.into or spec.project):  # otherwise the next dispatcher resumes
+            # If the attempt is still active, this dispatcher is stopping, and the next one resumes with these files.
+            if key not in self._active and (spec.into or spec.project):
                 with contextlib.suppress(UsageError):  # invalid output directory
                     arrived = results.incoming_directory(self._logs.outputs(key, spec), key)
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
@@ -238,7 +248,7 @@ class FetchStep:
             except GridtuiError as error:
                 await self._handle_other_error(attempt, report, progress, error)
             else:
-                if delivery is None:
+                if delivery is None:  # verification has finished the fetch
                     return
                 self._finish(await self._conclude(attempt, report, progress, delivery))
 
@@ -253,18 +263,21 @@ class FetchStep:
         spec = attempt.request.spec
         into = self._logs.unverified(key) if spec.verify else self._logs.outputs(key, spec)
         log = self._logs.prepare(key)
-        early = self._logs.early(key)
+        early = self._logs.early(key)  # the list of early files; it exists only if there are some
         if progress.guard is None:
             progress.guard = ReplacementGuard(into, key.id, CheckpointStore(self._logs.checkpoints(key)), early)
 
         async with self._slots:
-            if not self._engine.self_placing and self._engine.capabilities(attempt.node) is None:
+            is_disconnected = not self._engine.self_placing and self._engine.capabilities(attempt.node) is None
+            if is_disconnected:
                 raise ConnectError(f"{attempt.node} is unreachable")  # do not hold a slot meanwhile
             if progress.needs_transfer:
+                # `job fetch` may be delivering early files in another process.
                 lock = lock_delivery(self._logs, key) if early.exists() else contextlib.nullcontext()
                 async with lock:
                     progress.files = await self._fetch(attempt, report, into, log, progress.guard)
                     progress.needs_transfer = False
+                # The final version of a database makes its early copies obsolete.
                 if early.exists() and progress.files.names:
                     await asyncio.to_thread(remove_database_copies, into, key, progress.files.names)
 
@@ -296,7 +309,7 @@ class FetchStep:
         hint = _explain(spec, report, log_tail)
         log_problem = await asyncio.to_thread(self._logs.copy, key, spec)
         notes = [
-            delivery.guard.describe(spec.project),
+            delivery.guard.describe(spec.project),  # what the guard has done to protect local files
             hint,
             problem or _join_notes(progress.files.notes),
             _describe_kept(attempt),
@@ -316,7 +329,11 @@ class FetchStep:
     async def _handle_unreachable_node(
         self, attempt: TrackedAttempt, report: AttemptReport, progress: _FetchProgress, error: SshError
     ) -> None:
-        """Pause before the next try. The tries go on until the node responds or counts as lost, with two exceptions."""
+        """Pause before the next try. The tries go on until the node responds or counts as lost.
+
+        Two kinds of jobs finish without their files instead: a cancelled job whose scheduler answers, and, after
+        `MAX_FAILURES` tries, a job that the node has evicted.
+        """
         if self._is_available and await self._is_available():  # the scheduler answers; only the node is unreachable
             await self._context.show_note([attempt.key], f"cannot fetch the outputs yet: {error}")
             if attempt.cancel_sent_at is not None:  # a cancelled job does not wait for its outputs
@@ -333,6 +350,7 @@ class FetchStep:
         if not self._unwritable:
             self._context.on_warning(None, f"cannot write job outputs, leaving them on their nodes: {error}")
         self._unwritable.add(attempt.key)
+        # Sleep in short steps, to notice a cancel in time.
         short_pauses = max(1, round(progress.write_delay / RETRY_DELAY))
         for _ in range(short_pauses):
             await asyncio.sleep(RETRY_DELAY)
@@ -347,7 +365,7 @@ class FetchStep:
     ) -> None:
         """Count a failed try, and give up the files after too many. An outage of the scheduler does not count."""
         if self._is_available and not await self._is_available():
-            return
+            return  # that call has waited for a poll, so no pause is needed
         progress.failures += 1
         if progress.failures < MAX_FAILURES:
             await asyncio.sleep(RETRY_DELAY)
@@ -377,7 +395,7 @@ class FetchStep:
         files = _FetchedFiles(names)
         if names:
             files.counted = await asyncio.to_thread(results.count_outputs, names, spec, target, report.files or 0)
-        emptied_ranks = []
+        emptied_ranks = []  # the ranks whose files have all been fetched, so that their nodes need not keep them
         for rank in attempt.ranks[1:]:
             files.names, is_emptied = await self._add_rank(rank, target, files.names, guard)
             if is_emptied:
@@ -391,6 +409,7 @@ class FetchStep:
         elif target != into and files.names:
             await self._move_into_place(attempt, files, into, guard)
 
+        # If the node has started a retry from this checkpoint by itself, that retry may overwrite these files.
         if spec.checkpoints and report.is_continued and isinstance(self._engine.unguarded, SshEngine):
             await self._engine.unguarded.record_resumed(key)
         for rank in emptied_ranks:
@@ -408,7 +427,7 @@ class FetchStep:
     ) -> bool:
         """Merge the arrived files into the project, and update `files`. Returns False if some were withheld."""
         key = attempt.key
-        checkpoint = None
+        checkpoint = None  # after a failure, the newest one takes part in the merge
         if not is_success(report.exit, report.cause):
             checkpoint = CheckpointStore(self._logs.checkpoints(key)).find_newest()
         merge = ProjectMerge(into, key, self._logs.delivered(key), guard)
@@ -416,6 +435,7 @@ class FetchStep:
             async with self._merge_lock:
                 await asyncio.to_thread(merge.run, files.names, checkpoint, attempt.request.spec, changes)
 
+        # `links` were created from the list of changes, without a fetch. `withheld` files must stay on the node.
         files.notes += merge.notes
         files.names = [*files.names, *merge.links]
         files.counted += len(merge.links)
@@ -438,7 +458,7 @@ class FetchStep:
                 results.move_into_place, into, attempt.key, files.names, patterns, check, guard
             )
         files.notes.append(moved.note)
-        if any(name.startswith(f"{PARENT}/") for name in files.names):
+        if any(name.startswith(f"{PARENT}/") for name in files.names):  # it has what the job wrote above its folder
             files.notes.append(f"the files written to ../ are in {into / PARENT}/")
 
     async def _fetch_files(
@@ -454,6 +474,7 @@ class FetchStep:
         patterns = _extend_outputs(spec)
         snapshot_notes = await asyncio.to_thread(_read_notes, spec)
         if not (report.has_changes and isinstance(engine, SshEngine)):
+            # The node has no list of what the job has changed, so fetch all that matches the patterns.
             await asyncio.to_thread(_forget_optional, guard, snapshot_notes)
             is_unchanged = uses_workspace(spec) and report.files == 0
             if is_unchanged:
@@ -462,17 +483,19 @@ class FetchStep:
             changes = Changes() if is_unchanged else None
             return fetched, changes
 
+        # Fetch only what the node has listed as changed. The log and the list of inputs are loaded at the same time.
         (listing, fetched), _, _ = await asyncio.gather(
             engine.fetch_changes(attempt.node, key, patterns, target),
-            self._engine.fetch(attempt.node, key, (), target, log, spec.output_limit),  # only the log
+            self._engine.fetch(attempt.node, key, patterns=(), into=target, log=log, limit=spec.output_limit),
             asyncio.to_thread(lambda: guard.sent),  # its first use reads the list of inputs from disk
         )
         changes = await asyncio.to_thread(Changes.parse, listing, spec, report.level)
+        # Set the modes and times of the fetched files. For that, it matters when the inputs (`guard.sent`) were read.
         scanned_at = snapshot_notes.get("time", time.time_ns())
         await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned_at)
-        for name in changes.absent:
+        for name in changes.absent:  # optional inputs that the job did not get
             guard.sent.pop(name, None)
-        if attempt.group:
+        if attempt.group:  # the list says nothing about what the further ranks got
             await asyncio.to_thread(_forget_optional, guard, snapshot_notes)
         return fetched, changes
 
@@ -497,13 +520,17 @@ class FetchStep:
         is_emptied = files_on_node is not None and files_on_node <= _count_files(fetched)
         names = await asyncio.to_thread(results.merge_rank, arrived, into, key.rank, fetched, known)
         renamed = set(names).difference(known, fetched)  # because another rank has a different file of that name
-        guard.invented.update(renamed)
+        guard.invented.update(renamed)  # the names that gridtui has chosen
         return names, is_emptied
 
     async def _verify(
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
     ) -> AttemptOutputs:
-        """Compare a result with those of the job's other runs, and deliver it if it is accepted."""
+        """Compare a result with those of the job's other runs, and deliver it if it is accepted.
+
+        `fetched` has the names of its outputs, and `remaining` the files that are still on the node. A result that is
+        not accepted stays in the directory for unverified results.
+        """
         key = attempt.key
         spec = attempt.request.spec
         verification = await self.verify_step.verify(attempt)
@@ -538,7 +565,7 @@ class FetchStep:
             return None
         try:
             on_node = await self._engine.files(attempt.node, attempt.key)
-        except EngineError:
+        except EngineError:  # without the names, the reported number has to do
             on_node = UnfetchedFiles(files=report.files or 0)
         return results.subtract_fetched(on_node, fetched.names, fetched.counted)
 
@@ -566,9 +593,9 @@ def _count_files(names: Iterable[str]) -> int:
 
 
 def _must_match_patterns(spec: Spec, report: AttemptReport) -> bool:
-    """Whether each output pattern has to match a file.
+    """Whether it is an error if one of the job's output patterns matches no file.
 
-    That is not so for a project that has the default patterns, or whose job has reported no files.
+    It is none for a project that has the default patterns, or whose job has reported no files.
     """
     if not spec.outputs:
         return False
@@ -598,7 +625,11 @@ def _list_transfer_notes(
 
 
 def _read_notes(spec: Spec) -> Mapping[str, Any]:
-    """Return what the snapshot of a job's workspace records besides files. It is empty if there is none to read."""
+    """Return the notes in the *snapshot* of a project: the copy of its files that was taken for the job.
+
+    `time` is when the files were read, and `optional` lists large build products. The result is empty if the job has no
+    workspace, or the snapshot cannot be read.
+    """
     with contextlib.suppress(InputError):
         if uses_workspace(spec) and spec.snapshot:
             return snapshots.read_notes(spec.snapshot)
@@ -642,12 +673,13 @@ def _extend_outputs(spec: Spec) -> Sequence[str]:
     These are checkpoint files that the node has renamed as incomplete, and the journals of SQLite databases.
     """
     patterns = list(spec.outputs)
+    # A pattern that ends with `*` matches those files already.
     with_fixed_end = [pattern for pattern in spec.outputs if not pattern.endswith("*")]
     if spec.checkpoints:
         patterns += [f"{pattern}{INCOMPLETE_SUFFIX}*" for pattern in with_fixed_end]
     if spec.project or spec.into:
         for pattern in with_fixed_end:
-            if Path(pattern).suffix:
+            if Path(pattern).suffix:  # it may name a database, such as `runs.db`
                 patterns += [f"{pattern}-wal", f"{pattern}-journal"]
     return tuple(patterns[:MAX_PATTERNS])
 
@@ -682,7 +714,11 @@ def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
 
 
 def _describe_missing(patterns: Sequence[str], remaining: UnfetchedFiles | None, attempt: TrackedAttempt) -> str:
-    """Describe the missing outputs, and the files that the job created instead."""
+    """Describe the missing outputs, and the files that the job created instead.
+
+    `patterns` are those that no fetched file matches. If one matches a file that is still on the node, that file is of
+    a kind that cannot be fetched.
+    """
     created = remaining.names if remaining else ()
     absent = find_unmatched(patterns, created)
     if absent:

@@ -2,6 +2,10 @@
 
 A node's *backlog* has jobs that it can start without a dispatcher. A submission is *handed over* if its jobs are to
 wait there. Such a job has an attempt, and stays `queued`. An *offer* says what a node has free.
+
+A *submission* is one job or an array. `ReadyJobs` has those of its jobs that could start now, and `context.handed_over`
+has the handed-over submissions by number. `engine.capabilities(node)` is None unless the node is connected.
+`place_step.match()` returns a function that gives the nodes which a job's `where` selects.
 """
 
 from __future__ import annotations
@@ -66,12 +70,14 @@ class HandoverStep:
         self._power_step = power_step
         self._sender = sender
         self._first_seen: dict[int, float] = {}
+        """Since when each submission has had ready jobs, in event loop time."""
         self._tried_at = -INTERVAL
         self._errors: dict[tuple[int, str], _StoreError] = {}
         """By submission number and node."""
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_waiting = False
+        """Whether `fill` has to look again in the next round: jobs wait for nodes, or a transfer has just ended."""
         self._volatile = set[str]()
         """Nodes whose backlogs would not survive a reboot."""
         self._silent = set[str]()
@@ -85,9 +91,10 @@ class HandoverStep:
     def report_problems(self) -> None:
         """Tell other processes which backlogs would not survive a reboot, and which are out of reach.
 
-        Raises StateError.
+        This also warns of each node that has just gone out of reach. Raises StateError.
         """
         deadline = loop_time() - self._context.settings.lost_after
+        # The state of each node that has attempts. It only matters while something is handed over.
         records = {}
         if self._context.handed_over:
             records = {name: record for name, record in self._tracker.nodes() if record.attempts}
@@ -103,7 +110,10 @@ class HandoverStep:
             self._silent = silent
 
     def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
-        """Send handed-over jobs to the backlogs of these nodes, and store why others remain. Raises StateError."""
+        """Send handed-over jobs to the backlogs of these nodes, and store why others remain. Raises StateError.
+
+        It is called in each round. Jobs that no node has taken are tried again only every `INTERVAL` seconds.
+        """
         handed = self._context.handed_over
         clock = loop_time()
         now = time.time()
@@ -132,11 +142,15 @@ class HandoverStep:
                 self._fill([submission], offers)
 
     def _awaits_nodes(self, jobs: ReadyJobs, offers: Sequence[NodeOffer]) -> bool:
-        """Whether the jobs should wait for further nodes, which are still being checked or woken."""
+        """Whether the jobs should wait for further nodes, which are still being checked or woken.
+
+        Otherwise the first node to be ready would get all jobs. The wait for checks ends after `PROBE_TIMEOUT`.
+        """
         waited = loop_time() - self._first_seen[jobs.number]
-        candidates = list(offers)
+        candidates = list(offers)  # the nodes that are worth waiting for
         if jobs.spec.needs.gpus and waited < PROBE_TIMEOUT:
-            # A node is no candidate until its cards are known, and nvidia-smi may be slow.
+            # `offers` lacks a node until its cards are known, and nvidia-smi may be slow. So add the selected nodes
+            # that are not checked yet, or are large enough.
             names = self._place_step.match()(jobs.spec.where)
             candidates += [
                 offer
@@ -147,6 +161,7 @@ class HandoverStep:
             # Some nodes are ready, so stop waiting for those that have not answered at all.
             candidates = [offer for offer in offers if offer.closure is not Closure.UNCHECKED]
 
+        # The first check of a node is not complete, or the node is still testing its sandboxes.
         is_checking = any(offer.is_pending or offer.closure is Closure.PROBING for offer in candidates)
         if is_checking and waited < PROBE_TIMEOUT:
             return True
@@ -163,6 +178,7 @@ class HandoverStep:
         obstacles = self._find_obstacles(ready[0].number, offers)
         usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
         stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
+        # `reasons` says by submission number why jobs remain. It has None if no usable node can run them.
         placements, reasons = plan_backlog(ready, usable, match, now, stored)
         if placements:
             self._commit_and_send(placements, now)
@@ -171,6 +187,7 @@ class HandoverStep:
         stuck = [submission for submission in ready if submission.number in without_node]
         if stuck:
             reasons.update(self._explain_stuck(stuck[:_MAX_EXPLAINED], obstacles, now))
+        # Store the reasons that differ from the stored ones (`unsent`). "" clears a reason.
         texts = {submission.number: "" for submission in ready}
         for number, reason in reasons.items():
             texts[number] = reason or "no reachable node can run them alone"
@@ -219,27 +236,31 @@ class HandoverStep:
         for request in requests:
             # An earlier attempt that was taken back had the same key. Its report must not count for this one.
             self._context.inbox.reports.pop((request.key, request.node), None)
-            attempt = self._tracker.add(request, user, loop_time(), time.time(), handed_over=True)
+            attempt = self._tracker.add(request, user, now=loop_time(), placed=time.time(), handed_over=True)
             attempt.send_task = task
             attempt.batch = keys
 
     async def _store(self, requests: Sequence[StartRequest]) -> None:
-        """Send attempts of one submission to one node's backlog. Those that were certainly not sent are taken back."""
+        """Send attempts of one submission to one node's backlog, and put the node's replies in the inbox.
+
+        Attempts that were certainly not sent are deleted from the queue, so that their jobs are planned again. After an
+        error or a refusal, the node gets no jobs of this submission for `RETRY_DELAY` seconds.
+        """
         number = requests[0].key.id.number
         node = requests[0].node
         unsent = [request.key for request in requests]
         try:
             async with self._locks[node]:
-                if (number, node) in self._errors:
+                if (number, node) in self._errors:  # an earlier batch has just failed
                     return
-                spec = await self._sender.ensure_snapshot(number, requests[0].spec)
+                spec = await self._sender.ensure_snapshot(number, requests[0].spec)  # fixes the input files
                 requests = [replace(request, spec=spec) for request in requests]
-                scripts = [await self._engine.prepare(request) for request in requests]
-                await self._context.replicate()
+                scripts = [await self._engine.prepare(request) for request in requests]  # sends the files
+                await self._context.replicate()  # the queue's copies must have the attempts before the node does
                 unsent = []  # without a reply, the node may have them
                 reports = await self._send_all(requests, scripts)
             self._context.inbox.add_reports(reports)
-            refused = [report for report in reports if report.phase is Phase.UNKNOWN]
+            refused = [report for report in reports if report.phase is Phase.UNKNOWN]  # the node has not stored them
             if refused and refused[0].why:
                 self._errors[number, node] = _StoreError(loop_time() + RETRY_DELAY, refused[0].why)
         except GridtuiError as error:

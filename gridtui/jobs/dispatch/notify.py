@@ -38,7 +38,7 @@ class NotifyStep:
 
     async def announce(self, last: bool = False) -> None:
         """Announce what has ended, and warn of failures. `last` sends at once, for a dispatcher that is stopping."""
-        if not self._settings.path.exists():
+        if not self._settings.path.exists():  # no notification services are set up
             return
         try:
             errors = await asyncio.to_thread(self._announce, last)
@@ -50,7 +50,11 @@ class NotifyStep:
             self._on_warning(None, text)
 
     def _announce(self, last: bool) -> list[str]:
-        """Pass newly ended submissions to the outbox, and return its delivery errors. Runs in a thread."""
+        """Pass newly ended submissions to the outbox, and return its delivery errors. Runs in a thread.
+
+        `last` is as in `announce`. Once the outbox has been used, each call also lets it deliver what it still holds.
+        """
+        # By `QUEUE.NUMBER`: the end time, state, title and text.
         notifications: dict[str, tuple[float, State, str, str]] = {}
         with self._queue.reopen() as queue:
             change, ended = queue.announcements.ended_with_notify(self._seen_change)
@@ -64,6 +68,7 @@ class NotifyStep:
 
             outbox = Outbox(self._settings)
             self._has_used_outbox = True
+            # The first check finds all ended submissions, so the outbox may forget any others.
             is_first_check = not self._seen_change
             outbox.add_jobs(notifications, complete=is_first_check, send_now=last)
             errors = outbox.deliver()
@@ -73,6 +78,7 @@ class NotifyStep:
 
 def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str, str]:
     """Return the state, title and text of a notification. The text adds why the first unsuccessful job ended."""
+    # `counts` has the number of jobs in each state. The result is `3 succeeded, 1 failed`, or `failed` for one job.
     if submission.array:
         result = ", ".join(f"{count} {state}" for state, count in submission.counts.items())
     else:

@@ -2,6 +2,10 @@
 
 An *offer* says what a node has free for jobs. A node's *restriction* is what the queue has stored about it, such as a
 drain or a quarantine. A *selection* is a job's `where`: the text that chooses its nodes.
+
+A node's *capabilities* are what the engine has tested there; they are None unless the *runner*, the program that runs
+jobs on the node, is connected. A *licence* is a named resource of which all jobs share a fixed number of units. Several
+users' queues may share a node, and tell each other of their jobs through *reservations* there.
 """
 
 from __future__ import annotations
@@ -53,11 +57,14 @@ class PlaceStep:
         self._fleet = fleet
         self._tracker = tracker
         self._licences = licences
+        # An engine need not have these two methods.
         self._node_error: Callable[[str], str] = getattr(engine, "last_error", lambda _: "")
         self._is_probing: Callable[[str], bool] = getattr(engine, "is_probing", lambda _: False)
         self._planner = Planner()
         self.machines = MachineStore()
+        """What was last observed about each node's hardware and network. `refresh` reads it again."""
         self.falling_asleep: set[str] = set()
+        """The nodes that `PowerStep` is putting to sleep."""
         self._cache: dict[str, tuple[tuple[object, ...], NodeOffer]] = {}
         """Each node's last offer with its inputs. Few of 1,000 nodes change between rounds."""
         self._other_traces: dict[str, LoadTrace] = {}
@@ -89,6 +96,7 @@ class PlaceStep:
         lacks_runner = capabilities is None and reach.up
         barred_as, barred = self._find_bar(name, restriction, lacks_runner, now)
         machine = self.machines.get(status.node)
+        # Jobs have recently failed on a shunned node, and a suspect one has returned a wrong result.
         shunned = restriction is not None and bool(restriction.quarantines or restriction.broken)
         suspect = restriction is not None and restriction.wrong_results > 0
 
@@ -99,14 +107,15 @@ class PlaceStep:
             verdict = status.verdict
             measured = (status.node, sample, status.facts, verdict.maintenance, verdict.asleep, machine)
             connection = (reach.failed, reach.error, reach.pending, capabilities)
+            # The record's version rises whenever this queue's jobs there take or release resources.
             cache_key = (measured, connection, barred, shunned, suspect, record.version)
             if name in self._cache:
                 cached_key, cached_offer = self._cache[name]
                 if cached_key == cache_key:
                     return cached_offer
 
-        shares = self._tracker.shares(name)
-        record.trace.follow_clock(now)
+        shares = self._tracker.shares(name)  # the resources that this queue's jobs hold
+        record.trace.follow_clock(now)  # correct the load history if the clock was set back
         self._trace_other_queues(name, capabilities, shares, now)
         offer = build_offer(
             status,
@@ -127,7 +136,10 @@ class PlaceStep:
     def _trace_other_queues(
         self, name: str, capabilities: NodeCapabilities | None, own_shares: Sequence[Allocation], now: float
     ) -> None:
-        """Record how many CPUs the jobs of other queues use on a node, so that their load can be estimated."""
+        """Record how many CPUs the jobs of other queues use on a node, so that their load can be estimated.
+
+        `own_shares` has the resources of this queue's jobs there. The history goes to `_other_traces`.
+        """
         trace = self._other_traces.get(name)
         if trace is not None:
             trace.follow_clock(now)
@@ -180,7 +192,7 @@ class PlaceStep:
             candidates.update(
                 offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
             )
-            offers = [offer for offer in offers if offer.node not in candidates]
+            offers = [offer for offer in offers if offer.node not in candidates]  # only to save work
         return candidates
 
     def plan(
@@ -191,7 +203,10 @@ class PlaceStep:
         inputs: Mapping[int, Mapping[str, int]],
         now: float,
     ) -> Sequence[Placement]:
-        """Plan one round. `inputs` has the known input sizes by submission and digest."""
+        """Choose nodes among `names` for the ready jobs that fit now, and remember the round for `reserve_ahead`.
+
+        `inputs` has the known input sizes by submission and digest.
+        """
         offers = self.offers(names, restrictions, now)
         self._last_offers = offers
         placements = self._planner.plan(ready, offers, self.match(), self._tracker.usage, now, inputs, self.licences())
@@ -204,7 +219,8 @@ class PlaceStep:
     ) -> Mapping[str, Reservation]:
         """Return the reservation to send to each node for the jobs that the last round could not place.
 
-        An empty reservation cancels an earlier one, and makes a shared node report its free resources.
+        A reservation keeps other queues from taking the resources that become free. `placed` has the placements of that
+        round. An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
         before = self._reservations
         reservations = reserve_ahead(
@@ -227,7 +243,7 @@ class PlaceStep:
 
         to_contact = {*before, *reservations}
         if ready:
-            shared_nodes = [offer.node for offer in self._last_offers if offer.reserved]
+            shared_nodes = [offer.node for offer in self._last_offers if offer.reserved]  # used by other queues
             to_contact.update(shared_nodes[:MAX_RESERVED_NODES])
         empty = Reservation(queue="", user="")
         return {node: reservations.get(node, empty) for node in to_contact - busy}
@@ -334,6 +350,7 @@ class WaitReasons:
         for number in by_number:
             self._ready_since.setdefault(number, clock)
 
+        # The new texts by submission number. "" clears the reason of a submission that no longer waits.
         changes = {
             number: "" for number, entry in self._stored.items() if entry.reason.text and number not in by_number
         }

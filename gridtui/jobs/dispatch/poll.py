@@ -8,6 +8,9 @@ does, the controller is probably offline and the jobs are still running.
 
 A poll installs the runner. So a node is only polled if it has attempts, or if a waiting job may go there. A *sweep*
 looks for leftover attempts on a node that was used earlier.
+
+A node's *record* has the tracker's state for it. An attempt is `in_flight` while a request for it is being sent, and
+`started` once its node has confirmed it. A *witness* is another node whose responses show that the network works.
 """
 
 from __future__ import annotations
@@ -43,9 +46,10 @@ class PollStep:
         self._tracker = context.tracker
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
+        """The nodes that the monitor can reach."""
         self._locked_out: set[str] = set()
         """Nodes whose login waits for a person. Their silence says nothing about their jobs."""
-        self._indirect = False
+        self._uses_prometheus = False
         """Samples come from Prometheus, so a node that is up may be unreachable from this machine."""
         self._removed: set[str] = set()
         """Nodes that left the inventory. A last poll without attempts lets the engine disconnect."""
@@ -56,7 +60,7 @@ class PollStep:
         self._local = {name for name, node in self._fleet.nodes.items() if _is_local(node)}
         """Nodes on this machine, whose responses say nothing about the network."""
         if len(self._local) == len(self._fleet.nodes):
-            self._local.clear()  # probably tunnels
+            self._local.clear()  # if all addresses are local, they are probably tunnels to other machines
         self._offline_for = 0.0
         """Seconds for which no node has responded."""
         self._outage_reported = False
@@ -73,7 +77,7 @@ class PollStep:
         return {*self.wanted, *(name for name, record in self._tracker.nodes() if record.attempts)}
 
     def want(self, nodes: Collection[str]) -> None:
-        """Connect to the nodes where a waiting job may go."""
+        """Replace the set of nodes where a waiting job may go, and connect to the new ones that are up."""
         new = self.up.intersection(nodes).difference(self.wanted)
         self.wanted = nodes
         for name in new:
@@ -86,7 +90,7 @@ class PollStep:
             self._start_poll(name)
 
     async def watch(self) -> None:
-        """Poll each node when it becomes reachable."""
+        """Follow the monitor until cancelled, and poll each needed node when it becomes reachable."""
         events = self._fleet.events()
         for name in self._fleet.nodes:
             self._update_reachability(self._fleet.status(name))
@@ -99,7 +103,7 @@ class PollStep:
     def _update_reachability(self, status: Status) -> None:
         """Record whether a node is up. Poll it if it has just come up, and is needed."""
         name = status.node.name
-        self._indirect = status.reach.method is PingMethod.NONE
+        self._uses_prometheus = status.reach.method is PingMethod.NONE  # Prometheus does not ping
         if name not in self._fleet.nodes:
             self._removed.add(name)
         if status.reach.needs_login:
@@ -120,12 +124,12 @@ class PollStep:
         `elapsed` is the seconds since the last check, without the time for which this process was stalled.
         """
         now = loop_time()
-        interval = min(POLL_INTERVAL, self._lost_after / 4)
+        interval = min(POLL_INTERVAL, self._lost_after / 4)  # several polls before an attempt counts as lost
         responsive = self._take_responsive()
         remote_responsive = responsive - self._local
         self._report_outage(remote_responsive, elapsed, interval)
         # Without SSH samples, only other runners can show that a silent node is at fault, and not the network.
-        needs_witnesses = self._indirect and any(
+        needs_witnesses = self._uses_prometheus and any(
             record.attempts and now - record.last_contact > 2 * interval for _, record in self._tracker.nodes()
         )
 
@@ -133,7 +137,7 @@ class PollStep:
         for node, record in self._tracker.nodes():
             if node in self._removed and not record.attempts and now - record.last_contact > POLL_RETRY:
                 self._removed.discard(node)
-                self._context.spawn(self._poll(node))
+                self._context.spawn(self._poll(node))  # the last poll, which lets the engine disconnect
 
             witnesses = responsive if node in self._local else remote_responsive
             has_other_responded = witnesses and witnesses != {node}
@@ -170,7 +174,10 @@ class PollStep:
     def _check_needed_node(
         self, node: str, record: TrackedNode, attempts: Collection[TrackedAttempt], now: float, interval: float
     ) -> None:
-        """Poll a node that jobs need if it is not connected, has been quiet, or has not confirmed an attempt."""
+        """Poll a node that jobs need if it is not connected, has been quiet, or has not confirmed an attempt.
+
+        `attempts` are its attempts that are not lost. It counts as quiet after `interval` seconds without contact.
+        """
         record.idle_since = None
         self._used.add(node)
         is_connected = self._engine.capabilities(node) is not None
@@ -183,6 +190,7 @@ class PollStep:
     def _check_unneeded_node(self, node: str, record: TrackedNode, now: float) -> None:
         """Once a node has not been needed for a while, look for leftover attempts there, and then disconnect."""
         is_connected = self._engine.capabilities(node) is not None
+        # `surveys` counts the queries in progress, such as `Jobs.offers`, that need idle nodes to stay connected.
         if self._engine.surveys or not is_connected:
             record.idle_since = None
         elif record.idle_since is None:
@@ -191,8 +199,9 @@ class PollStep:
         if record.polling or (is_connected and idle_for < IDLE_AFTER):
             return
 
-        if node in self._used:
+        if node in self._used:  # `_sweep` takes it out of that set, and a later check then disconnects
             # A dashboard that uses the background monitor (it is `attached`) opens no connections without a reason.
+            # Any tracked attempt or waiting job is one.
             has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
             if self._is_retry_due(node, record, now) and (has_reason or not self._fleet.live.attached):
                 record.polling = True
@@ -220,12 +229,16 @@ class PollStep:
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
         responded = self._tracker.responded
         self._tracker.responded = set()
-        if self._indirect:  # being up says nothing then, but being connected does
+        if self._uses_prometheus:  # being up says nothing then, but being connected does
             return responded | {name for name in self.up if self._engine.capabilities(name)}
         return responded | self.up
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
-        """Warn when no node responds while jobs are running, and when that ends."""
+        """Warn when no node responds while jobs are running, and when that ends.
+
+        `responsive` has the remote nodes that responded in the last `elapsed` seconds. The warning comes after two poll
+        intervals of `interval` seconds without any.
+        """
         if responsive:
             self._offline_for = 0.0
             if self._outage_reported:
@@ -269,7 +282,7 @@ class PollStep:
             return
         finally:
             record.polling = False
-        if has_attempts:
+        if has_attempts:  # that check installs nothing, but only a poll says which attempts they are
             record.polling = True
             reports = await self._poll(node)
             with contextlib.suppress(StateError):  # the next sweep tries again
@@ -292,7 +305,11 @@ class PollStep:
         return key.queue == queue.id and not queue.controllers.is_orphan(key)
 
     async def _poll(self, node: str) -> list[AttemptReport]:
-        """Ask a node for its attempts. The reports are put in the inbox, and also returned."""
+        """Ask a node for its attempts. The reports are put in the inbox, and also returned.
+
+        If the node answers, this records the contact, and whether its jobs survive a disconnect. It warns once if the
+        node's sandbox is weaker than it should be.
+        """
         record = self._tracker.node(node)
         reports: list[AttemptReport] = []
         has_answered = False
@@ -300,7 +317,7 @@ class PollStep:
             reports = await poll_attempts(self._context, node, record.attempts.values())
             capabilities = self._engine.capabilities(node)
             if capabilities is not None:
-                self._record_session_bound(node, capabilities.fleeting)
+                self._record_session_bound(node, reason=capabilities.fleeting)
                 if capabilities.degraded and node not in self._degraded:
                     self._degraded.add(node)
                     self._context.on_warning(node, capabilities.degraded)
@@ -328,6 +345,7 @@ async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[
     A start request may be sent while the poll is under way. The answer UNKNOWN for that attempt is then out of date,
     so it is left out.
     """
+    # Each start request has its own task. So another task after the poll shows that a request was sent meanwhile.
     send_tasks = {attempt.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
 
     def is_outdated(report: AttemptReport) -> bool:

@@ -4,6 +4,10 @@ A node that `gridtui sleep` has suspended is woken too if it has a backlog of wa
 
 A node's *period* is a text that changes with each boot and each suspend. After waking a node, gridtui stores its period
 as `Machine.woken`. It only puts the node back to sleep if the period is still the same.
+
+A *submission* is one job or an array, and an *attempt* is one run of a job. An *offer* says what a node has free. A job
+with `spec.idle` runs only while the node's owner is away, and perhaps only at certain hours. A node's `verdict.asleep`
+says that gridtui has put it to sleep.
 """
 
 from __future__ import annotations
@@ -48,6 +52,7 @@ class PowerStep:
         self._machines = place_step.machines
         self._fleet = context.fleet
         self.ready: Sequence[ReadyJobs] = ()
+        """The jobs that wait for a node. `EngineLoop` sets them in each round."""
         self._waited: set[int] = set()
         """The numbers of the submissions that were waiting at the last check."""
         self._considered: set[int | str] = set()
@@ -55,12 +60,13 @@ class PowerStep:
         self.is_paused = False
         self._waking: set[str] = set()
         self._woken: set[str] = set()
+        """The nodes that this dispatcher has woken, and not put back to sleep."""
         self._not_before: dict[str, float] = {}
         """By node: when it may be woken again."""
-        self._used: dict[str, tuple[int, float]] = {}
-        """By node: the tracker's version, and since when that has not changed."""
+        self._unused_since: dict[str, tuple[int, float]] = {}
+        """By node: the tracker's version, which rises as jobs start and end there, and since when it is unchanged."""
         self._useless: dict[str, set[int]] = {}
-        """By node: the submissions that kept waiting while it was awake."""
+        """By node: the submissions that kept waiting while it was awake. It is not woken for them again."""
         self._reported: dict[str, Cause | None] = {}
         """By node: why it last could not sleep."""
 
@@ -69,7 +75,7 @@ class PowerStep:
             await wait_for_tick(INTERVAL)
             if self.is_paused:
                 continue
-            self._wake_holders()
+            self._wake_nodes_with_attempts()
             nodes = self._list_automatic_nodes()
             if nodes:
                 self._machines.refresh()
@@ -84,7 +90,10 @@ class PowerStep:
             self._context.on_warning(name, f"stays awake until a dispatcher has seen it unused for {after}")
 
     def may_add_nodes(self, submission: ReadyJobs) -> bool:
-        """Whether a node for these jobs is being woken, or that is not decided yet."""
+        """Whether waking may soon add a node that these jobs select.
+
+        That is so if such a node is being woken, or if it sleeps and `_wake_needed` has not yet considered it for them.
+        """
         names = set(self._waking)
         if not self.is_paused:
             for node in self._list_automatic_nodes():
@@ -108,12 +117,15 @@ class PowerStep:
         if node is None or not attempts or not self._is_off(node):
             return False
         if not node.auto_power and not self._fleet.status(name).verdict.asleep:
-            return False
+            return False  # it has failed, or someone else has switched it off
         # It is worth waking for a job that waits there, or for one that has a result or may have one.
         return any(attempt.handed_over or attempt.ended or not attempt.is_reported for attempt in attempts)
 
-    def _wake_holders(self) -> None:
-        """Wake the sleeping nodes that have waiting jobs or results. Meanwhile, their silence does not count."""
+    def _wake_nodes_with_attempts(self) -> None:
+        """Wake the sleeping nodes that have waiting jobs or results.
+
+        Their `unresponsive_for` is reset meanwhile, so that their attempts do not count as lost.
+        """
         for name, record in self._context.tracker.nodes():
             if self._may_wake(name):
                 record.unresponsive_for = 0.0
@@ -144,7 +156,7 @@ class PowerStep:
         for submission in waiting[:_MAX_SUBMISSIONS]:
             idle = submission.spec.idle
             if limit_obstacle(submission, self._place_step.licences()) or (idle and hours_obstacle(idle, now)):
-                continue  # more nodes would not help
+                continue  # more nodes would not help: it is at its array or licence limit, or outside its hours
             self._wake_for(submission, offers, wakeable, coming, now)
 
     def _wake_for(
@@ -155,9 +167,10 @@ class PowerStep:
         coming: set[str],
         now: float,
     ) -> None:
-        """Wake nodes until there will be room for all jobs of a submission.
+        """Wake nodes among `wakeable` until there will be room for all jobs of a submission.
 
-        The `coming` nodes will soon accept jobs, so their room is counted first. Each woken node is added to them.
+        The `coming` nodes will soon accept jobs, so their room is counted first. Each woken node is added to them. A
+        *place* is room for one job on one node. A job on several nodes needs one on each, and a node gives it only one.
         """
         spec = submission.spec
         job_count = len(submission.ready)
@@ -166,7 +179,7 @@ class PowerStep:
             job_count = min(allowance, job_count)
         missing_places = spec.nodes * job_count
         names = [name for name in find_candidates(self._fleet, spec.where) if name in offers]
-        if spec.nodes > 1:  # free nodes that are only too few to start the job
+        if spec.nodes > 1:  # count the nodes that are free now. The job waits only because they are too few.
             missing_places -= sum(not find_obstacles(spec, offers[name], matches=True, now=now) for name in names)
 
         coming_first = sorted(names, key=lambda name: name not in coming)
@@ -194,6 +207,7 @@ class PowerStep:
         status = self._fleet.status(node.name)
         if loop_time() < self._not_before.get(node.name, 0) or node.name in self._place_step.falling_asleep:
             return False
+        # It does not answer a ping, or on the SSH port. A failure at a later layer means that the machine is on.
         return status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
 
     async def _wake(self, node: Node) -> None:
@@ -208,13 +222,13 @@ class PowerStep:
                 if not outcome.ok:
                     self._context.on_warning(node.name, wake.describe(outcome))
                     return
-                if outcome.status is Status.CHANGED and node.auto_power:
+                if outcome.status is Status.CHANGED and node.auto_power:  # CHANGED: it was not awake already
                     period = await read_period(await pool.connect(node))
                     await asyncio.to_thread(self._machines.update, [(node, {"woken": period})])
                     self._woken.add(node.name)
-                self._used.pop(node.name, None)
-                self._fleet.live.retry(node.name)
-                await asyncio.sleep(3 * INTERVAL)  # until the monitor has it
+                self._unused_since.pop(node.name, None)
+                self._fleet.live.retry(node.name)  # have the monitor reconnect now
+                await asyncio.sleep(3 * INTERVAL)  # stay in `_waking` until the monitor sees that it is up
         except UnknownNodeError:  # it has left the inventory
             pass
         finally:
@@ -226,9 +240,9 @@ class PowerStep:
             name = node.name
             record = self._context.tracker.node(name)
             status = self._fleet.status(name)
-            seen_version, unused_since = self._used.get(name, (None, 0.0))
+            seen_version, unused_since = self._unused_since.get(name, (None, 0.0))
             if record.attempts or not status.reach.up or seen_version != record.version:
-                self._used[name] = record.version, loop_time()  # the unused time starts again
+                self._unused_since[name] = record.version, loop_time()  # the unused time starts again
             elif loop_time() - unused_since >= self._context.settings.sleep_after:
                 is_busy = name in self._waking or name in self._place_step.falling_asleep or status.verdict.maintenance
                 if self._machines.get(node).woken and not is_busy:
@@ -245,20 +259,23 @@ class PowerStep:
                     is_asleep = await self._run_sleep(node, woken_period)
                     if not is_asleep:
                         return
+                    # Idle jobs are left out, because they may only have waited for the owner to leave.
                     self._useless[node.name] = {waiting.number for waiting in self.ready if not waiting.spec.idle}
+                # It sleeps now, or has been restarted by someone else. Either way, forget that gridtui woke it.
                 self._woken.discard(node.name)
                 await asyncio.to_thread(self._machines.update, [(node, {"woken": ""})])
-                await asyncio.sleep(3 * INTERVAL)  # until the monitor has noticed
+                await asyncio.sleep(3 * INTERVAL)  # stay in `falling_asleep` until the monitor sees it
         except (SshError, UnknownNodeError):  # it is down already, or has left the inventory
             pass
         finally:
-            self._used.pop(node.name, None)
+            self._unused_since.pop(node.name, None)
             self._place_step.falling_asleep.discard(node.name)
 
     async def _run_sleep(self, node: Node, period: str) -> bool:
         """Suspend a node, or switch it off if that is how it was. Returns whether that worked, and warns if not."""
         woken_nodes = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
         was_off = period.endswith(":0")  # a period ends with the number of suspends since the boot
+        # The other woken nodes may fall asleep too, so they must not be relied on to wake this one later.
         sleep = Sleep(off=was_off, others=woken_nodes, unattended=True)
         outcomes = await self._fleet.operations.run(sleep, [node.name])
         outcome = outcomes[node.name]
@@ -269,7 +286,10 @@ class PowerStep:
 
 
 def _count_fitting(needs: Needs, node: Node, machine: Machine) -> int:
-    """Estimate how many such jobs the node can run at once; one if it has never been seen."""
+    """Estimate how many jobs with these needs the node can run at once; one if nothing is known about it.
+
+    `machine` has its hardware as last observed. The variable `gridtui_slots`, if set, replaces the number of CPUs.
+    """
     slots = configured_slots(node)
     cpus = machine.cpus if slots is None else slots
     has_been_seen = bool(machine.cpus)
@@ -280,4 +300,4 @@ def _count_fitting(needs: Needs, node: Node, machine: Machine) -> int:
         counts.append(machine.memory / needs.memory)
     if needs.gpu_amount and has_been_seen:
         counts.append(machine.gpus / needs.gpu_amount)
-    return math.floor(min(counts, default=1) + EPSILON)
+    return math.floor(min(counts, default=1) + EPSILON)  # EPSILON makes up for rounding errors

@@ -5,6 +5,9 @@ other ranks run its daemons.
 
 The tracker has each rank as an attempt on its own node. The queue knows only the job's attempt, whose key is that of
 rank 0.
+
+A rank is `in_flight` while its start request is being sent, and `started` once its node has confirmed it. A report has
+the phase UNKNOWN if the node does not have the rank.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ class RankStep:
 
         The job's final report goes to `concluded` instead.
         """
+        # While the start request is under way, only an end is news.
         if rank.in_flight and report.phase not in FINAL_PHASES:
             return None
         if report.phase is Phase.UNKNOWN and rank.started:
@@ -63,9 +67,10 @@ class RankStep:
         elif report.phase in QUEUED_PHASES and rank.started and rank.send_task:
             return None  # older than the reply to the start
         elif report.phase in (Phase.UNKNOWN, *QUEUED_PHASES):
+            # No request is under way, and the rank does not run. The whole job has to start again.
             report = replace(report, phase=Phase.ENDED, cause=Cause.REFUSED, why="the start was interrupted")
 
-        if rank.report.phase not in FINAL_PHASES:
+        if rank.report.phase not in FINAL_PHASES:  # the first final report counts
             rank.report = replace(report, node=rank.node)
         if report.phase in FINAL_PHASES:
             self._advance(group)
@@ -85,7 +90,7 @@ class RankStep:
         rank.report = AttemptReport(rank.key, Phase.LOST, rank.node, why=reason)
         if rank.send_task:
             rank.send_task.cancel()
-        if group.state is RankState.ENDED:  # its files cannot be fetched
+        if group.state is RankState.ENDED:  # the job had a result, but now counts as lost: these files are out of reach
             self.concluded.append(_combine_results(group.ranks))
         self._advance(group)
 
@@ -96,7 +101,12 @@ class RankStep:
                 self._advance(attempt.group)
 
     def _advance(self, group: RankGroup) -> None:
-        """Move the group to the state that its reports and the clock imply, and act on that state."""
+        """Move the group to the state that its reports and the clock imply, and act on that state.
+
+        The first failure, or the end of mpirun, turns RUNNING into FAILING. That becomes STOPPING at once, or after
+        `MPI_TIMEOUT` if mpirun may still report the failure. When no rank runs any more, the group is ENDED, and its
+        result is collected in the background.
+        """
         first = group.ranks[0]
         now = loop_time()
         if first.in_flight or group.state is RankState.ENDED:
@@ -126,7 +136,11 @@ class RankStep:
             self._stop_ranks(group, running, stop_at, now)
 
     def _stop_ranks(self, group: RankGroup, running: Sequence[TrackedAttempt], since: float, now: float) -> None:
-        """Tell the running ranks to stop, and give up the unreachable ones. The group is stopping `since` that time."""
+        """Tell the running ranks to stop, and give up the unreachable ones. The group is stopping `since` that time.
+
+        The request is repeated every `STOP_TIMEOUT` seconds. None is sent after an interrupt by the user, which has
+        reached all ranks already.
+        """
         grace = self._context.settings.grace
         is_interrupted_by_user = group.ranks[0].is_interrupted
         if not is_interrupted_by_user and now > group.stop_sent_at + STOP_TIMEOUT:
@@ -135,7 +149,8 @@ class RankStep:
                 self._context.spawn(self._engine.terminate(rank.node, [rank.key], grace=grace))
         if now > since + grace + STOP_TIMEOUT:
             for rank in running:
-                if self._engine.capabilities(rank.node) is None:
+                is_connected = self._engine.capabilities(rank.node) is not None
+                if not is_connected:
                     self.lose(group, rank, "no contact")
 
     async def _conclude(self, ranks: Sequence[TrackedAttempt]) -> None:
@@ -144,6 +159,7 @@ class RankStep:
         If the job is lost, rank 0 is saved too, because the queue asks for no files of a lost attempt.
         """
         result = _combine_results(ranks)
+        # A rank without a run time has never started, and so has no log.
         ran = [rank for rank in ranks if rank.report.phase is Phase.ENDED and rank.report.elapsed is not None]
         to_save = [rank for rank in ran if rank.key.rank > 0 or result.phase is Phase.LOST]
         await asyncio.gather(*(self._save(rank) for rank in to_save))
@@ -157,7 +173,7 @@ class RankStep:
         try:
             if not rank.report.no_output:
                 log = self._logs.prepare(key)
-                await self._engine.fetch(rank.node, key, (), log.parent, log, spec.output_limit)
+                await self._engine.fetch(rank.node, key, patterns=(), into=log.parent, log=log, limit=spec.output_limit)
             if spec.checkpoints and key.rank == 0:
                 await self._engine.fetch_checkpoint(rank.node, key)
         except GridtuiError as error:
@@ -178,6 +194,7 @@ def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
     reason = decisive.why
     if not reason and decisive.cause:
         reason = REASONS.get(decisive.cause, "")
+    # Name the rank that has failed. The exit status of mpirun belongs to no single rank.
     is_failure = ending in (_Ending.ABORTED, _Ending.FAILED, _Ending.DAEMON_FAILED)
     is_from_mpirun = is_mpi and decisive is first and decisive.cause is Cause.EXIT
     if is_failure and len(ranks) > 1 and not is_from_mpirun:

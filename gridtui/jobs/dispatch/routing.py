@@ -50,11 +50,15 @@ def find_owners(fleet: JobView, where: str) -> set[str]:
 
 
 def engines_in_use(fleet: JobView, queue: Queue | None) -> list[str]:
-    """Return the configured engines, the default first, then those of active attempts and of forwarded drains."""
+    """Return the names of the engines that matter now, without duplicates.
+
+    The configured ones come first, beginning with the default. Then follow those that have active jobs, or in which
+    this queue has closed (drained) nodes.
+    """
     stored: set[str] = set()
     if queue:
         stored = {*queue.engines.active(), *queue.engines.own_drains()}
-        stored.discard("")
+        stored.discard("")  # an old release has stored no engine
     configured = configured_engines(fleet.settings.jobs, fleet.nodes)
     return list(dict.fromkeys([*configured, *sorted(stored)]))
 
@@ -83,12 +87,14 @@ class EngineRouter:
             return engine
 
         assigned = self._list_assigned(spec.where)
+        # Keep the engine if no node is selected, if a node accepts any engine (""), or if a node has this one.
         if not assigned or "" in assigned or engine in assigned:
             return engine
         if not spec.engine and len(assigned) == 1:
             (only_engine,) = assigned
             return only_engine
-        if not may_use_runner(spec.engine) and not spec.where.strip():
+        asks_for_scheduler = not may_use_runner(spec.engine)
+        if asks_for_scheduler and not spec.where.strip():
             return engine  # a scheduler may have nodes outside the inventory
 
         nodes = f"the nodes of `{clean(spec.where, 100)}`" if spec.where.strip() else "the nodes"

@@ -15,12 +15,17 @@ from .context import FINAL_PHASES, DispatchContext
 
 
 def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport) -> bool:
-    """Whether an attempt that no longer counts may have the only copy of something. Raises StateError."""
+    """Whether an attempt that no longer counts may have the only copy of something. Raises StateError.
+
+    An *attempt* is one run of a job, and `report` is what `node` says about it. Its files are worth keeping if it has
+    run, belongs to a project or has checkpoints, and was never fetched from that node.
+    """
     has_run = report.files or report.phase in (Phase.LOST, Phase.RUNNING, Phase.FROZEN)
     with contextlib.suppress(UsageError):  # the job has expired
         spec = context.queue.spec(report.key.id.number)
         has_lasting_files = spec.project or spec.checkpoints
         if has_run and has_lasting_files and features_of(context.engine.name).fetches_unfinished:
+            # `fetched` is the local directory of an attempt's outputs, once they are here.
             unfetched = [attempt for attempt in context.queue.attempts(report.key.id) if attempt.fetched == ""]
             return any(attempt.key == report.key and attempt.node == node for attempt in unfetched)
     return False

@@ -5,6 +5,10 @@ An *attempt* is one run of a job; on several nodes, it has one *rank* on each. A
 
 An attempt is committed to the queue before its start request is sent. None is sent before the submission has a
 snapshot, so that all of its jobs get the same files.
+
+A *placement* is the planner's choice of a node for a job. It is *committed* when the queue has stored an attempt for
+it. A *reservation* keeps the queues of other users from taking resources that a waiting job needs. A *self-placing*
+engine is a scheduler, such as Slurm, that chooses the nodes itself.
 """
 
 from __future__ import annotations
@@ -100,14 +104,20 @@ class StartStep:
             reserved_node = place_step.reserved_nodes.get(submission.number)
             if reserved_node:
                 reason = f"resources reserved on {reserved_node}; {reason}"
+            # A brief reason will soon change, so it is refreshed more often.
             is_brief = is_reading or awaits_first_check(submission.spec, offers, place_step.match())
             yield submission.number, WaitReason(reason, is_brief)
 
     def _lacks_secret(self, submission: ReadyJobs) -> bool:
+        """Whether the jobs need secret variables whose values this process does not have. They are never stored."""
         return self._ssh is not None and self._ssh.secrets.lacks(submission.number, submission.spec)
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
-        """Plan new placements once the previous plan is used up, and renew the reservations. Raises StateError."""
+        """Plan new placements once the previous plan is used up, and renew the reservations. Raises StateError.
+
+        Submissions are left out while their secrets, the sizes of their inputs or the checks of their nodes are
+        missing.
+        """
         if self._planned:
             return
         now = time.time()
@@ -133,7 +143,7 @@ class StartStep:
     def _keeps_jobs_running(self, node: str) -> bool:
         """Whether a node is known to keep its jobs running after the dispatcher disconnects."""
         capabilities = self._engine.capabilities(node)
-        return capabilities is not None and not capabilities.fleeting
+        return capabilities is not None and not capabilities.fleeting  # `fleeting` is the reason why they would end
 
     def place(self, limit: int) -> None:
         """Commit up to `limit` placements of the plan, and then send them. Raises StateError.
@@ -151,7 +161,7 @@ class StartStep:
         by_node: dict[str, list[TrackedAttempt]] = defaultdict(list)
         for request in self._queue.dispatch.place(list(placements.values()), now, self._engine.name):
             user = self._users[request.key.id.number]
-            attempt = self._tracker.add(request, user, loop_time(), now)
+            attempt = self._tracker.add(request, user, now=loop_time(), placed=now)
             by_node[attempt.node].append(attempt)
             if request.spec.needs.memory:
                 self._warn_if_unlimited(request.node, placements[request.key.id].limits)
@@ -197,6 +207,7 @@ class StartStep:
             for submission in ready
             if submission.spec.nodes > 1 or uses_workspace(submission.spec)
         }
+        # The numbers of the submissions that may still wait.
         patient = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
         if not patient:
             return ready
@@ -211,6 +222,7 @@ class StartStep:
             spec = submission.spec
             names = self._place_step.match()(spec.where)
             if spec.nodes == 1 and self._ssh:
+                # A project on one node: wait only for the preferred nodes, which have its files already.
                 names = [name for name in self._ssh.workspaces.find_preferred(spec) if name in names]
             return any(offer.node in names and not is_too_small(spec.needs, offer) for offer in unchecked)
 
@@ -272,7 +284,7 @@ class StartSender:
 
         Raises InputError or StateError.
         """
-        if not spec.inputs or spec.late_inputs or spec.snapshot:
+        if not spec.inputs or spec.late_inputs or spec.snapshot:  # late inputs are read anew for each job
             return spec
         async with self._snapshot_lock:
             self._raise_recent_error(number)
@@ -297,13 +309,17 @@ class StartSender:
 
     async def _take_snapshot(self, number: int, spec: Spec) -> Spec:
         """Take a snapshot of a submission's inputs, store it in the queue, and return the new specification."""
-        source = snapshots.find_source(spec)
+        source = snapshots.find_source(spec)  # which local files to copy
         async with snapshots.take_snapshots([source]) as snapshot_by_source:
             snapshot = snapshot_by_source[source]
             return await self._context.retry_locked(lambda: self._queue.specs.pin_snapshot(number, snapshot))
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
-        """Start attempts with one call. If they have inputs, they must belong to one submission."""
+        """Start attempts with one call of the engine, in the background, and return that task.
+
+        Each rank gets the task, and the keys of all attempts that share it. If the attempts have inputs, they must
+        belong to one submission.
+        """
         task = self._context.spawn(self._send(attempts))
         keys = tuple(attempt.key for attempt in attempts)
         for attempt in attempts:
@@ -314,7 +330,10 @@ class StartSender:
         return task
 
     async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        """Send the requests, once their snapshot exists and the queue's copies have them. Sets `start_error`."""
+        """Send the requests, once their snapshot exists and the queue's copies on nodes have the attempts.
+
+        The replies go to the inbox. Each attempt's `start_error` becomes the reason why the call has failed, or "".
+        """
         requests = [attempt.request for attempt in attempts]
         first = requests[0]
         try:
@@ -330,6 +349,7 @@ class StartSender:
         try:
             replies = await self._engine.start(requests)
             self._context.add_replies(replies, asked_at)
+            # A scheduler reports an outage not as an exception, but as the last error of the node "".
             problem = self._engine.last_error("") if self._engine.self_placing else ""
         except SshError as error:
             problem = str(error) if self._engine.self_placing else ""  # an unreachable node has refused nothing
@@ -368,6 +388,7 @@ class RequestStep:
 
     def _send_cancels(self, now: float) -> None:
         """Tell the nodes to stop the cancelled attempts. An *interrupt* is a cancel that asks for SIGINT."""
+        # By node and kind of request. `address` gives the node "" if one call to a scheduler covers all nodes.
         to_terminate: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         cancelled = self._queue.requests.list_cancels()
         interrupted = set(self._queue.requests.list_interrupts()) if cancelled else set()
@@ -375,13 +396,13 @@ class RequestStep:
             is_interrupt = attempt.key in interrupted
             was_just_sent = attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER
             if was_just_sent and attempt.is_interrupted == is_interrupt:
-                continue
+                continue  # the same kind of request is not repeated so soon
             attempt.cancel_sent_at = now
             attempt.is_interrupted = is_interrupt
             if attempt.ended:
-                continue
+                continue  # nothing is left to stop, but the fetch of its outputs reads `cancel_sent_at`
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
-                attempt.send_task.cancel()  # abort the input transfer
+                attempt.send_task.cancel()  # abort the input transfer, which serves no other attempt
             for rank in attempt.ranks:
                 to_terminate[self._engine.address(rank.node), is_interrupt].append(rank.key)
 
@@ -394,12 +415,13 @@ class RequestStep:
         That includes attempts that a node has frozen by itself. Only the node reliably knows whether a hold or its
         owner is the cause.
         """
+        # By node, and by whether to freeze (True) or to resume.
         to_send: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         held = set(self._queue.requests.list_holds())
         for attempt in self._tracker:
             if not attempt.started or attempt.ended or attempt.handed_over:
                 continue
-            hold = attempt.key.of_rank(0) in held
+            hold = attempt.key.of_rank(0) in held  # the queue knows only rank 0
             is_new_request = attempt.hold_requested != hold
             was_just_sent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < RESEND_AFTER
             was_ignored = attempt.frozen != hold and not was_just_sent

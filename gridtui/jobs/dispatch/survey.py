@@ -2,6 +2,9 @@
 
 This works with and without a dispatcher. An *offer* says what a node has free. A *self-placing* engine is a scheduler,
 such as Slurm, that chooses the nodes itself.
+
+The *runner* is the program that runs jobs on a node. A node's *capabilities*, such as its sandboxes, are None until the
+engine has polled its runner.
 """
 
 from __future__ import annotations
@@ -56,19 +59,21 @@ class NodeSurvey:
         """Explain for each node whether it can run a job of the queue."""
         job = self._queue.job(id)
         spec = self._queue.spec(id.number)
+        # Describe the job as the only ready one of its submission. The running ones count towards `--at-once`.
         placed_ids = {placed.attempt.key.id for placed in self._queue.placed() if not placed.is_in_backlog}
         running = {placed_id for placed_id in placed_ids if placed_id.number == id.number}
         others_running = len(running - {job.id})
         submission = ReadyJobs(
             id.number, job.user, job.priority, spec, job.submitted, ready=(job.id.index,), running=others_running
         )
+        # Take over where the job has failed before (`avoid`), and whose nodes have already run it for `--verify`.
         for ready in self._queue.dispatch.ready_jobs(time.time()):
             if ready.number == id.number:
                 submission = replace(submission, avoid=ready.avoid, voters=ready.voters)
                 break
 
         if job.id in running:
-            return await self._explain(submission, job.engine, job.node)
+            return await self._explain(submission, job.engine, current_node=job.node)
         return await self._explain(submission, EngineRouter(self._fleet).engine_for(spec))
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
@@ -86,20 +91,20 @@ class NodeSurvey:
         index = submission.ready[0]
         engine = self._engines.get(engine_name)
         place_step = self._build_place_step(engine, exclude=JobId(submission.number, index))
-        limit = placement.limit_obstacle(submission, place_step.licences())
+        limit = placement.limit_obstacle(submission, place_step.licences())  # `--at-once` or a licence; "" if neither
         async with self._fleet.monitoring():
             self._fleet.sample_for([spec.where])
             if engine.self_placing:
                 nodes = await list_nodes(engine)
-                if is_live(spec.where):
+                if is_live(spec.where):  # the selection uses facts or metrics
                     await self._check_nodes(engine, find_candidates(self._fleet, spec.where))
                 constraints = NodeConstraints(engine.name, self._fleet, self._queue)
                 return constraints.explain(spec, nodes, current_node, limit)
 
             offers = await self._read_offers(engine, place_step, find_candidates(self._fleet, spec.where))
             if limit:
-                return [placement.NodeExplanation(offer.node, "no", 0.0, limit) for offer in offers]
-            is_submitted = submission.number != 0
+                return [placement.NodeExplanation(offer.node, answer="no", score=0.0, reason=limit) for offer in offers]
+            is_submitted = submission.number != 0  # `preview` uses the number 0
             inputs = await engine.inputs(spec) if is_submitted and spec.inputs else {}
             reservations = {
                 node: placement.NodeReservation(number, self._queue.spec(number).needs)
@@ -119,7 +124,7 @@ class NodeSurvey:
 
     def _is_dispatching(self, engine: GuardedEngine) -> bool:
         """Whether the engine is borrowed from a dispatcher that runs in this process."""
-        return engine.name not in self._engines.loaded
+        return engine.name not in self._engines.loaded  # that has only the engines which this set has created
 
     def _build_place_step(self, engine: GuardedEngine, exclude: JobId | None = None) -> PlaceStep:
         """Return a `PlaceStep` that knows the running jobs. The resources of the job `exclude` count as free."""
@@ -157,7 +162,7 @@ class NodeSurvey:
                 await asyncio.sleep(0.05)
                 status = self._fleet.status(name)
             if asks_runners and status.reach.up:
-                await engine.poll(name, ())
+                await engine.poll(name, ())  # only to get the capabilities
 
         own_nodes = (name for name in names if accepts_engine(self._fleet.nodes[name], engine.name))
         tasks = [asyncio.create_task(check_node(name)) for name in own_nodes]

@@ -1,4 +1,9 @@
-"""Reject at submission what can never run. Jobs for `ssh` are checked without loading an engine."""
+"""Reject at submission what can never run. Jobs for `ssh` are checked without loading an engine.
+
+A *submission* is one job or an array, and its `spec` says what to run. An *engine* runs the jobs: `ssh`, which is
+gridtui's own, or a scheduler such as Slurm. A *project* is a local folder to run in, and its *workspace* is the copy
+that stays on a node. A job has *ranks* if it uses `--nodes` or `--mpi`.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,10 @@ async def validate_submissions(
     open_engines: Callable[[], EngineSet],
     on_warning: Callable[[str], None],
 ) -> list[Submission]:
-    """Check submissions, and return them as they are to be stored. Raises UsageError or SelectionError."""
+    """Check submissions, and return them as they are to be stored. Raises UsageError or SelectionError.
+
+    Schedulers are asked whether they would accept the jobs. `open_engines` is called only for that.
+    """
     router = EngineRouter(fleet)
     submissions = [_translate_sbatch(submission, router, on_warning) for submission in submissions]
     selections = dict.fromkeys(submission.spec.where for submission in submissions)  # thousands of jobs may share one
@@ -53,7 +61,7 @@ async def validate_submissions(
     if any(submission.spec.notify for submission in submissions):
         from ...monitor.notify import Outbox
 
-        Outbox(fleet.settings.notify).require_services()
+        Outbox(fleet.settings.notify).require_services()  # raises if nothing could deliver a notification
 
     valid = []
     list_owners = cache(partial(find_owners, fleet))
@@ -82,7 +90,11 @@ def _translate_sbatch(submission: Submission, router: EngineRouter, on_warning: 
 
 
 def _fit_to_engine(spec: Spec, engine: str, fleet: JobView, list_owners: Callable[[str], set[str]]) -> Spec:
-    """Raise UsageError if the engine lacks a feature that the job uses. Returns the specification to store."""
+    """Raise UsageError if the engine lacks a feature that the job uses. Returns the specification to store.
+
+    That names the engine if the job must not run with another one. `list_owners` returns the owners of the nodes that a
+    selection matches.
+    """
     features = features_of(engine)
     if spec.engine_options and not features.takes_options:
         option = clean(min(spec.engine_options), 60)
@@ -96,7 +108,7 @@ def _fit_to_engine(spec: Spec, engine: str, fleet: JobView, list_owners: Callabl
         _check_verification(spec, spec.verify, engine, list_owners(spec.where))
     if spec.has_ranks:
         _check_ranks(spec, engine, fleet)
-        spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
+        spec = replace(spec, sandbox=replace(spec.sandbox, network=True))  # the ranks talk to each other
 
     needs_ssh = uses_workspace(spec) or spec.user or spec.secrets or spec.secret_files
     depends_on_engine = needs_ssh or spec.engine_options or spec.verify or spec.has_ranks
@@ -124,6 +136,7 @@ async def _ask_scheduler(
 
 def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
     """Raise UsageError for an option that does not suit the engine or the other options, or for invalid `--data`."""
+    # Each maps an option to its value in this job, which is empty or false if the option is not used.
     for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
     for_one_node = {"--user": spec.user, "--tty": uses_terminal(spec)}
     for_ssh = {**for_workspace, **for_one_node, "--secret": spec.secrets or spec.secret_files}
@@ -211,17 +224,20 @@ def _build_request(submission: Submission, engine: str, fleet: JobView) -> Start
     if submission.array:
         index = submission.array[0]
     elif submission.each:
-        index = 1
-    key = AttemptKey("00000000", JobId(1, index), 1)
+        index = 1  # the items of `--each` are counted from 1
+    key = AttemptKey(queue="00000000", id=JobId(number=1, index=index), attempt=1)
     first_value = submission.each[0] if submission.each else ""
     selected = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in selected if accepts_engine(fleet.nodes[name], engine))
-    return StartRequest(key, spec, first_value, level=spec.sandbox.least, engine=engine, allowed=allowed)
+    return StartRequest(key, spec, item=first_value, level=spec.sandbox.least, engine=engine, allowed=allowed)
 
 
 def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
-    """Validate a submission and return its specification with absolute paths."""
-    if submission.requirements:
+    """Validate a submission, and return its specification with absolute paths. Raises UsageError.
+
+    A project gets its inputs and outputs filled in, and an array from a Slurm script gets Slurm's array variables.
+    """
+    if submission.requirements:  # Python packages that are still to be installed
         raise UsageError(
             "the job's Python environment is missing", hint="submit the result of `Fleet.prepare_environments`"
         )
@@ -234,7 +250,7 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
         spec = prepare_project(spec, is_array, has_workspace=features_of(engine).has_workspaces)
     _check_options(submission, spec, engine)
 
-    indices = submission.array or range(1, len(submission.each) + 1)
+    indices = submission.array or range(1, len(submission.each) + 1)  # empty for a single job
     if indices and "#SBATCH" in find_schedulers(spec.command):
         spec = replace(spec, env={**spec.env, **_describe_array(indices)})
 
@@ -251,7 +267,10 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
 
 
 def _describe_array(indices: Sequence[int]) -> dict[str, str]:
-    """Return the variables that Slurm gives to all elements (sbatch(1))."""
+    """Return the variables that Slurm gives to all elements of an array with these indices (sbatch(1)).
+
+    The step is 1 unless the indices are evenly spaced.
+    """
     steps = {after - before for before, after in pairwise(indices)}
     step = steps.pop() if len(steps) == 1 else 1
     values = {"COUNT": len(indices), "MIN": min(indices), "MAX": max(indices), "STEP": step}
@@ -264,6 +283,7 @@ def _check_output_conflict(submission: Submission) -> None:
     from ..staging.patterns import is_single_file
 
     into = submission.spec.into
+    # A path is shared if it has no placeholder, such as `{index}`, that differs between the jobs.
     if submission.count <= 1 or not is_shared_path(into):
         return
     first_file = next((pattern for pattern in submission.spec.outputs if is_single_file(pattern)), "")

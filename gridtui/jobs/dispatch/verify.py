@@ -38,12 +38,16 @@ _NOT_FOUND = 127
 
 
 def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> str:
-    """Hash the names and contents of the outputs, or the log of a job without outputs. Blocks. Raises OSError."""
+    """Hash the names and contents of the outputs in `directory`, or the `log` of a job without outputs.
+
+    `key` names the run. Blocks. Raises OSError.
+    """
     digest = hashlib.sha256()
     function_result_file = ""
     if log.exists() and not spec.outputs:
         digest.update(_digest_file(log))
-    elif FUNCTION_OUTPUTS[0] in spec.outputs:  # a Python function, whose result is in the log if it is short
+    elif FUNCTION_OUTPUTS[0] in spec.outputs:
+        # This pattern marks a job that calls a Python function. A short result is in the log, and a long one in a file.
         from ..functions.results import read_inline, result_file
 
         digest.update(repr(read_inline(log)).encode())
@@ -76,7 +80,8 @@ def _digest_file(path: Path) -> bytes:
 def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_owners: bool) -> VerificationResult:
     """Decide on a job after its latest `vote`. Each owner counts once per result.
 
-    `more_owners` says whether the selected nodes have owners who have not voted yet.
+    The verdict is CONFIRMED if the vote completes a quorum, PENDING if further runs can still reach one, and UNDECIDED
+    otherwise. `more_owners` says whether the selected nodes have owners who have not voted yet.
     """
     votes = [*earlier, vote]
     owners_by_result: dict[str, set[str]] = {}
@@ -85,13 +90,14 @@ def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_ow
 
     if len(owners_by_result[vote.result]) >= rule.quorum:
         wrong = tuple(other for other in earlier if other.result != vote.result)
+        # The numbers of the earlier attempts with the same result, whose files are no longer needed.
         copies = tuple(other.attempt for other in earlier if other.result == vote.result)
         wrong_nodes = ", ".join(other.node for other in wrong)
         note = f"wrong result from {wrong_nodes}" if wrong else ""
         return VerificationResult(vote, ResultVerdict.CONFIRMED, note, wrong, copies)
 
     most_agreeing = max(len(owners) for owners in owners_by_result.values())
-    runs_left = rule.limit - len({cast.owner for cast in votes})
+    runs_left = rule.limit - len({cast.owner for cast in votes})  # `limit` is the highest number of runs
     nodes = ", ".join(cast.node for cast in votes)
     summary = f"{most_agreeing} of {rule.quorum} results agree; ran on {nodes}"
     if more_owners and most_agreeing + runs_left >= rule.quorum:
@@ -123,7 +129,7 @@ class VerifyStep:
         except OSError as error:
             raise OutputError(f"cannot read {error.filename}: {error.strerror}") from error
         node = context.fleet.nodes.get(attempt.node)
-        owner = node.owner if node else f"({attempt.node})"
+        owner = node.owner if node else f"({attempt.node})"  # as for a node without the label `owner`
         vote = Vote(key.attempt, attempt.node, owner, result)
 
         earlier, is_node_reliable = await context.retry_locked(lambda: context.queue.results.votes(key, attempt.node))
@@ -141,7 +147,7 @@ class VerifyStep:
                     note = f"cannot run the compare command: {error_text}"
                     return VerificationResult(vote, ResultVerdict.UNDECIDED, note)
                 if status == 0:
-                    vote = vote._replace(result=other.result)
+                    vote = vote._replace(result=other.result)  # so that it counts for the earlier result
                     break
 
         voters = {other.owner for other in (*earlier, vote)}
@@ -174,6 +180,7 @@ class VerifyStep:
         paths = [self._logs.unverified(key) if spec.outputs else self._logs.log(key) for key in keys]
         command = ["/bin/sh", "-c", f'{spec.verify.compare} "$@"', "compare"]  # the last word becomes $0
         try:
+            # A run without any output has no such path, and is compared as an empty file.
             arguments = [path if path.exists() else os.devnull for path in paths]
             process = await asyncio.create_subprocess_exec(
                 *command,
@@ -200,7 +207,11 @@ class VerifyStep:
                 await process.wait()
 
     def conclude(self, key: AttemptKey, verification: VerificationResult) -> None:
-        """Delete the copies of an accepted result, and report nodes with wrong ones, once the vote is stored."""
+        """Clean up after the queue has stored the vote of the attempt `key`.
+
+        This deletes, in the background, the outputs of earlier runs that equal the accepted result. It also warns of
+        the nodes whose results were wrong.
+        """
         for attempt_number in verification.copies:
             path = self._logs.unverified(replace(key, attempt=attempt_number))
             asyncio.get_running_loop().run_in_executor(None, partial(shutil.rmtree, path, ignore_errors=True))
@@ -214,7 +225,7 @@ class VerifyStep:
         if not restriction or (node, restriction.distrusted) in self._reported:
             return
         self._reported.add((node, restriction.distrusted))
-        if restriction.distrusted:
+        if restriction.distrusted:  # it has returned too many wrong results
             effect = f"in quarantine until `gridtui job undrain {node}`"
         else:
             effect = "it now gets one job at a time"

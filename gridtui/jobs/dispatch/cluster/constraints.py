@@ -22,7 +22,7 @@ from ..routing import accepts_engine, find_candidates
 def is_live(where: str) -> bool:
     """Whether a selection uses facts or metrics."""
     try:
-        return bool(where.strip() and inventory.select(where).needs)
+        return bool(where.strip() and inventory.select(where).needs)  # `needs` lists the live data that it uses
     except SelectionError:
         return False
 
@@ -31,6 +31,7 @@ def is_checked(status: Status) -> bool:
     """Whether a node has its first sample, or is known to be down or unobservable."""
     if status.reach.up:
         return status.sample is not None and status.facts is not None
+    # `failed` is the layer at which it is down. An error without a layer means that it cannot be observed.
     return status.reach.failed is not None or bool(status.reach.error)
 
 
@@ -42,6 +43,7 @@ class NodeConstraints:
         self._fleet = fleet
         self._allowed: dict[str, tuple[str, ...]] = {}
         now = time.time()
+        # Why each node is closed, such as a drain or a quarantine. The text is empty if a restriction leaves it open.
         closed = {name: restriction.closed(now) for name, restriction in queue.node_restrictions().items()}
         for name, node in fleet.nodes.items():
             if node.maintenance or fleet.status(name).verdict.maintenance:
@@ -80,7 +82,7 @@ class NodeConstraints:
             names = [name for name in self.allowed(where) if not known or name in known]
             if not names:
                 return f"no node of {self._engine} matches `{where}`"
-        if not names or any(name not in self.excluded for name in names):
+        if not names or any(name not in self.excluded for name in names):  # unknown nodes may be open
             return ""
         first_node = min(names)
         example = f"{first_node} is {self.excluded[first_node]}"
@@ -97,11 +99,13 @@ class NodeConstraints:
             is_selected = not spec.where.strip() or node.name in allowed
             reason = limit or self._describe_obstacles(spec, node, is_selected)
             if node.name == current:
-                explanation = NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}")
+                explanation = NodeExplanation(node.name, answer="chosen", score=1.0, reason=f"chosen by {self._engine}")
             elif reason:
-                explanation = NodeExplanation(node.name, "no", 0.0, reason, is_selected=is_selected)
+                explanation = NodeExplanation(node.name, answer="no", score=0.0, reason=reason, is_selected=is_selected)
             else:
-                explanation = NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")
+                explanation = NodeExplanation(
+                    node.name, answer="could", score=0.5, reason=f"{node.state}; {self._engine} chooses the node"
+                )
             explanations.append(explanation)
         return sorted(explanations, key=lambda explanation: (-explanation.score, explanation.node))
 
@@ -123,9 +127,10 @@ def _find_shortages(needs: Needs, node: EngineNode) -> list[str]:
     def check(
         wanted: float, total: float | None, free: float | None, format_amount: Callable[[float], str], unit: str
     ) -> str:
+        """Return a text such as `needs 8 cpus, 2 free`, or "" if there is enough. None means unknown."""
         if total is not None and wanted > total:
             return f"needs {format_amount(wanted)} {unit}, has {format_amount(total)}"
-        if free is None or node.closed:
+        if free is None or node.closed:  # what a closed node has free does not matter
             return ""
         free = max(0, free)
         if wanted > free:
@@ -136,6 +141,6 @@ def _find_shortages(needs: Needs, node: EngineNode) -> list[str]:
     shortages = [
         check(needs.cpus, node.cpus, node.free_cpus, format_cpus, "cpus"),
         check(needs.memory, node.memory, node.free_memory, size, "of memory"),
-        check(needs.gpus, node.gpus, node.free_gpus, format_cpus, gpu_unit),
+        check(needs.gpus, node.gpus, node.free_gpus, format_cpus, gpu_unit),  # it suits any plain number
     ]
     return [shortage for shortage in shortages if shortage]

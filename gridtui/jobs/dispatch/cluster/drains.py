@@ -24,9 +24,10 @@ MARK = "gridtui"
 async def forward_drain(
     fleet: JobView, queue: Queue, engines: EngineSet, names: Sequence[str], drained: bool, why: str
 ) -> dict[str, str]:
-    """Drain nodes in all schedulers that are in use, or undrain them. Returns why it has failed, by node.
+    """Drain nodes in all schedulers that are in use, or undrain them if `drained` is false.
 
-    The stored requests for an unavailable engine remain, so that the dispatcher repeats them. Raises StateError.
+    `why` is the user's reason for a drain. Returns why it has failed, by node. The queue's stored requests for these
+    nodes are deleted, except those for an unavailable engine, which the dispatcher repeats. Raises StateError.
     """
     refusals: dict[str, str] = {}
     unanswered: dict[str, str] = {}
@@ -55,10 +56,11 @@ async def _drain(queue: Queue, engine: GuardedEngine, names: Sequence[str], reas
     before = await _read_closed(engine, names, unknown="")
     own_drains = queue.engines.own_drains().get(engine.name, {})
     open_nodes = [node for node, closed in before.items() if not closed]
-    # Record the drains before they are sent, because this process may be killed.
+    # Record the drains before they are sent, because this process may be killed. False: no `MARK` was seen yet.
     queue.engines.add_own_drains(engine.name, dict.fromkeys(open_nodes, False))
     errors = await _send(engine, open_nodes, drained=True, reason=reason)
 
+    # An error counts only if the node is still open.
     after = await _read_closed(engine, open_nodes, unknown="")
     refused = {node: error for node, error in errors.items() if not after.get(node)}
     queue.engines.drop_own_drains(engine.name, refused)
@@ -75,7 +77,7 @@ async def _drain(queue: Queue, engine: GuardedEngine, names: Sequence[str], reas
 
 async def _undrain(queue: Queue, engine: GuardedEngine, names: Sequence[str]) -> dict[str, str]:
     """Open the nodes in one engine, except those that someone else has closed. Returns why it has failed, by node."""
-    own_drains = queue.engines.own_drains().get(engine.name, {})
+    own_drains = queue.engines.own_drains().get(engine.name, {})  # by node: whether its reason showed the `MARK`
     before = await _read_closed(engine, names, unknown="state unknown")
     closed_by_others = {}
     for node, closed in before.items():

@@ -3,6 +3,10 @@
 A *self-placing* engine is a scheduler, such as Slurm, that chooses the nodes itself. An *attempt* is one run of a job,
 and a *handover* is the submission of attempts to the scheduler. If the scheduler stays silent, only cancelled attempts
 are given up.
+
+The *tracker* has the attempts that count. One is `in_flight` while its start request is being sent, and `started` once
+the scheduler has confirmed it. In calls to the engine, the node "" means the scheduler as a whole, so `last_error("")`
+says why it is unavailable.
 """
 
 from __future__ import annotations
@@ -38,13 +42,15 @@ class ClusterPollStep:
         self._reported_outage = ""
         """The outage that was last published."""
         self._retries = 0
+        """Polls in a row while an answer was outstanding. The delay between polls grows with them."""
         self._unavailable_for = 0.0
         self._polled_at = -math.inf
-        self._leftovers = self._engine.name in context.queue.engines.used()
+        self._may_have_leftovers = self._engine.name in context.queue.engines.used()
         """The engine may have attempts that are not tracked, because their removal failed."""
-        self._empty = False
+        self._was_found_empty = False
         """The last poll found no attempts, and none was handed over since it began."""
         self._handovers = 0
+        """Counts the handovers, so that a poll can tell whether one happened while it ran."""
         self._due = asyncio.Event()
         self._next_poll: asyncio.Event | None = None
         """Exists while a caller of `refresh` waits."""
@@ -52,20 +58,20 @@ class ClusterPollStep:
     @property
     def has_attempts(self) -> bool:
         """Whether the engine may have attempts of this queue, tracked or not."""
-        return bool(self._tracker) or self._leftovers
+        return bool(self._tracker) or self._may_have_leftovers
 
     def record_handover(self) -> None:
         """Keep polling, also in later dispatchers, until the engine has nothing left. Raises StateError."""
         self._context.queue.engines.add_use(self._engine.name, time.time())
-        self._leftovers = True
-        self._empty = False
+        self._may_have_leftovers = True
+        self._was_found_empty = False
         self._handovers += 1
 
     async def watch(self) -> None:
         """Poll now, and then whenever `check` finds it due."""
         while True:
             awaited_poll = self._next_poll
-            self._next_poll = None
+            self._next_poll = None  # whoever calls `refresh` from now on waits for the poll after this one
             await self._poll()
             if awaited_poll:
                 awaited_poll.set()
@@ -84,9 +90,9 @@ class ClusterPollStep:
         Returns the cancelled attempts to give up after a long outage, under the node "". Raises StateError.
         """
         is_needed = bool(self._tracker) or self.jobs_waiting or self._next_poll is not None
-        if self._leftovers and self._empty and not self._tracker:
-            self._context.queue.engines.drop_use(self._engine.name)
-            self._leftovers = False
+        if self._may_have_leftovers and self._was_found_empty and not self._tracker:
+            self._context.queue.engines.drop_use(self._engine.name)  # later dispatchers need not poll it either
+            self._may_have_leftovers = False
         self._request_poll_if_due(is_needed)
         if self.outage != self._reported_outage and (is_needed or self._reported_outage):
             self._publish_outage()
@@ -105,7 +111,8 @@ class ClusterPollStep:
         else:
             self._retries = 0
             delay = math.inf
-            if is_needed or self._leftovers:
+            if is_needed or self._may_have_leftovers:
+                # Poll several times within the time after which attempts may be given up.
                 delay = min(poll.POLL_INTERVAL, self._context.settings.lost_after / 4)
         if loop_time() - self._polled_at >= delay:
             self._due.set()
@@ -150,8 +157,8 @@ class ClusterPollStep:
         self.outage = f"the engine {self._engine.name} is unavailable: {problem}" if problem else ""
         self._retries += 1
         if reports:
-            self._leftovers = True
-        self._empty = was_idle and handovers_before == self._handovers and not problem and not reports
+            self._may_have_leftovers = True
+        self._was_found_empty = was_idle and handovers_before == self._handovers and not problem and not reports
         self.checked = True
         self._polled_at = loop_time()
         self._context.add_replies(reports, asked_at)
@@ -162,8 +169,9 @@ class ClusterPollStep:
         `asked` has the polled attempts, each with the task that had last sent it when the poll began.
         """
         error = self._engine.last_error("")
-        if error or self._engine.ignores_nodes:  # such an engine always explains an outage
+        if error or self._engine.ignores_nodes:  # an engine that covers all nodes in one call explains any outage
             return error
+        # An attempt that is still tracked, and was not sent again meanwhile, should have got a report.
         expects_reports = any(
             attempt.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
         )
@@ -172,10 +180,11 @@ class ClusterPollStep:
     async def _query(self, attempts: list[TrackedAttempt]) -> list[AttemptReport]:
         """Return the engine's reports. It is asked once for all nodes, and again per node for missing attempts."""
         reports = await self._query_node("", attempts)
+        # Asking per node is useless if one call covers all nodes, or if the scheduler is unavailable.
         if self._engine.ignores_nodes or (not reports and self._engine.last_error("")):
             return list(reports.values())
 
-        # Engines for the released protocol may report an attempt only when they are asked about its node.
+        # A plug-in that was written for an earlier release may report an attempt only when asked about its node.
         missing: dict[str, list[TrackedAttempt]] = defaultdict(list)
         for attempt in attempts:
             key = attempt.key

@@ -1,6 +1,9 @@
 """Send cancel, hold and release requests to a scheduler, such as Slurm.
 
 The scheduler's administrators hold jobs too, so a job is only released on an explicit request.
+
+An *attempt* is one run of a job. It is `started` once the scheduler has confirmed it, and `frozen` while it is held or
+suspended. In calls to the engine and in the inbox of reports, the node "" means the scheduler as a whole.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ class ClusterRequestStep(start.RequestStep):
         holds = self._queue.requests.list_holds()
         releases = self._queue.requests.list_releases()
         # Waiting and running attempts go separately: a user may be permitted to hold, but not to suspend.
+        # The key is (node, whether they still wait, whether to hold them).
         groups: dict[tuple[str, bool, bool], list[TrackedAttempt]] = defaultdict(list)
         for hold, keys in ((True, holds), (False, releases)):
             for attempt in self._tracker.get_all(keys):
@@ -52,7 +56,10 @@ class ClusterRequestStep(start.RequestStep):
         return not attempt.frozen and not was_just_sent
 
     async def _request(self, node: str, attempts: Sequence[TrackedAttempt], hold: bool) -> None:
-        """Send a hold or a release, and wait for a poll that shows its effect. After an outage, it is sent again."""
+        """Send a hold, or a release if `hold` is false, and wait for a poll that shows its effect.
+
+        If the scheduler is unavailable, nothing is recorded, so the request is sent again after the outage.
+        """
         keys = [attempt.key for attempt in attempts]
         refusal = ""
         try:
@@ -71,7 +78,9 @@ class ClusterRequestStep(start.RequestStep):
 
     async def _record_answer(self, attempts: Sequence[TrackedAttempt], hold: bool, refusal: str) -> None:
         """Delete the requests that must not be repeated, and show the scheduler's `refusal`, if there is one."""
+        # A refusal counts only for the attempts that are not in the requested state anyway.
         refused = [attempt.key for attempt in attempts if refusal and attempt.frozen != hold]
+        # `_needs_request` does not repeat an accepted hold soon after this time.
         for attempt in attempts:
             attempt.hold_sent_at = loop_time() if hold and not refusal else None
         if hold:  # an accepted hold stays in the queue until the job is released

@@ -4,6 +4,10 @@ A *self-placing* engine is a scheduler, such as Slurm, that chooses the nodes it
 A *selection* is a job's `where`: the text that chooses its nodes.
 
 Every submission has its own share of the scheduler's queue, so one that cannot start does not keep the others out.
+
+A *submission* is one job or an array, and has a number. An attempt is *committed* when the queue has stored it,
+`started` once the scheduler has confirmed it, and `frozen` while it is held. A *licence* is a named resource of which
+all jobs share a fixed number of units.
 """
 
 from __future__ import annotations
@@ -75,6 +79,7 @@ class ClusterStartStep:
         """The committed attempts that are not sent yet, as an ordered set."""
         self._throttles: dict[int, _ArrayThrottle] = {}
         self._starts: set[asyncio.Task[None]] = set()
+        """The calls of `start` that are in progress."""
         self._constraints: NodeConstraints | None = None
         self._unchecked: set[str] = set()
         """The selections whose nodes are still being checked."""
@@ -100,10 +105,13 @@ class ClusterStartStep:
         self._users = {array.number: array.user for array in arrays}
 
     def _choose_arrays(self, ready: Sequence[ReadyJobs], licences: Licences) -> list[ReadyJobs]:
-        """Return the submissions to hand over now, each cut to the jobs that fit in its share of the scheduler."""
+        """Return the submissions to hand over now, each cut to the jobs that fit in its share of the scheduler.
+
+        A submission that the scheduler has recently refused is cut further by its throttle, which this then loosens.
+        """
         pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
         pending_counts = Counter(attempt.key.id.number for attempt in pending)
-        # These have submission numbers. A submission whose pending jobs are all held does not compete.
+        # Two sets of submission numbers. A submission whose pending jobs are all held does not compete for a share.
         competing = {attempt.key.id.number for attempt in pending if not attempt.frozen}
         unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
         submission_count = len(competing | {submission.number for submission in ready})
@@ -123,7 +131,7 @@ class ClusterStartStep:
             throttle = self._throttles.get(number)
             if throttle:
                 if loop_time() < throttle.until or number in unconfirmed:
-                    continue
+                    continue  # wait for the end of the pause, and for the answer to the previous array
                 room = min(room, throttle.size)
                 self._loosen_throttle(submission)
 
@@ -150,14 +158,15 @@ class ClusterStartStep:
             self._poll_step.record_handover()
         for request in self._queue.dispatch.place(self._planned, now, self._engine.name):
             user = self._users[request.key.id.number]
-            attempt = self._tracker.add(request, user, loop_time(), now)
+            attempt = self._tracker.add(request, user, now=loop_time(), placed=now)
             self._unsent[attempt] = None
 
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
         for attempt in tuple(self._unsent):
             if attempt.started or attempt.ended or attempt.cancel_sent_at is not None:
                 del self._unsent[attempt]
-            elif self._planned or not self._context.inbox.reports:  # further reports may add to a resent array
+            elif self._planned or not self._context.inbox.reports:
+                # Otherwise wait: the reports in the inbox may add more attempts to an array that is sent again.
                 arrays[attempt.key.id.number].append(attempt)
 
         for attempts in arrays.values():
@@ -169,12 +178,12 @@ class ClusterStartStep:
         reasons = {}
         for attempt in attempts:
             reasons[attempt.key] = self._find_obstacle(attempt.request.spec.where) or attempt.start_error
-        self._queue.dispatch.set_start_progress(reasons)
+        self._queue.dispatch.set_start_progress(reasons)  # users see these as the reasons why the jobs wait
         self._unsent |= dict.fromkeys(attempts)
 
     def slow_down(self, attempt: TrackedAttempt, reason: str) -> None:
         """Pause the submission of a refused attempt. Otherwise all of its elements would be refused in turn."""
-        refused_size = len(attempt.batch)
+        refused_size = len(attempt.batch)  # the attempts that were sent together
         delay = REFUSAL_DELAY if refused_size > 1 else FULL_DELAY
         next_size = max(1, refused_size // 2)
         self._throttles[attempt.key.id.number] = _ArrayThrottle(next_size, loop_time() + delay, reason)
@@ -200,7 +209,7 @@ class ClusterStartStep:
             if throttle:
                 reason = reason or throttle.reason
             reason = reason or f"earlier jobs are waiting in {self._engine.name}"
-            is_brief = not self._poll_step.checked or submission.spec.where in self._unchecked
+            is_brief = not self._poll_step.checked or submission.spec.where in self._unchecked  # it will soon change
             yield submission.number, WaitReason(reason, is_brief)
 
     def _current_constraints(self) -> NodeConstraints:
@@ -219,7 +228,11 @@ class ClusterStartStep:
         return self._obstacles[where]
 
     def _check_nodes(self, where: str) -> str:
-        """Return why no node is left for a selection, or "" if one is. Asks for the scheduler's nodes if necessary."""
+        """Return why jobs with this selection have no node now, or "" if they have one.
+
+        If the answer depends on the scheduler's list of nodes, this asks for it in the background. Until the list and
+        the first samples are here, the selection is in `_unchecked`, and the reason says so.
+        """
         constraints = self._current_constraints()
         uses_measurements = is_live(where)
         now = loop_time()
