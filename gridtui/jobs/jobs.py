@@ -9,6 +9,9 @@ The *dispatcher*, in this or another process, acts on the nodes.
 
 Every member of `Jobs` is promised to users, so the class only forwards calls. The package `system` does the work, and
 gridtui's own code reaches it with `get_system`.
+
+A *submission* has a number, and is one job or an array of jobs. An *attempt* is one run of a job. An *engine* runs the
+attempts: gridtui's own, over SSH, or a scheduler such as Slurm.
 """
 
 from __future__ import annotations
@@ -126,10 +129,12 @@ class Jobs:
         if not node:
             return jobs
 
+        # The queue has the jobs of all inventories, and another one may use the same name for a different machine.
         def means_our_node(number: int) -> bool:
-            """The submission's own inventory may use the node's name for another machine."""
+            """Whether `node` is the same machine in this submission's inventory as in the loaded one."""
             inventory = queue.inventories.find_owner(number)
-            return node in queue.nodes.translate(inventory, node)
+            names_in_our_inventory = queue.nodes.translate(inventory, node)
+            return node in names_in_our_inventory
 
         listed = {job.id.number for job in jobs}
         on_our_node = set(filter(means_our_node, listed))
@@ -328,9 +333,10 @@ class Jobs:
         from .replicas import adopt
 
         access = self._access
-        access.fleet.gate.admit()
-        self.close()
+        access.fleet.gate.admit()  # raises UsageError in read-only mode
+        self.close()  # the adoption replaces the queue's content
         result = await adopt(access.fleet, queue, force)
+        # Send the nodes a copy of the adopted queue, unless it is to have none.
         async with access.open_replicas(access.queues.get(result.queue)) as replicas:
             if replicas:
                 await replicas.copy()
@@ -361,7 +367,8 @@ class Jobs:
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         """Explain why each node of the job's engine can or cannot run it now. Raises SelectionError or EngineError."""
-        queue = self._system.ownership.require_reach(id.number, "explain", ())
+        # The job may belong to another inventory. This raises UsageError if that shares no node with the loaded one.
+        queue = self._system.ownership.require_reach(id.number, verb="explain", nodes=())
         async with self._access.open_survey(queue) as survey:
             return await survey.explain(id)
 
@@ -393,7 +400,10 @@ class Jobs:
     async def read_streams(
         self, id: JobId, attempt: int | None, follow: bool, on_note: Callable[[str], None] | None
     ) -> AsyncGenerator[tuple[bool, bytes]]:
-        """Like `logs`, but yield pairs of (is standard error, data). Only a project's job tells the two apart."""
+        """Like `logs`, but yield pairs of (is standard error, data). `on_note` is the `on_unreachable` of `logs`.
+
+        Only a job with `Spec.project` keeps standard error apart from standard output.
+        """
         async with contextlib.aclosing(self._system.files.read_streams(id, attempt, follow, on_note)) as pairs:
             async for pair in pairs:
                 yield pair

@@ -5,6 +5,8 @@ Each start of a job is an *attempt*, counted from 1.
 
 Units are seconds and bytes. Times are the controller's `time.time()`; nodes report only durations, so their clocks do
 not matter.
+
+An *engine* runs the attempts. A *self-placing* engine is a scheduler, such as Slurm, that chooses the nodes itself.
 """
 
 from __future__ import annotations
@@ -150,7 +152,10 @@ class Needs:
     """Take only these cards, as `gridtui gpus` names them: `0,2`."""
 
     def __post_init__(self) -> None:
-        """Make `gpus` the number of cards, if a fraction was given, or only `gpu_share` or `gpu_id`."""
+        """Make `gpus` a whole number of cards.
+
+        `gpus=0.25` and `gpu_share=0.25` both become one card with that share, and `gpu_id="0,2"` becomes two cards.
+        """
         # The class is frozen, so a plain assignment would fail.
         if 0 < self.gpus < 1:
             object.__setattr__(self, "gpu_share", self.gpus)
@@ -391,7 +396,7 @@ class Spec:
                 raise UsageError(f"invalid environment variable name {name!r}")
 
         for job_input in self.inputs:
-            is_project_folder = self.project and job_input.name == PROJECT_INPUT
+            is_project_folder = self.project and job_input.name == PROJECT_INPUT  # the only input that may be "."
             if not is_project_folder and not _is_valid_input_name(job_input.name):
                 hint = "names are relative to the job's directory"
                 raise UsageError(f"invalid input name {job_input.name!r}", hint=hint)
@@ -500,7 +505,8 @@ class AttemptKey:
         if not match:
             return None
         queue, number, index, attempt, rank = match.groups()
-        job = JobId(int(number), None if index == "-" else int(index))
+        is_single_job = index == "-"
+        job = JobId(int(number), None if is_single_job else int(index))
         return cls(queue, job, int(attempt), int(rank or 0))
 
 
@@ -612,9 +618,10 @@ _MAX_SURVIVORS = 10
 
 
 def describe_survivors(node: str, pids: Sequence[int]) -> str:
-    """Warn of a job's processes that refuse the signals of its login, as those of `sudo` do. Returns "" for none.
+    """Return a warning about processes of a job that could not be stopped, or "" if `pids` is empty.
 
-    The text is stored, and a PID may be reused before somebody reads it. So it offers no command that kills.
+    That happens if they run as another user, for example through `sudo`. The text is stored, and a PID may be reused
+    before somebody reads it. So it offers no command that kills.
     """
     if not pids:
         return ""
@@ -646,7 +653,7 @@ class StartRequest:
     """The ranks after the first."""
 
     def split_ranks(self) -> list[StartRequest]:
-        """Return one request per node. The first is this one."""
+        """Return one request for each node of the job: this one for rank 0, and then one for each of its `peers`."""
         requests = [self]
         for rank, peer in enumerate(self.peers, start=1):
             key = self.key.of_rank(rank)
@@ -808,17 +815,17 @@ class EngineNode:
 def with_absolute_paths(spec: Spec) -> Spec:
     """Expand `~` and relative paths, because the dispatcher may run in another directory. Raises UsageError."""
     inputs = tuple(
-        replace(job_input, path=_absolute_path(job_input.path, f"path of input {job_input.name}"))
+        replace(job_input, path=_absolute_path(job_input.path, what=f"path of input {job_input.name}"))
         for job_input in spec.inputs
     )
-    into = _absolute_path(spec.into, "output directory") if spec.into else ""
-    log = _absolute_path(spec.log, "log file") if spec.log else ""
-    project = _absolute_path(spec.project, "project") if spec.project else ""
+    into = _absolute_path(spec.into, what="output directory") if spec.into else ""
+    log = _absolute_path(spec.log, what="log file") if spec.log else ""
+    project = _absolute_path(spec.project, what="project") if spec.project else ""
 
     # `replace` validates the whole specification again, so it is avoided if nothing changes.
     if spec.data or spec.secret_files:
-        data = tuple(_absolute_path(path, "data").rstrip("/") for path in spec.data)
-        secret_files = tuple(_absolute_path(path, "secrets") for path in spec.secret_files)
+        data = tuple(_absolute_path(path, what="data").rstrip("/") for path in spec.data)
+        secret_files = tuple(_absolute_path(path, what="secrets") for path in spec.secret_files)
         spec = replace(spec, data=data, secret_files=secret_files)
     if (inputs, into, log, project) != (spec.inputs, spec.into, spec.log, spec.project):
         spec = replace(spec, inputs=inputs, into=into, log=log, project=project)

@@ -3,7 +3,8 @@
 The *controller* is the machine that dispatches a queue's jobs, and the *replicas* are the nodes that keep a *copy* of
 it. The *bundle* is the local directory from which a copy is sent. The queue's *change number* counts its transactions,
 and its *epoch* rises with each *adoption*, in which another machine becomes the controller. replicas.sh does the work
-on the nodes.
+on the nodes. `Queue.controllers` reads and writes these facts; its `read()` returns the epoch and who has adopted the
+queue in it. An *attempt* is one run of a job, and a *snapshot* is the stored form of a submission's input files.
 
 A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the request, and its result
 before the node deletes it.
@@ -76,12 +77,17 @@ _MAX_FILTERED_SUBMISSIONS = 1000
 _SCRIPT = Path(__file__).with_name("replicas.sh")
 _SCRIPT_TIMEOUT = 30
 _MAX_REPLY_BYTES = 1 << 24
+_FIRST_MTIME = 10**9
+"""An arbitrary time in the past, from which the modification times in a bundle are counted."""
 _DIGEST_COLUMN = 2
 """A snapshot lists each file as [name, mode, digest, size]."""
 
 
 def _find_replicas(fleet: JobView) -> list[Node]:
-    """Return the nodes that `jobs.replicas` selects, with their job logins. Raises UsageError or SelectionError."""
+    """Return the nodes that `jobs.replicas` selects, each with the user that runs jobs there.
+
+    Nodes that are only pinged are left out. Raises UsageError or SelectionError.
+    """
     where = fleet.settings.jobs.replicas.strip()
     if not where:
         raise UsageError("the setting jobs.replicas is empty", hint="set it as on the previous controller")
@@ -115,7 +121,9 @@ class Replicas:
         _find_replicas(fleet)  # only to validate the setting
         self._sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
         self._copied: dict[str, _WrittenCopy] = {}
+        """By node name."""
         self._failed_at: dict[str, float] = {}
+        """When each replica that does not work has last failed, in event loop time."""
         self._lock = asyncio.Lock()
         self._rounds = 0
         """How many rounds of copying have begun and not failed."""
@@ -147,7 +155,11 @@ class Replicas:
                 raise
 
     async def _copy(self) -> None:
-        """Send the queue to the replicas whose copy is outdated, and ask all of them whether it has been adopted."""
+        """Send the queue to the replicas whose copy is outdated, and ask all of them whether it has been adopted.
+
+        A replica that has failed is skipped for `RETRY_AFTER` seconds. Raises StateError if the queue is deleted or
+        adopted.
+        """
         now = asyncio.get_running_loop().time()
         controllers = self._queue.controllers
         controllers.require_current()
@@ -156,7 +168,7 @@ class Replicas:
 
         change = controllers.read_change()
         if not change:
-            return  # an empty queue would only be in the way of `adopt`
+            return  # the queue is empty, and its copy would only be one more for `adopt` to choose from
         stale = [node for node in due if not self._has_copy(node, change)]
         if not stale and now - self._checked_at < CHECK_INTERVAL:
             return
@@ -167,7 +179,7 @@ class Replicas:
                 change = await self._write_bundle_in_thread(bundle)
             updates = [self._update(node, bundle if node in stale else None, change) for node in due]
             await asyncio.gather(*updates)
-        controllers.require_current()
+        controllers.require_current()  # a replica may just have reported an adoption
 
     def _has_copy(self, node: Node, change: int) -> bool:
         copied = self._copied.get(node.name)
@@ -207,7 +219,7 @@ class Replicas:
             about = QueueCopy(queue.id, epoch, change, time.time(), home=str(Path.home()), state=str(state_folder))
             (bundle / "about.json").write_text(json.dumps(about._asdict() | {"schema": 1}))
             # rsync compares modification times in whole seconds. So give each change a second of its own.
-            modified = 10**9 + change
+            modified = _FIRST_MTIME + change
             for name in ("queue.db", "about.json"):
                 os.utime(bundle / name, (modified, modified))
 
@@ -218,7 +230,10 @@ class Replicas:
         return change
 
     def _link_inputs(self, inputs: Path, snapshots: Mapping[str, bool]) -> Path:
-        """Return a directory like `inputs` that has only the files of these snapshots, as links."""
+        """Return a directory like `inputs` that has only the files of these snapshots, as links.
+
+        `snapshots` is as for `_list_snapshot_files`. The directory is rebuilt only if they have changed.
+        """
         links = inputs.with_name(f"outgoing-inputs-{self._queue.id}")
         if snapshots != self._linked:
             shutil.rmtree(links, ignore_errors=True)
@@ -232,18 +247,19 @@ class Replicas:
     async def _update(self, node: Node, bundle: Path | None, change: int) -> None:
         """Send the bundle, if there is one, to a replica, and check that the queue is not adopted.
 
-        A failure is only a warning, which is given once until the replica works again.
+        `change` is the change number of the bundle, or of the queue if there is none. A failure is only a warning,
+        which is given once until the replica works again.
         """
         epoch, _ = self._queue.controllers.read()
         try:
             previous = self._copied.get(node.name)
-            if previous is None:
+            if previous is None:  # the first contact, or the first since a failure
                 home = await self._check_replica(node, epoch, change)
-                previous = _WrittenCopy(0, home)
+                previous = _WrittenCopy(change=0, home=home)
             if bundle and previous.home:
                 await self._send_bundle(node, bundle, epoch, previous)
                 self._copied[node.name] = _WrittenCopy(change, previous.home)
-            await self._check_replica(node, epoch)
+            await self._check_replica(node, epoch)  # after the copy, so that an adoption during it is noticed
         except (SshError, StagingError) as error:
             self._copied.pop(node.name, None)
             if node.name not in self._failed_at:
@@ -280,6 +296,7 @@ class Replicas:
         options = TransferOptions(
             delete=is_first,  # prune only once: a state directory that is being deleted must not take its copy along
             filters=_build_filters(changed),
+            # Send what the bundle's links point to, and put all files in place together at the end.
             more=("--copy-unsafe-links", "--delay-updates"),
         )
         destination = f"{previous.home}/replicas/{self._queue.id}/{epoch}"
@@ -293,11 +310,12 @@ def _list_snapshot_files(inputs: Path, snapshots: Mapping[str, bool]) -> set[str
     """Return the existing files below `inputs` that snapshots consist of.
 
     A snapshot is a JSON file that lists a submission's input files, and may name further snapshots. The files' contents
-    are in `objects`. They are included only if the snapshot's value is true, which means that a job can still start.
+    are in `objects`. `snapshots` says for each snapshot whether a job can still start with it. Only then are the
+    contents included.
     """
     names: set[str] = set()
     # Each snapshot is read only once. Those that need their contents are at the end, and so are taken first.
-    pending = sorted(snapshots.items(), key=lambda pair: pair[1])
+    pending = sorted(snapshots.items(), key=lambda pair: pair[1])  # False sorts before True
     while pending:
         snapshot, can_start = pending.pop()
         name = f"snapshots/{snapshot}"
@@ -460,6 +478,7 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
     name = _name_this_controller()
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
+        # The inventory that this process has loaded, in the form in which the queue stores inventories.
         loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes, fleet.settings.ssh)
         own_id = _hold_leases(stack, loaded)
         copies, errors = await _list_copies(sessions, replicas)
@@ -527,7 +546,11 @@ class _Adopter:
         return max(int(time.time()), highest + 1)
 
     async def take_over(self, candidate: _Candidate, epoch: int, *, is_doubtful: bool) -> Adoption:
-        """Store the new epoch on the nodes, and then make the newest copy this machine's queue."""
+        """Store the new epoch on the nodes, and then make the newest copy this machine's queue.
+
+        `is_doubtful` means that the copy may be outdated, and is adopted by force. Raises StateError if the node with
+        the candidate cannot store the epoch. Failures of other nodes become warnings in the result.
+        """
         id = self.own.id
         copy = candidate.copy
         folder = candidate.folder
@@ -561,6 +584,7 @@ class _Adopter:
 def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> str:
     """Keep all dispatchers away from the queue's file until `stack` closes. Return the loaded inventory's id.
 
+    One file has the jobs of all inventories. Each inventory has a *lease*, which is the lock that its dispatcher holds.
     Raises LockedError if a dispatcher is running.
     """
     with Queue.open() as whole:
@@ -571,7 +595,11 @@ def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> s
 
 
 def _require_room(copy: Queue, own: Queue) -> None:
-    """Raise UsageError if the copy would displace unfinished jobs."""
+    """Raise UsageError if replacing this machine's queue `own` with `copy` would lose unfinished jobs.
+
+    These are the jobs of other inventories. They can be carried over only if the copy was made from `own`, and uses
+    none of their numbers.
+    """
     other_active_inventories = set(own.inventories.list_active()) - {copy.id}
     if other_active_inventories and not copy.controllers.can_add_others(own.controllers):
         raise UsageError(
@@ -588,7 +616,8 @@ def _bind_adopted(id: str, loaded: StoredInventory) -> None:
     """
     with Queue.open(inventory=id) as queue:
         nodes = queue.inventories.get(id).nodes
-        is_part = nodes and nodes.items() < (loaded.nodes or {}).items()
+        loaded_nodes = loaded.nodes or {}
+        is_part = nodes and nodes.items() < loaded_nodes.items()  # a proper subset
         if not is_part:
             queue.inventories.replace(id, loaded)
 
@@ -601,6 +630,7 @@ def _choose_newest(copies: Iterable[_StoredCopy], id: str) -> _StoredCopy:
 
 async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) -> Path:
     """Fetch a copy into a directory below `scratch`, and return that. Raises StateError if the copy is damaged."""
+    # The node is not trusted: accept no links out of the copy, no devices or special files, and no owners.
     options = TransferOptions(more=("--safe-links", "--no-D", "--no-owner", "--no-group"))
     source = f"{copy.home}/replicas/{copy.about.queue}/{copy.about.epoch}/"
     plan = TransferPlan((source,), scratch, Direction.PULL, options)
@@ -615,11 +645,14 @@ async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) 
 
 
 def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
-    """Say what this machine's queue `own` knows that the copy `queue` does not. Return [] if there is nothing."""
+    """Say what this machine's queue `own` knows that the copy `queue` does not. Return [] if there is nothing.
+
+    `keep_days` is the setting `jobs.keep`: for how long a queue keeps ended submissions.
+    """
     copied = queue.controllers
     local = own.controllers
     inventories = own.inventories.list_ids()
-    if queue.id not in inventories:
+    if queue.id not in inventories:  # this machine has no jobs of the copy's inventory
         return []
 
     expired_before = time.time() - keep_days * DAY  # the copy may rightly have pruned older submissions
@@ -651,6 +684,7 @@ def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: b
     if adopters:
         doubts.append(f"{_join_first(adopters)} has adopted the queue since the copy")
 
+    # A node deletes an attempt once a controller has collected its result. So a missing one shows later work.
     collected = []
     for placed in queue.placed():
         attempt = placed.attempt
@@ -750,7 +784,10 @@ def _choose_queue(queues: set[str], wanted: str, own_id: str, errors: Mapping[st
 
 
 async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
-    """Run `inspect` or `claim` of replicas.sh for the queue `id`, on the replicas and all nodes that may have jobs."""
+    """Run `inspect` or `claim` of replicas.sh for the queue `id`, on the replicas and all nodes that may have jobs.
+
+    `more` has further arguments of the `verb`. A node that fails, or refuses the claim, is listed in `errors`.
+    """
     nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE)}
     nodes |= {node.name: node for node in replicas}
     script = read_stripped_script(_SCRIPT)
@@ -762,7 +799,8 @@ async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: st
             command = portable(script, verb, id, *more)
             done = await connection.run(command, timeout=_SCRIPT_TIMEOUT, limit=_MAX_REPLY_BYTES)
             lines = done.stdout.decode(errors="replace").splitlines()
-            if done.exit_status or _select(lines, "adopted"):
+            is_claimed_by_other = bool(_select(lines, "adopted"))
+            if done.exit_status or is_claimed_by_other:
                 raise GridtuiError(clean(done.stderr.strip(), 200) or "another machine is adopting the queue too")
         except GridtuiError as error:
             replies.errors[node.name] = str(error)
@@ -804,11 +842,14 @@ def _install(
         consequence = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
         result.warnings += [f"{text}; {consequence}" for text in _describe_missed(missed)]
         last_number = _find_last_number(queue, own, missed)
+        # Any warning so far means that the copy may be outdated.
         if result.warnings:
             last_number += _NUMBER_GAP
             result.warnings.append(f"jobs may run twice; new ones are numbered from {last_number + 1}")
 
+        # Paths in the queue that are below the previous controller's directories are changed to this machine's.
         moved = {copy.state: str(state), copy.home: str(Path.home())}
+        # Keep the jobs that this machine has for other inventories, because the copy replaces the whole file.
         if queue.controllers.can_add_others(own.controllers):
             queue.controllers.add_others(own.controllers)
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
@@ -818,7 +859,7 @@ def _install(
         _install_files(folder, state, queue.id, aside)
         if aside.exists():
             result.warnings.append(f"this machine's logs and outputs that differ from the copy are now in {aside}")
-        if own.counts():
+        if own.counts():  # this machine's queue has jobs, so keep a backup
             result.previous = f"{aside}.db"
             own.controllers.write_copy(Path(result.previous))
         queue.controllers.write_copy(state / "queue.db")
@@ -827,7 +868,8 @@ def _install(
 def _find_last_number(queue: Queue, own: Queue, missed: Iterable[AttemptKey]) -> int:
     """Return the highest submission number that is known to be used, by the copy `queue` or since it."""
     numbers = [queue.controllers.read_last_number()]
-    if own.inventories.first_id == queue.inventories.first_id:  # the copy comes from this machine's queue
+    is_copy_of_own = own.inventories.first_id == queue.inventories.first_id  # this id names a queue's whole file
+    if is_copy_of_own:
         numbers.append(own.controllers.read_last_number())
     numbers += [key.id.number for key in missed]
     return max(numbers)
@@ -865,7 +907,8 @@ def _list_without_checkpoint(queue: Queue) -> list[JobId]:
     on_nodes = {placed.attempt.key.id for placed in queue.placed()}
     ids = []
     for job in queue.jobs(states=states):
-        if not job.attempt or job.id in on_nodes:
+        has_never_started = job.attempt == 0
+        if has_never_started or job.id in on_nodes:
             continue
         number = job.id.number
         if queue.inventories.find_owner(number) != queue.id or not queue.spec(number).checkpoints:

@@ -74,7 +74,8 @@ def read_file(path: Path) -> dict[str, str]:
         if not match:
             line = text.count("\n", 0, position) + 1
             raise UsageError(f"invalid secret in {clean(str(path), 200)}, line {line}", hint="write NAME=VALUE")
-        if match["name"]:
+        if match["name"]:  # otherwise a comment or an empty line
+            # This returns both unchanged, or raises UsageError if a job cannot get such a variable.
             name, value = parsers.check_variable(match["name"], _extract_value(match))
             values[name] = value
         position = match.end()
@@ -101,7 +102,7 @@ def _unescape(escape: re.Match[str]) -> str:
 
 
 def read_quietly(path: str) -> dict[str, str]:
-    """Like `read_file`, but a pipe is not read, and an invalid file has no secrets."""
+    """Like `read_file`, but return {} instead of raising UsageError, and for a pipe or other special file."""
     try:
         return read_file(Path(path)) if os.path.isfile(path) else {}
     except UsageError:
@@ -111,7 +112,8 @@ def read_quietly(path: str) -> dict[str, str]:
 def list_variables(path: str) -> set[str]:
     """Return the names in a file of secrets. Unlike the values, they may be stored."""
     values = read_quietly(path)
-    # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
+    # A line with only a token in base64, such as `c2VjcmV0MQ==`, reads as a name with the value "=" or "". That name
+    # is the secret itself, so it is left out.
     return {name for name, value in values.items() if value.strip("=")}
 
 

@@ -56,15 +56,18 @@ def describe_unconfirmed_cancel(ids: str) -> str:
 
 
 def summarise_offer(offer: NodeOffer) -> EngineNode:
-    """Describe a node on which gridtui itself places jobs, in the same form as a scheduler's node."""
+    """Describe a node on which gridtui itself places jobs, in the same form as a scheduler's node.
+
+    `offer` has the node's total and free resources. What is not known yet becomes None.
+    """
     from .placement.rules import find_candidates, gpu_fits
 
-    is_hardware_known = bool(offer.cpus)
-    any_job = Needs()
+    is_hardware_known = bool(offer.cpus)  # 0 until the node has been measured
+    any_job = Needs()  # asks for no particular card, and for no GPU memory
     usable_gpus = None
     free_gpus = None
     if is_hardware_known:
-        usable_gpus = len(find_candidates(any_job, offer.gpus))
+        usable_gpus = len(find_candidates(any_job, offer.gpus))  # free or not
         free_gpus = sum(gpu_fits(any_job, gpu) for gpu in offer.gpus)
 
     return EngineNode(
@@ -83,7 +86,10 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
 
 
 def format_free(free: float | None, total: float | None, unit: Callable[[float], str], separator: str = " of ") -> str:
-    """Say how much of a resource is free, such as `2 of 8`. Return "" if the total is zero or unknown."""
+    """Say how much of a resource is free, such as `2 of 8`. Return "" if the total is zero or unknown.
+
+    `unit` formats each of the two amounts.
+    """
     if not total:
         return ""
     free_text = "?" if free is None else unit(free)
@@ -119,6 +125,7 @@ def describe_verification(rule: Verification | None) -> str:
     if rule.compare:
         text += f", compared by {rule.compare}"
     if rule.sample < 1:
+        # Only this share of a reliable node's results is checked.
         text += f", {rule.sample:.0%} of those from reliable nodes"
     return text
 
@@ -134,7 +141,10 @@ def format_place(job: Job) -> str:
 
 
 def overall_state(counts: Mapping[JobState, int]) -> JobState:
-    """Choose one state for a submission: active, else waiting, else the worst result."""
+    """Choose one state for a submission from the counts of its jobs: the first in `STATE_ORDER` that any job has.
+
+    So an active state goes before a waiting one, and that before the worst result.
+    """
     for state in STATE_ORDER:
         if counts.get(state):
             return state
@@ -147,7 +157,10 @@ def format_counts(counts: Mapping[JobState, int]) -> str:
 
 
 def session_bound_warnings(by_node: Mapping[str, str], fold: Callable[[Iterable[str]], str]) -> list[str]:
-    """Warn about nodes whose jobs do not outlive the dispatcher's connection, one line per reason."""
+    """Warn about nodes whose jobs do not outlive the dispatcher's connection, one line per reason.
+
+    `by_node` has the reason for each node, and `fold` joins node names into a short text.
+    """
     groups = _group_by_reason(by_node)
     return [f"jobs on {fold(nodes)} end when the dispatcher disconnects: {reason}" for reason, nodes in groups.items()]
 

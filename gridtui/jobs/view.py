@@ -6,7 +6,8 @@ inventory has job logins, placement takes its own samples through them. These sa
 announced as health.
 
 `live.monitor` is the fleet's own monitor, and `live.job_monitor` the one for the job logins. Each is None unless it
-runs.
+runs. `node.for_jobs()` returns the node with its job login as the user, or the same object if it has none. A
+*selection* is the text with which a job chooses its nodes, such as `@render`.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ def _tests_health(where: str) -> bool:
         return False
     if "state" in fields and re.search(_STATE_OTHER_THAN_REACHABILITY, where):
         return True
+    # These fields need extra commands (SMART, custom checks) or sudo, which the job logins' monitor does not use.
     return any(name.startswith((*FROM_COMMANDS, "posture.")) for name in fields)
 
 
@@ -82,7 +84,7 @@ class JobView:
         self._bus: EventBus | None = None
         self._tasks: dict[object, asyncio.Task[None]] = {}
         """The background tasks, by the method that each runs."""
-        self._users = 0
+        self._open_contexts = 0
         """How many `monitoring` contexts are open."""
         self._needed_at = 0.0
         """When jobs last needed the samples of the job logins."""
@@ -111,7 +113,7 @@ class JobView:
         return self._get_executor()
 
     @property
-    def _has_logins(self) -> bool:
+    def _needs_own_samples(self) -> bool:
         """Whether placement needs samples of its own: some node has a job login, and the samples come over SSH."""
         if self._checked_nodes is not self.nodes:
             self._any_job_login = any(node.for_jobs() is not node for node in self.nodes.values())
@@ -122,21 +124,26 @@ class JobView:
     async def monitoring(self) -> AsyncIterator[None]:
         """Keep the nodes sampled for placement while this context is open. Several callers may use it at once."""
         async with AsyncExitStack() as stack:
-            if self.live.monitor or self.judges_health or not self._has_logins:
+            # Share the fleet's own monitor if it runs. Start it only if health is wanted, or placement depends on it.
+            if self.live.monitor or self.judges_health or not self._needs_own_samples:
                 await stack.enter_async_context(self.live.monitoring())
-            self._users += 1
+            self._open_contexts += 1
             try:
                 if not self.live.monitor:
                     self.sample_for([""])  # the empty selection means all nodes
                 yield
             finally:
-                self._users -= 1
-                if not self._users:
+                self._open_contexts -= 1
+                if not self._open_contexts:
                     await self.close()
 
     def sample_for(self, selections: Iterable[str]) -> None:
-        """Make `status` and `select` valid for jobs with these selections. Repeat it while there are such jobs."""
-        if not self._has_logins or not self._users:
+        """Start the monitors that `status` and `select` need for jobs with these selections.
+
+        Repeat the call while there are such jobs, or the sampling may end after `IDLE_AFTER`. It does nothing outside
+        `monitoring`, or if the fleet's own monitor is enough.
+        """
+        if not self._needs_own_samples or not self._open_contexts:
             return
         distinct = set(selections)
         if not distinct:
@@ -167,7 +174,7 @@ class JobView:
     async def _monitor_health(self) -> None:
         """Keep the fleet's own monitor running until this task is cancelled."""
         async with self.live.monitoring():
-            await asyncio.Future()
+            await asyncio.Future()  # never completes
 
     async def _sample_job_logins(self) -> None:
         """Run a monitor that samples the nodes through their job logins.
@@ -183,7 +190,7 @@ class JobView:
             await monitor.start()
 
             coroutines = [self._forward(monitor.events()), self._report_failed_logins(monitor)]
-            if not self.live.monitor:  # otherwise that one does the upkeep
+            if not self.live.monitor:  # the upkeep is background work that has to run beside one of the two monitors
                 coroutines += self.live.list_upkeep(monitor)
             tasks = [group.create_task(coroutine) for coroutine in coroutines]
 
@@ -191,6 +198,7 @@ class JobView:
                 await asyncio.sleep(IDLE_AFTER / 10)
 
             self.live.job_monitor = None
+            # Forget this task, so that `sample_for` can start a new one, and close the connections of the job logins.
             del self._tasks[self._sample_job_logins]
             pool.retire(node.for_jobs() for node in self.nodes.values() if node.for_jobs() is not node)
             for task in tasks:
@@ -198,26 +206,31 @@ class JobView:
 
     async def _report_failed_logins(self, monitor: Monitor) -> None:
         """Publish a warning whenever a job login or its shell fails."""
-        async for event in monitor.events(False):
+        async for event in monitor.events(statuses=False):
             is_failure = isinstance(event, VerdictChanged) and event.after.layer in (Layer.LOGIN, Layer.SHELL)
             if not is_failure or not event.node:
                 continue
             status = monitor.status(event.node)
-            if status.node.job_user:
+            if status.node.job_user:  # otherwise it is the ordinary login, whose failures are a matter of health
                 self.alarm(event.node, f"cannot start jobs: {status.reach.error}")
 
     def alarm(self, node: str | None, text: str) -> None:
         """Publish a warning about a node, or about this machine if `node` is None."""
-        if self.live.monitor or not self._users:  # else it would be printed beside `Jobs.on_warning`
+        # Without the fleet's own monitor, `access.alarm` prints the text. Inside `monitoring`, that is left to
+        # `Jobs.on_warning`.
+        if self.live.monitor or not self._open_contexts:
             self.access.alarm(node, text)
 
     def status(self, name: str) -> Status:
-        """Return a node's status for placement: as its job login sees it, if job logins are being sampled."""
+        """Return a node's status for placement: as its job login sees it, if job logins are being sampled.
+
+        While a selection needs the node's health, and that is not known yet, the status has no sample.
+        """
         try:
             if self.live.job_monitor:
                 status = self.live.job_monitor.status(name)
             elif self._sample_job_logins in self._tasks:  # that monitor is still starting
-                status = self.live.build_status(name)
+                status = self.live.build_status(name)  # a pending status, without measurements
             else:
                 status = self.live.status(name)
         except KeyError:  # removed from the inventory before sampling began
@@ -229,9 +242,9 @@ class JobView:
         return status
 
     def _is_health_known(self, name: str) -> bool:
-        """Whether the fleet's own monitor has found a node down, or has a complete picture of it."""
+        """Whether the fleet's own monitor has found a node down, or has run all of its checks there at least once."""
         watch = self.live.monitor.watch(name) if self.live.monitor else None
-        if not watch or watch.reach.pending:
+        if not watch or watch.reach.pending:  # not monitored, or not contacted yet
             return False
         return not watch.reach.up or watch.is_complete
 
@@ -249,10 +262,11 @@ class JobView:
         return selection.resolve(self.access.inventory, read_status)
 
     async def events(self) -> AsyncIterator[Event]:
-        """Yield the updates of `status`."""
+        """Yield an event whenever either monitor has updated a node. It carries the result of `status`."""
         from ..monitor.bus import EventBus
 
         self._bus = self._bus or EventBus(self.status)
+        # This forwards the fleet's own monitor. `_sample_job_logins` forwards the other one.
         forwarding = asyncio.create_task(self._forward(self.live.events()))
         try:
             async for event in self._bus.read():

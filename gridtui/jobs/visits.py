@@ -6,6 +6,9 @@ one to do the work, and takes its place if it ends.
 Jobs that are *handed over* go into *backlogs*: lists that the nodes work through without this machine. To *recall* an
 attempt is to take it out of its backlog. An attempt is *abandoned* if it was given up because its node stopped
 answering; it may still run there.
+
+A *submission* is one job or an array, and has a number. An *attempt* is one run of a job. It is *placed* from the
+moment it is given to a node or a scheduler until its results are here. A *drained* node accepts no new jobs.
 """
 
 from __future__ import annotations
@@ -114,9 +117,10 @@ class NodeVisit:
     ) -> set[str]:
         """Dispatch until the queue and the nodes agree, and return the nodes that did not answer.
 
-        The engines that `starts` accepts also start jobs. Unless `awaited` is None, the timeout cuts off neither
-        transfers to nodes nor the results of these submissions. The `asked` nodes are polled even if their attempts
-        count as lost.
+        - `starts` says for an engine's name whether that engine may also start jobs.
+        - If `awaited` is None, the visit ends after `timeout` seconds. Otherwise it still completes the transfers to
+          nodes, and fetches the results of the submissions with these numbers.
+        - The `asked` nodes are polled even if their attempts count as lost.
 
         If another process is the dispatcher, this waits until `is_done` or the timeout, and returns no nodes.
         """
@@ -130,7 +134,7 @@ class NodeVisit:
 
             # Another process dispatches. As long as it is alive, it gets more time for transfers.
             self._holder = self._queue.dispatcher_info()
-            is_alive = self._holder is not None and self._holder.silence <= timeout
+            is_alive = self._holder is not None and self._holder.silence <= timeout  # the age of its heartbeat
             extension = 0.0
             if is_alive and awaited is not None:
                 extension = self._fleet.settings.jobs.lost_after
@@ -159,10 +163,11 @@ class NodeVisit:
         queue = self._queue
         deadline = time.monotonic() + VISIT_TIMEOUT
         try:
-            queue.lease.require_backlogs()
+            queue.lease.require_backlogs()  # raises if the running dispatcher is too old to hand jobs over
         except UsageError as error:
-            return self.describe(numbers, str(error))
+            return self.describe(numbers, obstacle=str(error))
 
+        # Clear the reasons why jobs were not sent earlier. Then a dispatcher, here or elsewhere, tries them at once.
         queue.handovers.set_reasons(dict.fromkeys(numbers, ""))
         queue.wake()
         for_backlogs = {number for number in numbers if self._uses_backlogs(number)}
@@ -175,16 +180,17 @@ class NodeVisit:
         def may_start(engine: str) -> bool:
             return starts or is_scheduler(engine)  # a scheduler gets its jobs by a start request
 
-        await self._visit(VISIT_TIMEOUT, is_done, may_start, awaited=())
+        await self._visit(VISIT_TIMEOUT, is_done, starts=may_start, awaited=())  # completes all transfers
         holder = queue.dispatcher_info()
-        return self.describe(numbers, holder.describe_stall() if holder else "")
+        obstacle = holder.describe_stall() if holder else ""  # not empty if another process dispatches, but hangs
+        return self.describe(numbers, obstacle)
 
     def _is_handover_settled(self, numbers: set[int]) -> bool:
         """Whether each ready job of these submissions is confirmed by its node, or has a reason for being unsent."""
         handed = self._queue.handovers.read()
         ready = {submission.number for submission in self._queue.dispatch.ready_jobs(time.time())}
         with_unsent_jobs = numbers & ready & handed.keys()
-        if not all(handed[number].unsent for number in with_unsent_jobs):
+        if not all(handed[number].unsent for number in with_unsent_jobs):  # `unsent` is that reason
             return False
         return not any(self._queue.handovers.list_unconfirmed(number) for number in numbers)
 
@@ -209,7 +215,11 @@ class NodeVisit:
     def _count_placed(
         self, result: Handover, numbers: Sequence[int], obstacle: str, holder: DispatcherInfo | None
     ) -> None:
-        """Add the jobs that nodes or schedulers have to `result`. Cancelled and held jobs do not count."""
+        """Add the jobs that nodes or schedulers have to `result`. Cancelled and held jobs do not count.
+
+        A job counts as dependent on this machine if its node has not confirmed it, or would end it when the dispatcher
+        `holder` disconnects. It also does if it waits on a drained node, and `obstacle` keeps it from being recalled.
+        """
         queue = self._queue
         wanted = set(numbers)
         drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
@@ -240,7 +250,10 @@ class NodeVisit:
     def _count_waiting(
         self, result: Handover, numbers: set[int], obstacle: str, handed: Mapping[int, HandedSubmission]
     ) -> None:
-        """Add the jobs that no node or scheduler has yet to `result`, each submission with the reason for that."""
+        """Add the jobs that no node or scheduler has yet to `result`, each submission with the reason for that.
+
+        `obstacle` is as in `describe`, and `handed` has the handed-over submissions by number.
+        """
         for submission in self._queue.active_submissions():
             number = submission.number
             if number not in numbers:
@@ -268,6 +281,7 @@ class NodeVisit:
         errors = await self._send_requests(requests)
         delivered = {node: by_key for node, by_key in requests.items() if node not in errors}
 
+        # Some nodes with abandoned attempts have answered after all. Record the cancels that they got, and poll them.
         asked = set(abandoned.values()) - errors.keys()
         if asked:
             cancelled = (key for key, node in abandoned.items() if node in asked and requests[node][key] == "cancel")
@@ -295,12 +309,16 @@ class NodeVisit:
     def _add_abandoned(
         self, requests: _Requests, ids: Collection[JobId], nodes: Collection[str], handed: Collection[int]
     ) -> dict[AttemptKey, str]:
-        """Add requests for the abandoned attempts of `ids` or on `nodes`. Return these attempts, each with its node."""
+        """Add requests for the abandoned attempts of `ids` or on `nodes`. Return these attempts, each with its node.
+
+        `handed` has the numbers of the handed-over submissions. An attempt is recalled, unless its job is cancelled or
+        held.
+        """
         queue = self._queue
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
         being_cancelled = {key.id for key in queue.requests.list_cancels()}
         being_held = {key.id for key in queue.requests.list_holds()}
-        numbers = {id.number for id in ids} or handed
+        numbers = {id.number for id in ids} or handed  # without `ids`, look at all handed-over submissions
 
         abandoned = {}
         for key, node in queue.handovers.list_abandoned(numbers).items():
@@ -321,7 +339,8 @@ class NodeVisit:
 
     async def _send_requests(self, requests: _Requests) -> dict[str, str]:
         """Send requests to all their nodes at once, and return the errors by node."""
-        # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
+        # This engine is not given the queue's id, so the nodes do not take it for a dispatcher. Otherwise, they would
+        # pause their backlogs, and replace the channels of the real dispatcher.
         engine = SshEngine(self._fleet)
         errors = {}
 
@@ -353,13 +372,13 @@ class NodeVisit:
         return True
 
     async def _follow_edits(self) -> None:
-        """Let the attempts follow their machines if the inventory has renamed nodes or changed their addresses.
+        """Update the node names of stored attempts, if the inventory has renamed nodes or changed their addresses.
 
-        Opening a dispatcher does that. Without it, a request could go to the wrong machine.
+        Opening a dispatcher does that as a side effect. Without it, a request could go to the wrong machine.
         """
         nodes = {name: identify_node(node, self._fleet.settings.ssh) for name, node in self._fleet.nodes.items()}
         if self._queue.renames.has_renamed_attempts(nodes) or self._queue.renames.list_readdressed(nodes):
-            with contextlib.suppress(LockedError):  # that dispatcher still has the right connections
+            with contextlib.suppress(LockedError):  # a running dispatcher is still connected to the right ones
                 async with self._open_dispatcher(Stop()):
                     pass
 
@@ -399,7 +418,10 @@ class NodeVisit:
         return backlogs
 
     async def copy_queue(self) -> None:
-        """Update the replicas, and warn about those that are unreachable."""
+        """Update the queue's copies on the nodes of `jobs.replicas`, if any, and warn about unreachable ones.
+
+        Raises StateError if the queue was deleted, or another machine has adopted it.
+        """
         self._queue.controllers.require_current()
         async with self._open_replicas() as replicas:
             if replicas:

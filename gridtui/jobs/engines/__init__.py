@@ -20,8 +20,9 @@ def find_plugins() -> dict[str, EntryPoint]:
     """Return the engines of other packages. They replace built-in engines of the same name, except `ssh`."""
     plugins = {}
     for point in entry_points(group=ENTRY_POINT_GROUP):
-        # gridtui registers its own engines as entry points too.
-        if point.name != SSH_ENGINE and not point.value.startswith(f"{__name__}.{point.name}:"):
+        # gridtui registers its own engines as entry points too, such as `gridtui.jobs.engines.slurm:SlurmEngine`.
+        is_built_in = point.value.startswith(f"{__name__}.{point.name}:")
+        if point.name != SSH_ENGINE and not is_built_in:
             plugins[point.name] = point
     return plugins
 
@@ -33,7 +34,10 @@ def _build_entry_point(name: str) -> EntryPoint:
 
 
 def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
-    """Create an engine that reports the attempts of `queue` (empty for read-only use). Raises UsageError."""
+    """Create the engine with this name, which runs jobs on `nodes`. Raises UsageError.
+
+    `queue` is the id of the queue whose jobs it reports, or empty for read-only use.
+    """
     points = {built_in: _build_entry_point(built_in) for built_in in BUILT_IN}
     if name != SSH_ENGINE:
         points |= find_plugins()
@@ -46,7 +50,7 @@ def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
 
     try:
         engine_class = points[name].load()
-        # A source that was written for an earlier release has other names for its members.
+        # `nodes` may be written for an earlier release, with other names for its members. The adapter maps them.
         source = nodes if hasattr(nodes, "hold_connections") else EngineAdapter(nodes)
         engine: Engine = engine_class(source, queue)
     except UsageError:

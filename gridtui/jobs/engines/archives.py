@@ -35,8 +35,9 @@ _NANOSECONDS = 10**9
 
 
 def pack_inputs(spec: Spec, stream: IO[bytes]) -> None:
-    """Write a job's snapshot, or else its current inputs, as the wrapper's `inputs.tar`.
+    """Write a job's snapshot, or else its current inputs, to `stream` as a tar file.
 
+    The script that wraps the job on its node gets that as `inputs.tar`.
     Raises InputError, or OSError if `stream` cannot be written.
     """
     if spec.snapshot:
@@ -49,14 +50,14 @@ def pack_inputs(spec: Spec, stream: IO[bytes]) -> None:
     with tarfile.open(fileobj=stream, mode="w|", format=tar_format, encoding="utf-8") as archive:
         for entry in entries:
             member = tarfile.TarInfo(f"./{entry.name}")
-            member.mtime = int(time.time()) if spec.project else 0
+            member.mtime = int(time.time()) if spec.project else 0  # `_add_file` sets the real time, if known
             if isinstance(entry, InputFile):
                 _add_file(archive, member, entry, paths_by_digest[entry.digest])
             elif isinstance(entry, InputDirectory):
                 member.type = tarfile.DIRTYPE
                 member.mode = entry.mode
                 archive.addfile(member)
-            else:
+            else:  # a symbolic link
                 member.type = tarfile.SYMTYPE
                 member.linkname = entry.target
                 archive.addfile(member)
@@ -76,7 +77,7 @@ def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, entry: InputFil
     except OSError as error:
         shown_path = clean(path, 300)
         raise InputError(f"cannot read input {shown_path}: {error.strerror}") from None
-    with source:
+    with source:  # return only if both the size and the hash are those of `entry`
         if os.fstat(source.fileno()).st_size == member.size:
             archive.addfile(member, source)
             source.seek(0)
@@ -104,7 +105,7 @@ def build_pack_command(patterns: Sequence[str]) -> str:
 def unpack_outputs(stream: IO[bytes], patterns: Sequence[str], into: Path) -> Sequence[str]:
     """Extract the matching files from an untrusted series of tar files, and return their names like `Engine.fetch`.
 
-    `stream` must be seekable. Raises EngineError or OutputError.
+    The files go to the directory `into`. `stream` must be seekable. Raises EngineError or OutputError.
     """
     if not patterns:
         return ()
@@ -114,6 +115,7 @@ def unpack_outputs(stream: IO[bytes], patterns: Sequence[str], into: Path) -> Se
     stream.seek(0)
 
     try:
+        # "r:" allows no compression. `ignore_zeros` reads on past the end of each tar file in the series.
         with tarfile.open(fileobj=stream, mode="r:", ignore_zeros=True, encoding="utf-8") as archive:
             members = _select_members(archive, parse_patterns(patterns))
             if not members:
@@ -130,7 +132,7 @@ def unpack_outputs(stream: IO[bytes], patterns: Sequence[str], into: Path) -> Se
         reason = (error.strerror or str(error)).lower()
         raise OutputError(f"{shown_path}: {reason}") from None
 
-    if not placed.ok:
+    if not placed.ok:  # some files could not be moved to `into`
         raise EngineError("; ".join(placed.errors[:3]))
     return placed.names
 

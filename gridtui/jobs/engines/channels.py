@@ -101,6 +101,10 @@ class RunnerChannel:
         reports: asyncio.Queue[AttemptReport],
         controller: str = "",
     ) -> None:
+        """`queue` is the id of the queue whose attempts the runner reports, and `pool` returns the connection pool.
+
+        `controller` is the text with which this machine introduces itself to the runner.
+        """
         self._controller = controller
         self._node = node
         self._queue = queue
@@ -231,7 +235,10 @@ class JobLogins:
         return _read_history()
 
     def remember(self, nodes: Iterable[Node]) -> None:
-        """Add the current job logins of these nodes to the history."""
+        """Add the current job logins of these nodes to the history.
+
+        Local nodes need no login. A user name that is encrypted in the inventory must not be written to a file.
+        """
         changed = {}
         for node in nodes:
             login = node.for_jobs()
@@ -252,11 +259,11 @@ class JobLogins:
             return login.user
         with contextlib.suppress(ResolveError):
             config = build_query(login, self._settings).host_config
-            keywords = {keyword for keyword, _ in config.lines}
+            keywords = {keyword for keyword, _ in config.lines}  # those of ssh_config that apply to this host
             if "user" not in keywords:
                 return local_user()
             if "match" not in keywords:
-                return config.own.get("user", "")
+                return config.own.get("user", "")  # present only if the value is a plain name
         return ""
 
     def remember_other(self, login: Node) -> None:
@@ -288,7 +295,7 @@ class JobLogins:
             return job_login
 
         candidates = self._list_candidates(node, job_login)
-        if len(candidates) > 1:
+        if len(candidates) > 1:  # a single one is the job login, so nobody needs to be asked
             async with self._locks[node.name]:
                 for login in candidates:
                     if str(key).encode() in await self._list_attempts(login):
@@ -301,7 +308,7 @@ class JobLogins:
         earlier_users = self._history.get(_history_key(node), [])
         requested_users = self._history.get(_other_history_key(node), [])
 
-        # An empty name leaves the user to ssh_config. One of the current logins may already do that.
+        # An empty name leaves the user to ssh_config. Skip it if one of the current logins already does that.
         has_default_login = not job_login.user or not node.user
         for user in earlier_users + requested_users:
             if user or not has_default_login:
@@ -320,7 +327,7 @@ class JobLogins:
             try:
                 keys = await self._run_listing(login, _LIST_ATTEMPTS)
             except LoginError as error:
-                if error.retry or isinstance(error, HostKeyError):
+                if error.retry or isinstance(error, HostKeyError):  # these do not show that the account is closed
                     raise
                 return frozenset()
             except ShellError as error:
@@ -355,7 +362,7 @@ def _history_key(node: Node) -> str:
 
     It includes the address, because inventories share the file and may use one name for different machines.
     """
-    address = node.public("address")
+    address = node.public("address")  # `<vault>` if it is encrypted
     return f"{node.name} {address}"
 
 

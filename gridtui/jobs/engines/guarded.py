@@ -2,6 +2,9 @@
 
 An unexpected exception becomes an EngineError or an empty result, and is reported once per node and method.
 `protocol.py` explains the methods of an engine.
+
+An *engine* runs jobs on nodes, and an *attempt* is one run of a job. A *self-placing* engine is a scheduler, such as
+Slurm, that chooses the nodes itself.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ class GuardedEngine:
     def __init__(self, engine: Engine, on_warning: WarningCallback, name: str = "") -> None:
         """`name` is the registered name, which may differ from the engine's own."""
         self.name = name or engine.name
-        self._engine = cast("Engine", EngineAdapter(engine))
+        self._engine = cast("Engine", EngineAdapter(engine))  # also accepts the member names of earlier releases
         self._on_warning = on_warning
         self.unguarded = engine
         """The engine itself, for what the protocol does not cover."""
@@ -139,6 +142,7 @@ class GuardedEngine:
             return list(await list_nodes())
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:
+        """Close a node to new jobs, or open it if `drained` is false. Does nothing unless `can_drain`."""
         drain = getattr(self._engine, "drain", None)
         if drain is not None:
             with self._translate_errors("drain", node):
@@ -150,7 +154,7 @@ class GuardedEngine:
             with suppress(SshError, EngineError), self._translate_errors("changes"):
                 async for report in self._engine.changes():
                     yield report
-                return
+                return  # the engine was closed
             await asyncio.sleep(RESTART_DELAY)
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
@@ -178,12 +182,14 @@ class GuardedEngine:
             return await self._engine.fetch(node, key, patterns, into, log, limit)
 
     async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
+        """Fetch the files that an attempt has saved for its next run, if the engine can do that."""
         fetch = getattr(self._engine, "fetch_checkpoint", None)
         if fetch is not None:
             with self._translate_errors("fetch_checkpoint", node):
                 await fetch(node, key)
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
+        """List the files that an attempt has left on its node. The list is empty if the engine cannot tell."""
         files = getattr(self._engine, "files", None)
         if files is None:
             return UnfetchedFiles()
@@ -198,6 +204,7 @@ class GuardedEngine:
             await keep(node, keys)
 
     async def reserve(self, node: str, reservation: Reservation) -> None:
+        """Set resources aside on a node for waiting jobs, if the engine can do that."""
         reserve = getattr(self._engine, "reserve", None)
         if reserve is not None:
             with self._translate_errors("reserve", node):

@@ -64,7 +64,11 @@ class LoginHost:
             return self._chosen
 
     def _list_candidates(self) -> Sequence[Node]:
-        """Return the machines that might be the login host, the preferred one first."""
+        """Return the machines that might be the login host, the preferred one first.
+
+        These are the machines in the setting `login`. Without it, they are this machine if it has the program, and then
+        the nodes that are assigned to this engine, or all nodes if none is.
+        """
         inventory = self._nodes.nodes
         if self._names:
             # A name outside the inventory is left to ssh_config.
@@ -140,7 +144,8 @@ class LoginHost:
     ) -> Completed:
         """Run a POSIX script on the login host, or on `node` with that node's user.
 
-        The script and its arguments are visible in `ps`, and limited to 100 kB.
+        The result's `stdout` lacks what the login shell's start-up files print. More than `limit` bytes of output are
+        an error. The script and its arguments are visible in `ps`, and limited to 100 kB.
         """
         connection = await self.connect(node)
         result = await connection.run(_build_command(script, arguments), input=input, timeout=timeout, limit=limit)
@@ -166,7 +171,7 @@ class LoginHost:
         receiver = _FileReceiver(target)
         connection = await self.connect(node)
         channel = await connection.open(_build_command(script, arguments), receiver)
-        receiver.stop = channel.close
+        receiver.stop = channel.close  # the receiver calls it after a write error or a flood of messages
         try:
             while source and not receiver.ended.done():
                 chunk = await asyncio.to_thread(source.read, _CHUNK_BYTES)
@@ -179,10 +184,10 @@ class LoginHost:
         except TimeoutError:
             raise ShellError(f"the transfer for {self._engine} stalled for {TIMEOUT:g} s") from None
         finally:
-            receiver.target = None
+            receiver.target = None  # late output must not reach the caller's file
             channel.close()
 
-        error = receiver.error or receiver.ended.result()
+        error = receiver.error or receiver.ended.result()  # a local write error, or that of the connection
         if error:
             raise error
         if channel.exit_status != 0:
@@ -214,7 +219,11 @@ def last_line(output: bytes) -> str:
 
 
 class _FileReceiver(OutputCollector):
-    """Writes a script's standard output to the file `target`, without what the login shell has printed before it."""
+    """Writes a script's standard output to the file `target`, without what the login shell has printed before it.
+
+    The channel calls `received` with each piece of that output. The base class collects `stderr`, and completes the
+    future `ended` when the channel closes.
+    """
 
     def __init__(self, target: IO[bytes] | None) -> None:
         super().__init__(_MAX_MESSAGE_BYTES)
@@ -229,7 +238,7 @@ class _FileReceiver(OutputCollector):
             # The mark may be split between two calls, so collect the output in `stdout` until it is complete.
             _, mark, after_mark = (bytes(self.stdout) + data).partition(_MARK_LINE)
             super().received(data)
-            data = after_mark
+            data = after_mark  # empty until the mark has arrived
             self._has_seen_mark = bool(mark)
 
         self.size += len(data)
@@ -263,12 +272,12 @@ class NodeNames:
 
         # For each inventory node, the scheduler's nodes that seem to be this machine.
         candidates: dict[str, list[str]] = defaultdict(list)
-        for scheduler_name in scheduler.keys() - inventory.keys():
+        for scheduler_name in scheduler.keys() - inventory.keys():  # a name that both use needs no translation
             matches = _find_matches(index, [scheduler_name, *scheduler[scheduler_name]])
             if len(matches) != 1:
                 continue
             [inventory_name] = matches
-            if inventory_name not in scheduler:
+            if inventory_name not in scheduler:  # otherwise it is the name of another node there
                 candidates[inventory_name].append(scheduler_name)
 
         self._scheduler_names: dict[str, str] = {}
@@ -308,6 +317,7 @@ def _find_matches(index: Mapping[str, set[str]], hosts: Sequence[str]) -> set[st
 
     # Two names in different domains are different machines. So a name with a domain only matches one without.
     for host in hosts:
+        # `node1.example.org` looks for a plain `node1`. A plain `node1` looks for `node1.`, which is in any domain.
         short_name = _drop_domain(host) if "." in host else f"{host}."
         if short_name in index:
             return index[short_name]
