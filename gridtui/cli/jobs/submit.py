@@ -6,6 +6,10 @@ each. `values` are the parsed options, by their names in click.
 
 A script's header is its lines such as `#GRIDTUI --cpus 4` or `#SBATCH -c 4`. Options of Slurm and PBS are translated
 into fields. Those without an equivalent are kept as sbatch options, which only the engine `slurm` honours.
+
+An engine is what runs a job: gridtui's own runner, or a scheduler. A dispatcher is a process that starts queued jobs.
+Without one, jobs can be handed over: they then wait on the nodes, which start them without this machine. A job's
+project is a folder of this machine that is copied to its node.
 """
 
 from __future__ import annotations
@@ -84,7 +88,7 @@ class SubmitCommand(Subcommand):
         return values
 
     def translate_options(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
-        """Replace Slurm and PBS options with their gridtui equivalents."""
+        """Return `args` with gridtui's equivalents in place of the options of Slurm and PBS."""
         own_args, slurm_args, pbs_args, rest = self._sort_arguments(ctx, args)
         if slurm_args:
             own_args = self._add_foreign_options(ctx, own_args, slurm_args)
@@ -131,7 +135,11 @@ class SubmitCommand(Subcommand):
         return own_options
 
     def _add_foreign_options(self, ctx: click.Context, own_args: list[str], foreign_args: list[str]) -> list[str]:
-        """Return `own_args` together with the translation of Slurm or PBS options. Of equal options, the last wins."""
+        """Return the translation of the Slurm or PBS options in `foreign_args`, followed by `own_args`.
+
+        click uses the last value of a repeated option, so gridtui's own options win. Only `--where` is combined.
+        Options without a translation are kept in `ctx`.
+        """
         translated = headers.parse_arguments(foreign_args)
         own_where = self._preview_values(ctx, own_args).get("where")
         args = [*_fields_to_args(translated.fields), *own_args]
@@ -154,8 +162,9 @@ class SubmitCommand(Subcommand):
 
         translated = headers.parse_headers(text, str(path))
         _keep_untranslated(ctx, translated)
+        # --each and --grid (`parameters`) make an array too, which replaces that of a Slurm or PBS line.
         own_names = {*given, *self._preview_values(ctx, own_args)}
-        has_own_array = "each" in own_names or "parameters" in own_names  # --each or --grid
+        has_own_array = "each" in own_names or "parameters" in own_names
 
         foreign_args: list[str] = []
         for line, key, value in translated.fields:
@@ -183,7 +192,7 @@ class SubmitCommand(Subcommand):
 
 def _find_script(given: Mapping[str, Any]) -> Path | None:
     """Return the script that the command line's raw values name. None for a command, a job file or a missing file."""
-    words = given.get("args")
+    words = given.get("args")  # the words after the options
     if not isinstance(words, list | tuple) or not words:
         return None
     if words[0] == COMMAND_MARKER or "file" in given:
@@ -230,7 +239,7 @@ def resolve_sbatch_options(fleet: FleetCore, submissions: Sequence[Submission]) 
 
 
 def _fields_to_args(fields: Iterable[tuple[int, str, str]]) -> list[str]:
-    """Convert fields (line, key, text) to command-line arguments."""
+    """Convert translated fields to arguments: `(7, "cpus", "4")`, from line 7 of a header, becomes `--cpus=4`."""
     args = []
     for _line, key, text in fields:
         field = FIELDS[key]
@@ -239,7 +248,10 @@ def _fields_to_args(fields: Iterable[tuple[int, str, str]]) -> list[str]:
 
 
 def _make_callback(field: JobField) -> Callable[[click.Context, click.Parameter, Any], Any]:
-    """Return a click callback that parses the option with the field's parser."""
+    """Return a click callback that parses the option's value, or each value of a repeatable option.
+
+    Relative paths in the values start from the working directory.
+    """
 
     def read(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
         if value is None or field.shape is FieldShape.FLAG:
@@ -264,10 +276,11 @@ def _make_option(field: JobField, prefix: str) -> Callable[[Any], Any]:
     """Return the decorator that adds one field's option."""
     flag = "--" + prefix + (field.option or field.key)
     flags = [flag, "-w"] if flag == "--where" else [flag]
-    value_name = prefix.replace("-", "_") + field.value
+    value_name = prefix.replace("-", "_") + field.value  # the option's key in `values`, such as `idle_load`
 
     settings: dict[str, Any] = {"is_flag": True} if field.shape is FieldShape.FLAG else {"metavar": field.metavar}
-    if field.shape in (FieldShape.MANY, FieldShape.PAIRS):
+    is_repeatable = field.shape in (FieldShape.MANY, FieldShape.PAIRS)
+    if is_repeatable:
         settings["multiple"] = True
     return click.option(*flags, value_name, help=field.help, callback=_make_callback(field), **settings)
 
@@ -335,13 +348,14 @@ def submit_command(
 
         is_script_with_arguments = len(args) > 1 and args[0] != COMMAND_MARKER
         if is_script_with_arguments and not values["where"]:
+            # In `job submit train.sh -w web1`, the selection would go to the script, and the job to any node.
             words = [word for word in args if word != COMMAND_MARKER]
             reject_misplaced(context, fleet, words, is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
         context.warn_of_network_state()
 
         with contextlib.closing(fleet.jobs):
-            return run(_submit(fleet, submissions, printed_numbers, wait, as_json))
+            return run(_submit(fleet, submissions, printed_numbers, wait=wait, as_json=as_json))
     except KeyboardInterrupt:
         outcome = "all jobs are in the queue" if printed_numbers else "nothing was submitted"
         output.note(f"interrupted: {outcome}")
@@ -373,7 +387,7 @@ def _override_engine(submission: Submission, values: Mapping[str, Any]) -> Submi
 def _read_job_file(file: str) -> list[Submission]:
     """Read the submissions of a YAML file, or of standard input for `-`.
 
-    If it has several errors, print all but one, and raise that one as SpecError.
+    Raises SpecError. If the file has further errors (`others`), they are printed here first.
     """
     try:
         if file != "-":
@@ -412,13 +426,17 @@ def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
 
 
 def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submission:
-    """Build a submission from a command or script and the options of `add_job_options`. Warn of likely mistakes."""
+    """Build a submission from a command or script and the options of `add_job_options`. Warn of likely mistakes.
+
+    The options `--idle-…` together form the one field `idle`. Each of them implies `--idle`.
+    """
     command, default_name, arguments = _read_command(args)
 
     fields = {name: value for name, value in values.items() if not name.startswith("idle_")}
     for field in FIELDS.values():
-        if field.shape is FieldShape.PAIRS:
-            fields[field.value] = dict(fields[field.value])
+        if field.shape is FieldShape.PAIRS:  # a repeatable KEY=VALUE option
+            name = field.value
+            fields[name] = dict(fields[name])
     fields["after"] = tuple(chain.from_iterable(fields["after"]))  # each --after may name several jobs
     fields["name"] = fields["name"] or default_name
     fields["arguments"] = arguments
@@ -491,7 +509,8 @@ async def _submit(
 
     async with _defer_interrupt():
         numbers = await fleet.job_system.submitter.submit_all(submissions, detach=hands_over)
-        if not (as_json and wait):  # in that case, the wait prints the only document
+        prints_json_later = as_json and wait  # the output must be a single JSON document
+        if not prints_json_later:
             _print_numbers(numbers, submissions, as_json)
         output.flush()
         printed_numbers += numbers
@@ -527,7 +546,11 @@ def _print_numbers(numbers: Sequence[int], submissions: Sequence[Submission], as
 
 
 async def _warn_of_files(fleet: FleetCore, number: int, submission: Submission, *, shows_log: bool) -> None:
-    """Warn of files that a submitted job will not find on its node. `shows_log` says that its output will be shown."""
+    """Warn of files that the submission `number` will not find on its node, such as absolute paths of this machine.
+
+    `shows_log` says that the job's output will be shown. A job in a workspace, which is a copy of its project that
+    stays on the node, writes the warning about paths there itself.
+    """
     import asyncio
 
     if submission.spec.project or submission.spec.inputs:
@@ -589,16 +612,17 @@ async def install_requirements(fleet: FleetCore, submissions: Sequence[Submissio
 
 @contextlib.asynccontextmanager
 async def _defer_interrupt() -> AsyncIterator[None]:
-    """Block Ctrl-C between the queue's commit and printing the numbers.
+    """Hold back Ctrl-C during the block, so that jobs are never stored without their numbers being printed.
 
-    The queue checks for a blocked Ctrl-C before it commits. Reading the inputs before that can take minutes, so the
-    signal is let through at intervals whenever the event loop is free.
+    SIGINT is blocked, and so stays pending. The queue looks for a pending one before it commits. Reading the job's
+    input files before that can take minutes, so the signal is let through at intervals whenever the event loop is free.
     """
     import asyncio
 
     async def poll_interrupt() -> None:
         while True:
             await asyncio.sleep(_SIGNAL_INTERVAL)
+            # A pending signal is delivered in the moment between these two calls.
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
 

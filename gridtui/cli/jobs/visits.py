@@ -6,8 +6,10 @@ does that work.
 
 The jobs of a submission that is handed over wait in the backlogs of nodes, which start them by themselves. An attempt
 is one run of a job, and it is placed once a node or a scheduler has it. Replicas are copies of the queue on nodes.
-The queue knows each inventory by an id. The first one is mixed if it holds the jobs that an earlier release of gridtui
-has taken for several fleets.
+A submission is one job or an array of jobs. It has a number such as 12, and the id of a job is `12` or `12.7`.
+
+The queue knows each inventory by an id. Earlier releases of gridtui did not keep inventories apart, so all their jobs
+are filed under the first id. That inventory is "mixed" if those jobs really belong to several inventories.
 """
 
 from __future__ import annotations
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
 
 _MAX_UNATTENDED = 1000
 """The most jobs that `UnattendedJobs` keeps track of."""
+_MAX_HANDOVER_TEXT = 2000
+"""The most characters in the message about a handover."""
 _MAX_REASONS = 3
 """The most reasons that are given for jobs that were not handed over."""
 
@@ -58,6 +62,7 @@ class UnattendedJobs:
         self._jobs = jobs
         self._ids = {job.id for job in active if not is_among(job.id, own)}
         self._earlier_leftovers = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
+        """Leftovers are ended attempts with unfetched files, or with a note about their outputs. These are not news."""
 
     def print_deliveries(self) -> None:
         """Say which of the jobs have failed meanwhile, and which files they have left.
@@ -69,7 +74,7 @@ class UnattendedJobs:
         numbers = sorted({id.number for id in self._ids})
         if numbers:
             failed = self._jobs.list(numbers=numbers, states=(JobState.FAILED, JobState.LOST))
-            print_failures([job for job in failed if job.id in self._ids], "meanwhile ")
+            print_failures([job for job in failed if job.id in self._ids], prefix="meanwhile ")
 
         leftovers = self._jobs.leftovers(list(self._ids))
         new_leftovers = [attempt for attempt in leftovers if attempt.key not in self._earlier_leftovers]
@@ -103,13 +108,16 @@ async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> As
 
 
 def open_fleet(context: CliContext, inventory: StoredInventory) -> FleetCore:
-    """Open the inventory of some jobs, or else the current one, which may be a copy of it."""
+    """Open the fleet of an inventory that the queue has recorded.
+
+    If its files are gone, open the command line's inventory instead, which may be a copy of it.
+    """
     sources = inventory.find_sources() or context.sources
     return replace(context, sources=sources).prompting_fleet(warn=False)
 
 
 def _is_mixed(queue: Queue, inventory: str) -> bool:
-    """Whether the inventory with this id holds the jobs that an earlier release has taken for several fleets."""
+    """Whether an earlier release has filed the jobs of several inventories under this id."""
     return inventory == queue.inventories.first_id and queue.inventories.earlier.is_mixed
 
 
@@ -119,14 +127,16 @@ def _list_placed_by_runner(queue: Queue) -> list[PlacedAttempt]:
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
-    """On a terminal, ask the nodes about these jobs, or about all if `ids` is empty, unless a dispatcher does.
+    """Ask the nodes for the states of these jobs, or of all jobs if `ids` is empty, and store the answers.
 
-    Return True if that has brought all their states up to date, and False if any were not asked for.
+    Return True if all of their inventories were asked. Nothing is asked without a terminal, if none of the jobs is
+    active, or while a dispatcher keeps the states up to date.
     """
     if not is_interactive():
         return False
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
+        # `unsent` is set if a submission is handed over, but some of its ready jobs are in no backlog yet.
         active.update(number for number, handover in queue.handovers.read().items() if handover.unsent)
         if ids:
             active &= {id.number for id in ids}
@@ -141,7 +151,10 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
 def _refresh_inventory(context: CliContext, inventory: str) -> bool:
     """Ask the nodes of the inventory with this id about its jobs. Return whether that has covered all of them."""
     with open_queue(context, inventory=inventory) as queue:
-        if queue.dispatcher_info() or queue.controllers.describe_adoption():  # or another machine has the queue now
+        if queue.dispatcher_info():
+            return False
+        has_moved_to_other_machine = bool(queue.controllers.describe_adoption())
+        if has_moved_to_other_machine:
             return False
         stored = queue.inventories.get(inventory)
         is_mixed = _is_mixed(queue, inventory)
@@ -156,7 +169,10 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
 
 
 async def _ask_for_states(fleet: FleetCore, inventory: str) -> None:
-    """Update the states of an inventory's jobs, and say where they are still misleading."""
+    """Update the states of an inventory's jobs, and tell the user which states may still be wrong.
+
+    Those are the jobs on nodes that do not answer, and jobs that count as running until their results are fetched.
+    """
     async with open_visit(fleet, "asking the nodes", inventory) as visit:
         silent = await visit.collect()
     if silent:
@@ -182,12 +198,14 @@ async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) 
     numbers = set()
     for number in placed_numbers:
         spec = queue.spec(number)
-        if project in (spec.project, get_checkout(spec).root):
+        belongs_to_project = project in (spec.project, get_checkout(spec).root)
+        if belongs_to_project:
             numbers.add(number)
     if not numbers:
         return
 
     if not fleet.job_system.queues.can_dispatch(queue):
+        # For example, our inventory lacks some of its nodes. If it has a dispatcher, that one fetches the results.
         if not queue.dispatcher_info():
             command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
             output.warning(f"this run lacks the results of a job of another inventory; they arrive with {command}")
@@ -222,8 +240,8 @@ async def detach(
 ) -> None:
     """Hand submissions over, and say what runs without this machine, even after an error or Ctrl-C.
 
-    With `starts`, also start the jobs that fit now. The `omitted` nodes are left out of the message, because the
-    caller has already reported on them.
+    All `numbers` belong to one inventory. With `starts`, also start the jobs that fit now. The `omitted` nodes are left
+    out of the message, because the caller has already reported on them.
     """
     result = None
     obstacle = "the handover was interrupted"
@@ -232,12 +250,13 @@ async def detach(
         warn_of_ranks(fleet, numbers)
         async with open_visit(fleet, "handing the jobs over", inventory) as visit:
             result = await visit.hand_over(numbers, starts=starts)
+        # `independent` counts, by node, the jobs that go on without this machine.
         for node in omitted:
             del result.independent[node]  # a Counter ignores a missing key
     except GridtuiError as error:
         obstacle = output.format_error(error)
     finally:
-        if result is None:
+        if result is None:  # it has failed or was interrupted, so describe what the queue has recorded
             result = fleet.job_system.dispatching.prepare_visit(inventory).describe(numbers, obstacle)
         output.note(_describe_handover(fleet, numbers, result))
 
@@ -249,8 +268,9 @@ def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handove
 
     command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
     advice = ""
-    if result.dependent:
-        distinct_reasons = list(dict.fromkeys(result.remaining.values()))
+    if result.dependent:  # the number of jobs that still need this machine
+        reasons_by_submission = result.remaining
+        distinct_reasons = list(dict.fromkeys(reasons_by_submission.values()))
         reasons = ", ".join(distinct_reasons[:_MAX_REASONS])
         verb = "is" if result.dependent == 1 else "are"
         advice = (
@@ -261,7 +281,7 @@ def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handove
         advice = f"`{command}` fetches the results"
 
     text = join_nonempty(inactive, independent, advice) or "no job was handed over"
-    return clean(text, 2000)
+    return clean(text, _MAX_HANDOVER_TEXT)
 
 
 def _describe_inactive_jobs(fleet: FleetCore, numbers: Sequence[int]) -> str:
@@ -302,10 +322,13 @@ def _describe_independent_jobs(fleet: FleetCore, result: Handover) -> str:
 
 
 def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
-    """Deliver the changes that a closed dashboard has not brought to the nodes, and return the exit status."""
+    """After the dashboard has ended, tell the nodes of the changes that it left undelivered. Return the exit status.
+
+    These are cancelled, held or released jobs, nodes that accept no more jobs, and handed-over jobs that may now start.
+    """
     with open_queue(context) as queue:
         handovers = queue.handovers.read()
-        if not handovers and not queue.engines.active():
+        if not handovers and not queue.engines.active():  # no job is handed over or placed
             return exits.OK
         placements = _list_placed_by_runner(queue)
         ready = {submission.number for submission in queue.dispatch.ready_jobs(time.time())}
@@ -338,7 +361,8 @@ def _find_closed_with_backlog(fleet: FleetCore, placements: Sequence[PlacedAttem
 def _has_open_request(placed: PlacedAttempt) -> bool:
     """Whether the attempt's node has yet to cancel, freeze or resume it."""
     is_frozen = placed.state is JobState.FROZEN
-    return placed.cancelled or placed.held != is_frozen
+    should_be_frozen = placed.held
+    return placed.cancelled or should_be_frozen != is_frozen
 
 
 @dataclass(frozen=True, slots=True)
@@ -386,7 +410,9 @@ def deliver_change(
     accept no more jobs, and `opened` ones do again. These are names in the current inventory, but the change also
     reaches the jobs that other inventories have on the same machines.
 
-    If a dispatcher is running, it tells the nodes about the jobs that are not handed over, except the `overdue` ones.
+    Jobs that are not handed over are left to the dispatcher, if one is running. `overdue` are the jobs for which the
+    caller has waited for the dispatcher in vain, so that they are delivered here nevertheless.
+
     `advice` is printed for an unreachable node; by default, it says to repeat the command.
     """
     current = None  # the current inventory, which is needed only for the names of nodes
@@ -397,8 +423,10 @@ def deliver_change(
         if closed or opened:
             fleet = context.fleet(warn=False, explain=False)
             with contextlib.closing(fleet.job_system.queues) as queues:
+                # The stored description of the loaded inventory, with the id that it has in the queue.
                 current = replace(queues.loaded, id=queues.own.id)
             affected.update([current.id, *records.list_active()])
+        # A change that names neither jobs nor nodes goes to all inventories that have active jobs.
         inventories = [records.get(id) for id in sorted(affected or records.list_active())]
 
     status = exits.OK
@@ -411,7 +439,7 @@ def deliver_change(
 
 
 def _translate_names(names: Collection[str], current: StoredInventory | None, other: StoredInventory) -> set[str]:
-    """Return the names that nodes of the current inventory have in another one."""
+    """Return the names that nodes of the current inventory have in another one. `current` is None without `names`."""
     if current is None or other.id == current.id:
         return set(names)
     translated: set[str] = set()
@@ -440,24 +468,28 @@ def _plan_delivery(queue: Queue, inventory: StoredInventory, change: _QueueChang
     """Work out from the queue what the nodes of one inventory must be told."""
     handed_over = set(queue.handovers.read())
     is_mixed = _is_mixed(queue, inventory.id)
-    has_dispatcher = queue.dispatcher_info() is not None and not is_mixed  # there, it may serve another fleet
+    # The dispatcher of a mixed inventory does not count, because it may serve other nodes than those of these jobs.
+    has_dispatcher = queue.dispatcher_info() is not None and not is_mixed
 
     def is_left_to_dispatcher(attempt: Attempt) -> bool:
         if not has_dispatcher or attempt.key.id in change.overdue:
             return False
-        has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
-        return attempt.key.id.number not in handed_over and not has_lost_node
+        # For the jobs of an earlier release, the inventory's nodes may be unknown (None).
+        has_node_left_inventory = inventory.nodes is not None and attempt.node not in inventory.nodes
+        return attempt.key.id.number not in handed_over and not has_node_left_inventory
 
     all_attempts = [placed.attempt for placed in _list_placed_by_runner(queue)]
     attempts = [attempt for attempt in all_attempts if not is_left_to_dispatcher(attempt)]
     changed_numbers = {attempt.key.id.number for attempt in attempts if is_among(attempt.key.id, change.changed)}
 
+    # Handed-over jobs need a new handover if their node is closed, or if they still wait and may now find a node.
     on_closed_nodes = {attempt.key.id.number for attempt in attempts if attempt.node in change.closed}
     displaced = handed_over & on_closed_nodes
     may_go_on = handed_over if change.opened else handed_over.intersection(change.resumed)
     waiting = {number for number in may_go_on if queue.count_waiting(number)}
 
     # An abandoned attempt was given up because its node did not answer. That node may still start or run it.
+    # If the change names no jobs, consider those of all handed-over submissions, but only on the closed nodes.
     numbers = {id.number for id in change.changed}
     nodes_of_abandoned = set(queue.handovers.list_abandoned(numbers or handed_over).values())
     if not change.changed:
@@ -477,16 +509,16 @@ async def _deliver(
     context: CliContext, fleet: FleetCore, inventory: str, change: _QueueChange, plan: _DeliveryPlan
 ) -> int:
     """Visit the nodes to carry out a plan, say what has happened, and return the exit status."""
-    if plan.is_mixed:
-        await fleet.job_system.ownership.require_claims(plan.changed_numbers, "wait")
+    if plan.is_mixed:  # raise UsageError unless the changed jobs belong to this fleet
+        await fleet.job_system.ownership.require_claims(plan.changed_numbers, verb="wait")
 
     errors: dict[str, str] = {}  # by node
     to_hand_over = set(plan.to_hand_over)
     async with open_visit(fleet, "telling the nodes", inventory) as visit:
-        await visit.copy_queue()
+        await visit.copy_queue()  # to the replicas
         if plan.has_requests or plan.displaced:
             errors = await visit.deliver(change.changed, change.closed)
-        if plan.may_share:
+        if plan.may_share:  # take some jobs back from the backlogs, so that the opened nodes get their share
             to_hand_over |= await visit.recall_share(change.opened)
 
     if change.changed and plan.has_requests and not errors:
@@ -515,6 +547,6 @@ def _advise_repeating(context: CliContext, change: _QueueChange) -> str:
     """Say what it means that a change has not reached a node, and how to repeat it."""
     effect = "frozen jobs there stay frozen" if change.resumed else "its jobs may still start and run"
     advice = f"{effect}; fix: repeat this command"
-    if "--all" in context.arguments:
+    if "--all" in context.arguments:  # the queue has the change already, so `--all` may no longer match these jobs
         advice += " with the job numbers"
     return advice

@@ -1,7 +1,8 @@
 """`gridtui job wait`, also used by `job submit --wait`: progress and the summary.
 
 A submission holds one job or an array of jobs. Leftovers are ended attempts that still have files on their nodes, or a
-note about their outputs.
+note about their outputs. An attempt is one run of a job. A dispatcher is the process that starts queued jobs; this
+command acts as one while no other does.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ _MAX_RECENT = 1000
 """The most submissions that are read to sum up those that have ended earlier."""
 _MAX_IDS_IN_HINT = 5
 _DAY = 86400
+_BLOCKED_POLL_INTERVAL = 0.2
+_MAX_TITLE_LENGTH = 40
 
 
 @subcommand("wait", short_help="Wait for jobs to finish.")
@@ -65,8 +68,10 @@ async def wait_for_jobs(
 ) -> int:
     """Wait for jobs, or for all if `ids` is empty. Show progress and a summary, close the fleet, and return the status.
 
-    `is_live` also shows the first job's output. With `claims`, the user has named the inventory, which therefore gets
-    those of the jobs that have none.
+    `is_live` also shows the first job's output.
+
+    `claims` says that the user has named the inventory with `-i`. If an earlier release has submitted some of the jobs
+    without recording their inventory, they are then assigned to this one.
     """
     return await _JobWaiter(fleet, ids, is_live=is_live, claims=claims).run(as_json)
 
@@ -85,11 +90,14 @@ class _JobWaiter:
         """Its `count` says how often the user has pressed Ctrl-C."""
         self._printer = LivePrinter(sys.stderr)
         self._awaited = list(ids)
-        """Without ids, the first report of progress fills it."""
+        """The jobs whose retries are reported. If no ids were given, the first call of `_on_progress` fills it."""
         self._has_progress = asyncio.Event()
 
     async def run(self, as_json: bool) -> int:
-        """Wait, close the fleet, print the summary, and return the exit status."""
+        """Wait, close the fleet, print the summary, and return the exit status.
+
+        The first Ctrl-C ends the wait in good order. The second cancels it, and then there is no summary.
+        """
         fleet = self._fleet
         pause_dispatcher_on_suspend(fleet.job_system.dispatching)
         fleet.jobs.on_warning = self._note
@@ -103,7 +111,7 @@ class _JobWaiter:
             if self._is_live and not self._stop.count:
                 await reporting  # the rest of the output
             leftovers = fleet.jobs.leftovers([job.id for job in jobs])
-            repeats = fleet.job_system.waiter.describe_repeats(jobs)
+            warning_of_double_runs = fleet.job_system.waiter.describe_repeats(jobs)
             recent = () if self._ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
         except asyncio.CancelledError:
             if not self._stop.count:
@@ -120,20 +128,21 @@ class _JobWaiter:
         if as_json:
             _print_json(jobs, leftovers)
         print_summary(jobs)
-        if repeats:
-            output.note(repeats)
+        if warning_of_double_runs:
+            output.note(warning_of_double_runs)
         _print_earlier(recent, {job.id.number for job in jobs})
         print_leftovers(jobs, leftovers)
         return self._choose_status(jobs)
 
     async def _wait(self) -> Sequence[Job]:
         """Wait until the jobs have ended or the user stops it, and return them."""
-        if self._claims and self._ids:
+        if self._claims and self._ids:  # see `wait_for_jobs`
             await self._fleet.job_system.ownership.claim_earlier({id.number for id in self._ids})
         return await self._fleet.jobs.wait(self._ids, self._on_progress, self._stop)
 
     def _on_progress(self, submissions: Sequence[SubmissionProgress]) -> None:
-        if not self._awaited:  # take them from here, because the jobs of other inventories are not awaited
+        # Without ids, only this report says which jobs we wait for: the queue also has those of other inventories.
+        if not self._awaited:
             self._awaited.extend(JobId(submission.number) for submission in submissions)
         self._has_progress.set()
         self._board.on_progress(submissions)
@@ -141,7 +150,7 @@ class _JobWaiter:
     async def _show_output(self) -> None:
         """Print both streams of the first job on standard error."""
         try:
-            await follow_job(self._fleet.jobs, self._ids[0], (self._printer, self._printer), self._note)
+            await follow_job(self._fleet.jobs, self._ids[0], streams=(self._printer, self._printer), note=self._note)
         except (SshError, EngineError) as error:
             self._note(f"cannot show the output: {output.format_error(error)}")
 
@@ -170,6 +179,7 @@ def _describe_interruption(ids: Sequence[JobId]) -> str:
 
 
 def _print_json(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
+    """Print the jobs as JSON. Its field `kept` lists the files that remain on the nodes."""
     unfetched = [describe_remaining_files(attempt) for attempt in leftovers if attempt.kept]
     document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
     output.document(document, ascii_only=True)
@@ -190,10 +200,13 @@ def print_summary(jobs: Sequence[Job]) -> None:
 
 
 def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:
-    """Sum up the submissions that had ended before this wait, if any has failed or if nothing was left to wait for.
+    """Print a line such as `ended earlier: 2 failed` about the submissions that had ended before this wait.
 
-    Another command may have fetched the jobs that the user waits for. `recent` are ended submissions, the latest first.
-    Only those count that have ended within a day before the latest.
+    The user may mean these too, but another command has already fetched them. The line is printed if any of them has
+    failed, or if nothing was left to wait for.
+
+    `recent` are ended submissions, the latest first. Those that ended a day or more before the latest are ignored. So
+    are the numbers in `awaited`, which the summary has covered.
     """
     if not recent:
         return
@@ -214,7 +227,10 @@ def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int
 
 
 def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
-    """Print the jobs that have ended without success: one line for each state and reason, the most common last."""
+    """Print the jobs that have ended without success: one line for each state and reason, the most common last.
+
+    `prefix` goes before each of these lines, as in `meanwhile failed: 12 on web1`.
+    """
     failures = [job for job in jobs if job.state in ENDED and job.state is not JobState.SUCCEEDED]
     groups: dict[tuple[JobState, str], list[Job]] = {}
     for job in failures:
@@ -240,8 +256,10 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     successful_attempts = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
     ids_by_problem: dict[str, list[JobId]] = {}
     for attempt in leftovers:
-        if attempt.why and (attempt.key.id, attempt.key.attempt) in successful_attempts:
-            ids_by_problem.setdefault(attempt.why, []).append(attempt.key.id)
+        problem = attempt.why
+        attempt_number = attempt.key.attempt
+        if problem and (attempt.key.id, attempt_number) in successful_attempts:
+            ids_by_problem.setdefault(problem, []).append(attempt.key.id)
 
     problems = list(ids_by_problem.items())
     for text, ids in problems[:_MAX_FAILURES]:
@@ -250,6 +268,7 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     if omitted_jobs:
         output.note(f"and {omitted_jobs:,} more jobs: gridtui job show ID")
 
+    # `kept` are the files that remain on an attempt's node.
     hint = format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers)
     if hint:
         output.note(hint)
@@ -284,7 +303,7 @@ class JobWaitBoard(ProgressBoard):
             is_any_running = any(submission.group is SubmissionStage.RUNNING for submission in self._submissions)
             if blocked and not is_any_running:
                 break
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(_BLOCKED_POLL_INTERVAL)
 
         first, *others = blocked
         text = f"{_format_title(first)} waits: {formats.wait_reason(first)}"
@@ -331,4 +350,4 @@ def _format_array_progress(submission: SubmissionProgress) -> str:
 
 
 def _format_title(submission: SubmissionProgress) -> str:
-    return clean(f"{submission.number} {submission.name}".strip(), 40)
+    return clean(f"{submission.number} {submission.name}".strip(), _MAX_TITLE_LENGTH)

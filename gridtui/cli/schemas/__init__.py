@@ -85,5 +85,6 @@ def _expand_type(text: str, definitions: dict[str, Schema]) -> Schema:
         return {"type": text}
     if text == "any":
         return {}
+    # Anything else is the name of an entry in the section `types`.
     definitions[text] = _expand(_load("types")[text], definitions)
     return {"$ref": f"#/$defs/{text}"}

@@ -43,7 +43,7 @@ class InstalledCommand(NamedTuple):
 def choose_value(label: str, given: str | None, installed: str | None) -> str | None:
     """Return the given value, or else the installed one. Tell the user if the installed one is kept or replaced.
 
-    In that message, `label` stands in front of the value, as in `-c `.
+    `label` goes before the value in that message. With the label `-c `, it is `the service keeps -c FILE`.
     """
     if not installed or given == installed:
         return given
@@ -55,14 +55,20 @@ def choose_value(label: str, given: str | None, installed: str | None) -> str | 
 
 
 def open_service_fleet(context: CliContext, installed: InstalledCommand, need_nodes: bool = True) -> FleetCore:
-    """Open the fleet of a service, after completing `context` and this process's environment from the installed one."""
-    from ...inventory import find
+    """Open the fleet that a service will use once it is installed again.
+
+    What this command line does not give is taken from the `installed` service: the inventory, global options, some
+    environment variables and the working directory. That changes `context` and this process.
+
+    With `need_nodes`, it is an error if Prometheus is the source and cannot list the nodes.
+    """
+    from ...inventory import find as find_inventory
 
     files = invocation.list_files(installed.argv)
     old_sources = [Path(name) for name, kind in files.items() if kind == "inventory"]
-    if old_sources and not context.monitor_source and not find(context.sources):
+    if old_sources and not context.monitor_source and not find_inventory(context.sources):
         context.sources = tuple(old_sources)
-        context.follows_move = True
+        context.follows_move = True  # if these files were moved, use them at their new place
         paths = ", ".join(map(str, old_sources))
         output.note(clean(f"the service keeps the inventory {paths}"))
 
@@ -101,7 +107,8 @@ def _keep_options(context: CliContext, installed: InstalledCommand) -> None:
 def _keep_directory(context: CliContext, directory: str) -> None:
     """Change to the installed service's directory if that has an ansible.cfg, and the current one has none.
 
-    A unit runs in the directory in which it was installed, if that has an ansible.cfg.
+    A systemd unit runs in the directory in which it was installed, if that has an ansible.cfg. So this keeps the
+    service's ansible.cfg. If the current directory has one, that replaces it, with a warning.
     """
     from ...inventory import find
 
@@ -109,7 +116,8 @@ def _keep_directory(context: CliContext, directory: str) -> None:
     if not old_file.exists():
         return
     given_file = os.path.abspath("ansible.cfg") if os.path.exists("ansible.cfg") else None
-    chosen_file = choose_value("", given_file, str(old_file))
+    chosen_file = choose_value(label="", given=given_file, installed=str(old_file))
     if chosen_file != given_file:
+        # Find the inventory's files first, because their paths may be relative to the directory that we leave.
         context.sources = tuple(source.absolute() for source in find(context.sources))
         os.chdir(directory)

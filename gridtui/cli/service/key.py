@@ -2,6 +2,9 @@
 
 A service is gridtui's cron job or systemd unit. A login is an account on a node or on a jump host. A file beside the
 key, the record, lists the logins that accept it, and the inventories for which the user has agreed to it.
+
+A node may have a second login, `job_user`, that runs jobs. `node.public(FIELD)` returns a field of a node, or `<vault>`
+if the inventory has that field encrypted.
 """
 
 from __future__ import annotations
@@ -48,11 +51,11 @@ def offer_key(
     interactive: bool,
     on_untrusted: Callable[[Node], None] = lambda node: None,
 ) -> dict[str, str]:
-    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes.
+    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Create it if needed.
 
-    Return each one's error, or ''.
+    Return each login's error by its name, or "" where the key was added. The result is empty if nothing was tried.
 
-    `on_untrusted` gets each login whose host key is unknown.
+    The user is asked only if `interactive`. `on_untrusted` gets each login whose host key is unknown.
     """
     if fleet.settings.guard.read_only:
         output.note("no dedicated key is offered in read-only mode")
@@ -106,11 +109,12 @@ def remove_key(context: CliContext) -> None:
     settings = context.settings()
     settings.guard.allow_changes()
     # Log in as a service does, so that the key can remove itself where the user's agent is not at hand.
-    os.environ[SERVICE_VARIABLE] = "remove"
+    os.environ[SERVICE_VARIABLE] = "remove"  # any name will do
     with store.lock(path.name):
         record = service_key.read_record()
         nodes = _restore_logins(record["logins"], [*record["inventories"], context.sources], settings)
-        errors = run(_change_logins(FleetCore(localhost(), settings), nodes, add=False))
+        fleet = FleetCore(localhost(), settings)  # only for its connections and audit log, so any inventory will do
+        errors = run(_change_logins(fleet, nodes, add=False))
 
         record["logins"] = [entry for entry, error in zip(record["logins"], errors, strict=True) if error]
         if record["logins"]:
@@ -128,9 +132,10 @@ def _restore_logins(
 ) -> list[Node]:
     """Return a node for each recorded login.
 
-    If one of the inventories still has that login, use its node, because the record lacks secrets and some options.
+    Each of `inventories` is a list of files. If one of them still has that login, use its node, because the record
+    lacks secrets and some options.
     """
-    nodes_by_entry = {}
+    nodes_by_entry = {}  # by the entry's repr, because a dict cannot be a key
     for sources in inventories:
         with suppress(GridtuiError):
             logins = list_logins(FleetCore.open(sources, settings), jobs=True)
@@ -166,14 +171,17 @@ async def _change_logins(
     async def change(pool: Pool, node: Node, connect_error: str) -> str:
         if connect_error:
             return connect_error
+        # Without options, the script removes the key.
         options = _choose_key_options(is_jump_host=node.name not in fleet.nodes) if add else ""
         return await _edit_authorized_keys(pool, node, script, public_key, options)
 
     verb = "add" if add else "remove"
     fleet.access.ask = prompts.passphrase_prompt()
-    recording = fleet.gate.admit().record("exec", f"{verb} the dedicated key", nodes, witness=False)
-    async with fleet.access.hold_connections() as pool, recording as statuses:
-        # All logins come first, because nodes that share a home lose the key together.
+    permit = fleet.gate.admit()  # raises in read-only mode
+    # The audit log gets the `statuses`, by node. Without `witness`, no node stores the hash of that entry.
+    audit_entry = permit.record(kind="exec", what=f"{verb} the dedicated key", nodes=nodes, witness=False)
+    async with fleet.access.hold_connections() as pool, audit_entry as statuses:
+        # Log in everywhere before any change. Removing the key from a shared home could lock us out of other nodes.
         connect_errors = await asyncio.gather(*(_connect(pool, node, on_untrusted) for node in nodes))
         attempts = list(zip(nodes, connect_errors, strict=True))
         on_connected([node for node, error in attempts if not error])
@@ -202,6 +210,8 @@ async def _connect(pool: Pool, node: Node, on_untrusted: Callable[[Node], None])
 
 def _choose_key_options(is_jump_host: bool) -> str:
     """Return the options for the key's line in authorized_keys.
+
+    `restrict` forbids terminals and all forwarding. A jump host must still forward ports.
 
     There is no `command=`, because probes, custom checks and jobs are shell code. There is no `from=`, because a
     laptop's address changes.

@@ -2,6 +2,10 @@
 
 A service is gridtui's cron job or systemd unit. A trial tests logins and messages from the service's own environment. A
 receiver is a URL to which alerts are sent. The dedicated key is an SSH key only for the services.
+
+A trial gives each login an outcome: `ok`, `keyless` (no key works without the user's SSH agent), `untrusted` (the host
+key is unknown), `failed` or `down`. `result.select(OUTCOME)` returns the names of those logins. `result.receivers` has
+each receiver's error by its label, or "" if there was none.
 """
 
 from __future__ import annotations
@@ -30,8 +34,10 @@ URLs for mail and chat: https://github.com/caronc/apprise"""
 def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
     """Store the URL for alerts, run a trial, offer the dedicated key, and report. Return the exit status.
 
-    This comes before the service's first run, whose logins might otherwise be rejected. A script that passes no URL
-    gets only warnings, and no test message is sent each time that it runs.
+    Call this before the service's first run, whose logins might otherwise be rejected. `url` comes from `--notify`.
+
+    Without a terminal and without a URL, the caller is probably a script that repeats the installation. Then no test
+    message is sent, and problems are only warnings that do not change the exit status.
     """
     settings = fleet.settings.notify
     interactive = sys.stdin.isatty() and prompts.has_terminal()
@@ -52,12 +58,16 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
 
 
 def _run_trial_with_url(service: Service, settings: NotifySettings, url: str | None, send: bool) -> TrialResult:
-    """Store `url`, if there is one, and run the trial. The URL stays stored only if its test succeeds."""
-    with ExitStack() as undo:
+    """Store `url`, if there is one, and run the trial. The URL stays stored only if its test succeeds.
+
+    With `send`, the trial sends a test message to the receivers.
+    """
+    with ExitStack() as undo:  # leaving this block takes the new URL out of the file again
+        # `added` is None also if the URL was stored before.
         added = services.add_service(settings, url, undo) if url else None
         result = run_trial(service, send=send)
         if added and result.receivers.get(added.label) == "":  # its test had no error
-            undo.pop_all()
+            undo.pop_all()  # keep the URL
             output.note(f"stored the URL in {settings.path}")
             other_labels = [label for label in result.receivers if label != added.label]
             if other_labels:
@@ -65,7 +75,7 @@ def _run_trial_with_url(service: Service, settings: NotifySettings, url: str | N
                 output.warning(f"alerts also go to {others}; if that is wrong, delete it in {settings.path}")
         elif added:  # a mistyped URL would fail forever, even after the correct one is added
             output.warning("the URL is not stored, because its test failed")
-            if added.label in result.receivers:
+            if added.label in result.receivers:  # the caller then reports `cannot notify the new URL`
                 result.receivers["the new URL"] = result.receivers.pop(added.label)
         elif result.receivers:
             output.note(f"to change where alerts go, edit {settings.path}")
@@ -115,12 +125,12 @@ def _report_receivers(service: Service, result: TrialResult, was_sent: bool) -> 
     for label, error in result.receivers.items():
         if not error:
             output.note(f"alerts: sent a test message to {label}" if was_sent else f"alerts: {label}, not tested")
-    if service.mails and not result.receivers:
+    if service.mails and not result.receivers:  # `mails` means that cron mails the service's output
         output.note("alerts: only cron's mail, which is not tested; for your phone, add --notify URL")
 
 
 def _has_receiver(settings: NotifySettings) -> bool:
-    """Whether a URL is stored that gets all alerts. One with a tag is for escalations or heartbeats."""
+    """Whether a URL is stored that gets all alerts. A URL with a tag gets only escalations or heartbeats."""
     return settings.path.exists() and any(not receiver.tag for receiver in services.read_services(settings))
 
 

@@ -22,7 +22,8 @@ class StartupAlert:
     """The alert that an unattended gridtui cannot start.
 
     An installed service has one such alert, even if it is installed again with other files. Otherwise each command line
-    has its own.
+    has its own. The outbox stores open problems between runs, and sends their messages to its `services`, which are the
+    receivers of alerts.
     """
 
     def __init__(
@@ -42,7 +43,10 @@ class StartupAlert:
         """
 
     def announce(self, command: str, error: Exception) -> None:
-        """Send the alert, unless a person sees the error or another run is doing the work."""
+        """Send the alert that `gridtui COMMAND` has failed with `error`.
+
+        Send nothing if a person sees the error on a terminal, or if another run holds the lock and so does the work.
+        """
         has_terminal = any(os.isatty(descriptor) for descriptor in (0, 1, 2))
         if isinstance(error, LockedError) or has_terminal:
             return
@@ -51,11 +55,11 @@ class StartupAlert:
         if isinstance(error, GridtuiError):
             reason = str(error).removesuffix(f"; {error.hint}")
         subject = f"gridtui {command} on {os.uname().nodename}"
-        problem = Problem(subject, "", State.CRITICAL, f"cannot start: {reason}", time.time())
+        problem = Problem(subject, rule="", state=State.CRITICAL, text=f"cannot start: {reason}", since=time.time())
         try:
             self._send(problem)
         except GridtuiError as failure:
-            if str(failure) != str(error):
+            if str(failure) != str(error):  # do not report the same error twice
                 self._on_warning(f"cannot notify: {failure}")
 
     def _send(self, problem: Problem) -> None:
@@ -66,10 +70,11 @@ class StartupAlert:
             settings = self._recall_settings()
         outbox = Outbox(settings)
         if outbox.services:
+            # No earlier problem has ended: `is_fine` denies that, and without `nodes` none counts as removed.
             findings = Findings({problem.key: problem}, is_fine=lambda key: False)
             outbox.add_findings(self._scope, findings, nodes=None)
-            for text in outbox.deliver():
-                self._on_warning(text)
+            for warning in outbox.deliver():
+                self._on_warning(warning)
 
     def _recall_settings(self) -> NotifySettings:
         """Return the notification settings of the last successful start, or the defaults."""
@@ -81,12 +86,13 @@ class StartupAlert:
     def resolve(self, settings: NotifySettings) -> None:
         """Note a successful start: queue a recovery message if there was an alert, and save a copy of the settings.
 
-        Errors are ignored here. The caller delivers the message with its own, and reports whatever prevents that.
+        Errors are ignored here. The caller later delivers all queued messages, and reports whatever prevents that.
         """
         with suppress(GridtuiError):
             outbox = Outbox(settings)
             if outbox.services and self._scope in outbox.read().problems:
-                outbox.add_findings(self._scope, Findings({}, is_fine=lambda key: True), nodes=None)
+                all_is_fine = Findings(problems={}, is_fine=lambda key: True)
+                outbox.add_findings(self._scope, all_is_fine, nodes=None)
 
             saved_settings = store.read_json(self._path) or asdict(NotifySettings())
             if asdict(settings) != saved_settings:

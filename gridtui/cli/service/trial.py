@@ -55,7 +55,14 @@ class TrialLogin(NamedTuple):
     """How one login went. The service may run an earlier release, which writes and reads only the first two fields."""
 
     outcome: str
-    """`ok`, `keyless`, `untrusted`, `failed` or `down`."""
+    """One of these words:
+
+    - `ok`
+    - `keyless`: the service has no key that works. gridtui can offer a dedicated one.
+    - `untrusted`: the host key is unknown.
+    - `failed`: the node answers, but refuses for another reason.
+    - `down`: the node cannot be reached now.
+    """
     reason: str = ""
     is_forwarding_refused: bool = False
 
@@ -116,13 +123,16 @@ def run_trial(service: Service, send: bool = False, only: Sequence[str] = ()) ->
 
     if "logins" not in reply:  # the file still has our request
         last_errors = clean(errors.strip()[-500:])
-        return TrialResult(last_errors or "no result")
+        return TrialResult(error=last_errors or "no result")
     logins = {name: TrialLogin(*login) for name, login in reply["logins"].items()}
     return TrialResult(reply["error"], logins, reply["receivers"])
 
 
 def start_process(argv: Sequence[str], variables: Mapping[str, str], directory: str) -> str:
-    """Run a command without the variables and terminal of this session, and return its error output."""
+    """Run a command as a service would: without this session's terminal, and with `variables` as its environment.
+
+    Return its error output, or else why it could not be started or did not finish.
+    """
     from ...ssh.config import local_user
 
     environ = {"HOME": str(Path.home()), "LOGNAME": local_user(), **variables}
@@ -148,17 +158,18 @@ def answer_trial(context: CliContext, path: Path) -> None:
 
     request = store.read_json(path)
     result = TrialResult()
-    context.follows_move = True  # as the service does
+    context.follows_move = True  # like the service, use an inventory that was moved at its new place
     try:
         fleet = context.fleet(warn=False)
         outbox = Outbox(fleet.settings.notify)
-        if request["jobs"] or not fleet.prometheus:
+        needs_logins = request["jobs"] or not fleet.prometheus  # monitoring through Prometheus needs no SSH
+        if needs_logins:
             logins = list_logins(fleet, request["jobs"])
             names = request["only"] or list(logins)
             result.logins = run(_try_logins(fleet, {name: logins[name] for name in names}))
 
         for receiver in outbox.services:
-            if receiver.tag:  # a test must not wake the person on call
+            if receiver.tag:  # it is for escalations or heartbeats, and a test must not wake the person on call
                 continue
             send_error = services.send_test(receiver, outbox.settings.timeout) if request["send"] else ""
             result.receivers[receiver.label] = send_error
@@ -170,7 +181,8 @@ def answer_trial(context: CliContext, path: Path) -> None:
 def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
     """Return the logins that a service needs, each by a name for messages.
 
-    These are the jump hosts, the nodes and, with `jobs`, the logins that run jobs.
+    These are the jump hosts (`jump host gate`), the nodes (`web1`) and, with `jobs`, the separate logins that run jobs
+    (`grid@web1`). The names contain no value that is encrypted in the inventory.
     """
     from ...monitor.attestation import is_enrolled
     from ...ssh.route import RouteCache
@@ -180,16 +192,18 @@ def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
     for name, node in fleet.nodes.items():
         if node.local or node.ping_only:
             continue
-        with suppress(SshError):  # the node's login reports it
+        with suppress(SshError):  # if the route is invalid, trying the node's own login reports that
             for number, hop in enumerate(_list_jump_hosts(node, routes.route(node).jump), start=1):
+                # All encrypted hops have the same name, `jump host`, so it needs an addition.
                 label = f"{hop.name} {number} of {name}" if hop.encrypted else hop.name
                 logins[label] = hop
         logins[name] = node
 
-        has_job_login = node.for_jobs() is not node
-        if has_job_login and (jobs or is_enrolled(name)):  # attestation uses the job login too
-            job_user = node.public("job_user")
-            logins[f"{job_user}@{name}"] = node.for_jobs()
+        job_login = node.for_jobs()  # the node itself, unless jobs have another user
+        # The TPM attestation of an enrolled node uses the job login too.
+        if job_login is not node and (jobs or is_enrolled(name)):
+            printable_user = node.public("job_user")
+            logins[f"{printable_user}@{name}"] = job_login
     return logins
 
 
@@ -198,7 +212,7 @@ def _list_jump_hosts(node: Node, hops: tuple[str, ...]) -> Iterator[Node]:
     from ...ssh.route import build_jump_node
 
     for index, hop in enumerate(hops):
-        yield build_jump_node(hop, hops[:index], node)
+        yield build_jump_node(hop, before=hops[:index], after=node)
 
 
 def _classify_error(error: SshError) -> TrialLogin:
@@ -207,10 +221,12 @@ def _classify_error(error: SshError) -> TrialLogin:
         return TrialLogin("untrusted", error.message)
     if isinstance(error, LoginDenied):
         return TrialLogin("keyless", error.message)
-    if isinstance(error, ForwardingRefused):  # the key may be there from before it became a jump host
+    if isinstance(error, ForwardingRefused):
+        # The jump host may have got the dedicated key while it was only a node, and so without the right to forward.
+        # `keyless` makes gridtui offer the key again.
         outcome = "keyless" if get_service_key().exists() else "failed"
         return TrialLogin(outcome, error.message, is_forwarding_refused=True)
-    is_rejected = isinstance(error, LoginError) and not error.retry
+    is_rejected = isinstance(error, LoginError) and not error.retry  # another try would not help
     if is_rejected or isinstance(error, ShellError):
         return TrialLogin("failed", error.message)
     return TrialLogin("down", error.message)
@@ -223,11 +239,13 @@ async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str,
     from ...ssh.route import RouteCache
 
     routes = RouteCache(fleet.settings.ssh)
+    # These are the SSH methods that can log in although we have no key file and no agent.
     methods_without_key = {"pkcs11"}  # a smart card
     if await has_ticket():  # of Kerberos
         methods_without_key.add("gssapi-with-mic")
 
     async def has_credentials(node: Node) -> bool:
+        """Whether we have a key for the node, or its ssh_config enables one of `methods_without_key`."""
         route = await routes.find(node)
         offer = await pool.keys.offer(
             route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
