@@ -15,6 +15,8 @@ from ..monitor.probes.services import CONTAINER, Service
 from .model import ExecResult
 
 VERBS = ("start", "stop", "restart")
+_NONCE_DIGITS = 16
+"""The length that `probes.containers_command` requires."""
 _EXITS_AFTER_STOP = (0, 130, 137, 143)
 """The exit statuses that a container may have after `docker stop`."""
 _EXITED = re.compile(r"exited \((-?\d{1,9})\)")
@@ -28,7 +30,7 @@ async def add_root_containers(own: Containers, run_script: Callable[..., Awaitab
 
     `run_script` is `ScriptRunner.run` for one node. If it fails, the result is `own` with one more error.
     """
-    nonce = probes.new_nonce()[:16]
+    nonce = probes.new_nonce()[:_NONCE_DIGITS]  # marks the script's own lines in the output
     result = await run_script(probes.containers_command(nonce), root=True, timeout=50)
     if not result.ok:
         return replace(own, errors=(*own.errors, result.error))
@@ -40,8 +42,9 @@ async def add_root_containers(own: Containers, run_script: Callable[..., Awaitab
     running_first = sorted((*own.found, *added), key=lambda container: not container.running)
 
     unique_engines = dict.fromkeys((*own.engines, *seen_by_root.engines))
+    # `faults` leaves out the errors that only say that the login user lacks permission.
     unique_errors = dict.fromkeys((*own.faults, *seen_by_root.errors))
-    return Containers(tuple(running_first), tuple(unique_engines), tuple(unique_errors))
+    return Containers(found=tuple(running_first), engines=tuple(unique_engines), errors=tuple(unique_errors))
 
 
 def describe_containers(containers: Containers) -> dict[str, Service]:
@@ -59,6 +62,7 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
             name,
             state,
             detail,
+            # For a unit, `boot` says whether it starts at boot, such as `enabled`.
             boot="transient" if container.is_temporary else container.restart_policy,
             description=container.image,
             affects_access=bool(_REMOTE_ACCESS.search(f"{container.name} {container.image}")),

@@ -2,6 +2,9 @@
 
 A failure on the node becomes a result, not an exception. The channel is the SSH session in which the command runs.
 The preamble is text that a login shell prints before the command starts.
+
+With sudo, the handshake reads sudo's prompts from standard error until the command starts. All nodes of a run share one
+`SudoPassword`. It lets one node try the password, and the others wait until that node reports the outcome.
 """
 
 from __future__ import annotations
@@ -147,9 +150,10 @@ class Execution:
             self._timer.cancel()
         if self._input_task:
             self._input_task.cancel()
+        # WRONG means that sudo has refused the password. It may have ended before we could report that.
         if self._handshake and self._handshake.stage is SudoStage.WRONG:
             self._report_password(accepted=False)
-        if self._verifying and self._password:
+        if self._verifying and self._password:  # sudo has given no answer to the password
             self._password.mark_unverified()
         if self._channel and not self._closed:
             self._channel.close()
@@ -163,7 +167,8 @@ class Execution:
             return
         self._interruption = _Interruption(ExecStatus(status), reason)
 
-        # If output has arrived, `open` is about to return and need not be cancelled.
+        # While `_run` waits for `connection.open`, only a cancellation wakes it. But if output has arrived, that call
+        # is about to return anyway.
         is_waiting_for_channel = self._channel is None and not self._has_output
         if is_waiting_for_channel and self._runner:
             self._runner.cancel()
@@ -212,7 +217,8 @@ class Execution:
         """Open the channel, and wait until the command ends or is interrupted."""
         command = self._task.command_for(self._node)
         if self._handshake:
-            command = self._handshake.command(preamble.add_marker(command))
+            marked_command = preamble.add_marker(command)  # prints a marker, at which the preamble ends
+            command = self._handshake.command(marked_command)  # wraps it in sudo
 
         try:
             self._channel = await self._connection.open(command, self)
@@ -222,13 +228,14 @@ class Execution:
             # `interrupt` has cancelled the task. The command may have reached the node nevertheless.
             if self._runner:
                 self._runner.uncancel()
-            is_gone = await self._reap()
+            is_gone = await self._kill_orphan()
             return self._build_result(left=not is_gone)
         except SshError as error:
             self._closed = True
             return self._unreachable(error)
 
         self._opened.set()
+        # With sudo, the input must wait until the command has started, or sudo would take it for the password.
         if self._handshake is None or self._handshake.stage is SudoStage.STARTED:
             self._send_input()
 
@@ -240,7 +247,7 @@ class Execution:
         return self._build_result(left=not is_gone)
 
     async def _terminate(self, channel: Channel) -> bool:
-        """Terminate the command. Return whether its exit was confirmed."""
+        """End the command by ever stronger means, and return whether its exit was confirmed."""
         channel.kill("TERM")
         channel.write_eof()
         if await self._wait_for_exit(self._grace):
@@ -250,17 +257,18 @@ class Execution:
             if await self._wait_for_exit(self._grace):
                 return True
         channel.close()
-        return await self._reap()
+        return await self._kill_orphan()
 
     @property
     def _is_forceful(self) -> bool:
         """Whether SIGKILL follows SIGTERM: after a timeout or too much output, but not after a request to stop."""
         return self._interruption is not None and self._interruption.status is not ExecStatus.CANCELLED
 
-    async def _reap(self) -> bool:
-        """Signal the command from outside, after its channel was closed. Return whether it is confirmed gone.
+    async def _kill_orphan(self) -> bool:
+        """End a command that may have outlived its channel. Return whether it is confirmed gone.
 
-        `abandon` ends the wait early.
+        sshd ends no process when a channel closes, so a second command sends the signals. `abandon` ends the wait
+        early.
         """
         if self._abandoned or not self._connection.is_open:
             return False
@@ -290,7 +298,7 @@ class Execution:
             self._wake = self._loop.create_future()  # a timeout cancels the awaited future
 
     def _notify(self) -> None:
-        """Wake `_wait_for_event` or `_reap`."""
+        """Wake `_wait_for_event` or `_kill_orphan`."""
         if not self._wake.done():
             self._wake.set_result(None)
 
@@ -345,7 +353,7 @@ class Execution:
             # Without a new prompt, sudo has yet to ask again, or is about to exit.
             has_new_prompt = handshake.prompts > self._passwords_sent
             if has_new_prompt:
-                handshake.stderr = b""
+                handshake.stderr = b""  # or the old complaint would count against the next password too
                 self._answer_prompt(handshake)
         elif self._channel:
             self._report_password(accepted=False)
@@ -370,7 +378,7 @@ class Execution:
 
         self._verifying = True
         self._passwords_sent += 1
-        self._start_timer()
+        self._start_timer()  # the timeout begins anew
         await self._opened.wait()
         if self._channel:
             self._channel.write(f"{secret}\n".encode())
@@ -445,13 +453,13 @@ class Execution:
             status, reason = self._interruption
             succeeded_despite_stop = status is ExecStatus.CANCELLED and exit_status == 0 and self._closed
             if succeeded_despite_stop:
-                return self._make_result(ExecStatus.OK, exit_status, "", left=left)
+                return self._make_result(ExecStatus.OK, exit_status, error="", left=left)
             return self._make_result(status, exit_status, reason, left=left)
 
         if self._connection_error:
             return self._unreachable(self._connection_error, left=True)
 
-        if self._handshake and self._handshake.stage is not SudoStage.STARTED:
+        if self._handshake and self._handshake.stage is not SudoStage.STARTED:  # sudo has not run the command
             refusal = self._sudo_error or self._handshake.explain_failure(exit_status)
             return self._make_result(ExecStatus.FAILED, exit_status, str(refusal), source=refusal)
 
@@ -461,9 +469,9 @@ class Execution:
             return self._make_result(ExecStatus.FAILED, exit_status, f"terminated by {name}")
 
         if exit_status is None:
-            return self._make_result(ExecStatus.FAILED, None, "the node reported no exit status")
+            return self._make_result(ExecStatus.FAILED, exit_status=None, error="the node reported no exit status")
         status = ExecStatus.OK if exit_status == 0 else ExecStatus.FAILED
-        return self._make_result(status, exit_status, "")
+        return self._make_result(status, exit_status, error="")
 
     def _get_exit_status(self) -> int | None:
         """Return the command's exit status, or None if the node has not reported a valid one."""
@@ -476,7 +484,7 @@ class Execution:
         """Return the result for an SSH error. `left` means that the command may still be running."""
         if isinstance(error, ShellError):  # the node has refused the channel, so the command never started
             left = False
-        return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, source=error)
+        return self._make_result(ExecStatus.UNREACHABLE, exit_status=None, error=str(error), left=left, source=error)
 
     def _make_result(
         self,
@@ -487,7 +495,11 @@ class Execution:
         left: bool = False,
         source: GridtuiError | None = None,
     ) -> ExecResult:
-        """Return a result with the output and the run time so far. `source` is the exception behind `error`."""
+        """Return a result with the output and the run time so far.
+
+        `left` means that the command may still be running. `source` is the exception behind `error`. It supplies the
+        cause and, for an SSH error, the layer of the connection that has failed.
+        """
         return ExecResult(
             node=self._node,
             status=status,

@@ -89,7 +89,7 @@ class ChunkPassthrough:
 def sanitise_line(line: bytes) -> str:
     """Make a line safe to print on a terminal.
 
-    This is like `model.clean`, but it keeps tabs and drops a trailing carriage return.
+    `clean` makes control characters harmless. Here, tabs are kept and a trailing carriage return is dropped.
     """
     line = line.removesuffix(b"\r")
     if not _UNSAFE.search(line):

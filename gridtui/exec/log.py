@@ -71,13 +71,15 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
     }
     store.write(path, json.dumps(document) + "\n")  # escaped to ASCII: a command may contain non-UTF-8 bytes
 
-    for old in sorted(directory.glob("*.json"))[:-MAX_RUNS]:
+    oldest_first = sorted(directory.glob("*.json"))  # the names begin with the time
+    for old in oldest_first[:-MAX_RUNS]:
         with contextlib.suppress(OSError):
             old.unlink()
     return path
 
 
 def _encode_result(result: ExecResult) -> dict[str, object]:
+    """Return one node's JSON. `layer` is where its connection has failed; `left` means the command may still run."""
     return {
         "node": result.node,
         "status": result.status,

@@ -19,6 +19,8 @@ SELECTION_OPTIONS = {"-w": True, "--where": True, "-x": True, "--except": True}
 _LIMITS = (*SELECTION_OPTIONS, "-i", "--inventory", "--batch", "--fanout", "--max-failures")
 """Options without which a command reaches more nodes."""
 _SELECTION_OPERATORS = re.compile(r"[,&!^() ]")
+_MIN_NAME_LENGTH = 3
+"""Shorter words are not compared with the names of nodes and groups."""
 _MAX_COMPARED_NAMES = 20
 _MIN_SIMILARITY = 0.75
 """How similar a word must be to a node's name to count as a typo, from 0 to 1."""
@@ -36,14 +38,17 @@ def find_misplaced(
 ) -> Correction | None:
     """Return the corrected command if its words contain a selection, or else None.
 
+    Both `web1 uptime` and `uptime -w web1` give the options `-w web1` and the command `uptime`. Words after a `--` are
+    not searched.
+
     `options` maps each of gridtui's own options to whether it takes a value.
     """
     moved, command = _move_leading_nodes(words, inventory)
-    if moved and command[:1] == ["--"]:
+    if moved and command[:1] == ["--"]:  # as in `web1 -- uptime`
         return Correction(moved, command[1:])
 
     search_end = command.index("--") if "--" in command else len(command)
-    for start in range(1, search_end):
+    for start in range(1, search_end):  # the first word is the program
         end, given = _read_options(command, start, options)
         if _are_meant_for_gridtui(command, start, end, given, inventory):
             return Correction([*moved, *command[start:end]], [*command[:start], *command[end:]])
@@ -65,7 +70,13 @@ def _move_leading_nodes(words: Sequence[str], inventory: Inventory) -> tuple[lis
 def _are_meant_for_gridtui(
     command: Sequence[str], start: int, end: int, given: Sequence[tuple[str, str]], inventory: Inventory
 ) -> bool:
-    """Return whether the options in `command[start:end]` are misplaced. `given` has their names and values."""
+    """Return whether the options in `command[start:end]` are meant for gridtui, and not for the command on the node.
+
+    `given` has their names and values. They are misplaced in two cases:
+
+    - They select nodes, as in `uptime -w web1`. At the end of the command, a misspelt selection counts too.
+    - They are all that follows a command in quotes, and limit its reach, as in `'apt upgrade' --batch 1`.
+    """
     are_last = end == len(command)
     is_command_quoted = " " in command[0]
 
@@ -84,11 +95,13 @@ def _are_meant_for_gridtui(
 def names_nodes(text: str, inventory: Inventory, *, conditions: bool = True) -> bool:
     """Return whether the text is a selection that may match nodes.
 
-    A selection can also test data that only the nodes know, such as their load. For those, `conditions` is the answer.
+    A selection can also have a condition such as `load<1`, which is not evaluated here. The parameter `conditions` says
+    whether such a selection counts.
     """
     try:
         selection = select(text, inventory)
-        if selection.fields:
+        has_condition = bool(selection.fields)
+        if has_condition:
             return conditions
         return bool(selection.candidates(inventory))
     except SelectionError:
@@ -97,7 +110,7 @@ def names_nodes(text: str, inventory: Inventory, *, conditions: bool = True) -> 
 
 def _resembles_nodes(text: str, inventory: Inventory) -> bool:
     """Return whether the text is a selection with a mistake: a misspelt name, or a group without its `@`."""
-    names = [name for name in _SELECTION_OPERATORS.split(text) if len(name) > 2]
+    names = [name for name in _SELECTION_OPERATORS.split(text) if len(name) >= _MIN_NAME_LENGTH]
     for name in names[:_MAX_COMPARED_NAMES]:
         if name.startswith("@") or name in inventory.groups:
             return True
@@ -119,7 +132,7 @@ def _read_options(words: Sequence[str], start: int, options: Mapping[str, bool])
         if name not in options:
             break
         takes_value = options[name]
-        if value and not takes_value:
+        if value and not takes_value:  # such as `-vf`, which only begins like one of our flags
             break
         if takes_value and not value:  # then the next word is the value
             if position + 1 == len(words):

@@ -40,18 +40,20 @@ class SudoPosture:
         except SshError as error:
             return None, ExecResult.from_ssh_error(node.name, error)
 
+        # The reply is like `1000:ann:192.0.2.1 50000 192.0.2.7 22`.
         uid, _, rest = clean(login.stdout.strip()).partition(":")
-        user, _, address = rest.partition(":")
-        nonce = posture.new_nonce()
-        script = f"U={quote(user)} C={quote(address)}\n".encode() + posture.script(nonce)
-        task = Task(posture.COMMAND, script, sudo=uid != "0", timeout=posture.TIMEOUT, limit=posture.LIMIT)
+        user, _, ssh_connection = rest.partition(":")
+        nonce = posture.new_nonce()  # a random word that marks the sections of the scan's output
+        # The scan takes the login's user from $U, and its SSH_CONNECTION from $C.
+        script = f"U={quote(user)} C={quote(ssh_connection)}\n".encode() + posture.script(nonce)
+        task = Task(posture.COMMAND, stdin=script, sudo=uid != "0", timeout=posture.TIMEOUT, limit=posture.LIMIT)
         budget = OutputBudget(posture.LIMIT)
         async with self._gate:
             result = await Execution(node.name, task, connection, budget, password=self._password).finish()
         if result.error:
             return None, result
 
-        scan = posture.parse(result.stdout, nonce, time.time(), None)
+        scan = posture.parse(result.stdout, nonce, now=time.time(), services=None)
         if not scan:
             return None, replace(result, error="unexpected reply from the node")
         return scan, result

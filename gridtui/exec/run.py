@@ -27,6 +27,7 @@ class ExecRun:
     """One task on many nodes. Call `finish` once.
 
     `on_lines` receives output as it arrives, `on_result` receives each result, and `ask` prompts for the sudo password.
+    `stop` ends the run early. `total` is how many bytes of output are stored, over all nodes.
     """
 
     def __init__(
@@ -50,23 +51,24 @@ class ExecRun:
         self._password = SudoPassword(ask) if task.sudo else None
         self._budget = OutputBudget(total)
         self._slots = asyncio.Semaphore(plan.fanout)
+        # This collects the results. After `stop`, the deadline or too many failures, it skips the remaining nodes.
         self._fanout = FanOut(
-            nodes, _skipped, max_failures=plan.allowed_failures(len(nodes)), on_result=on_result, stop=stop
+            nodes, skipped=_skipped, max_failures=plan.allowed_failures(len(nodes)), on_result=on_result, stop=stop
         )
 
     async def finish(self) -> dict[str, ExecResult]:
         """Run the task and return the results in node order."""
         remaining = iter(self._nodes)
         with self._fanout.deadline(self._plan.timeout):
-            for size in self._plan.sizes(len(self._nodes)):
-                batch = islice(remaining, size)
+            for batch_size in self._plan.sizes(len(self._nodes)):
+                batch = islice(remaining, batch_size)
                 await self._fanout.run(batch, self._run_node, serial=self._plan.fanout == 1)
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> ExecResult:
         """Log in, wait for one of the plan's concurrent slots, and run the task. An SSH error becomes a result."""
         try:
-            async with self._fanout.interruptible():
+            async with self._fanout.interruptible():  # a stop request or the deadline ends this wait
                 await self._pool.connect(node)
                 await self._slots.acquire()
             try:
@@ -92,9 +94,10 @@ class ExecRun:
             self._budget,
             on_lines=self._on_lines,
             password=self._password.for_node(node) if self._password else None,
+            # sshd forwards no signals to a root login, so it is useless to wait long for the effect of SIGTERM.
             grace=GRACE_ROOT if is_root else GRACE,
         )
-        with self._fanout.running(execution):
+        with self._fanout.running(execution):  # a stop request or the deadline now interrupts the execution
             return await execution.finish()
 
 

@@ -79,8 +79,10 @@ class ScriptRunner:
     ) -> ExecResult:
         """Run a POSIX sh script. A result that is not ok has an `error`.
 
-        The script is sent as input, because sudo logs its command line.
+        The script is sent as input, because sudo logs its command line. `limit` is how many bytes of each output are
+        stored. A longer output counts as a failure, unless `on_lines` has received it.
         """
+        # `sh -s` reads its script from the input. `portable` makes the line work in any login shell.
         command = "exec " + portable('exec /bin/sh -s -- "$@"', *arguments)
         # The redirection keeps the script's commands from reading the input, which holds the script itself.
         stdin = os.fsencode(f"{{\n{script}\n}} </dev/null\n")

@@ -88,7 +88,7 @@ _REPLIES = {
 
 
 def parse_result(outcome: ExecResult) -> SignalResult:
-    """Interpret the result of the command from `build_command`."""
+    """Interpret the result of the command from `build_command`. Its last line of output is a key of `_REPLIES`."""
     end_of_output = outcome.stdout[-100:].strip()
     last_line = end_of_output.split(b"\n")[-1].decode("ascii", "replace")
     if outcome.status is ExecStatus.OK and last_line in _REPLIES:

@@ -51,16 +51,19 @@ class SudoHandshake:
 
     def command(self, text: str) -> str:
         """Return shell text that runs `text` as root in the login shell."""
-        run = self._build(f'exec "$1" -c {quote(text)}', "sudo")
+        run = self._build(f'exec "$1" -c {quote(text)}', sudo="sudo")  # $1 is the "$SHELL" that is appended below
         # Only "$SHELL" is left to the login shell to expand: sh, bash, zsh, fish and csh all understand it.
         return f'{run} "$SHELL"'
 
     def script(self, text: str) -> str:
         """Return shell text that runs `text` as root in POSIX sh, with messages in English."""
-        return self._build(text, "env LC_ALL=C sudo")
+        return self._build(text, sudo="env LC_ALL=C sudo")
 
     def _build(self, text: str, sudo: str) -> str:
-        """Return a command in which `sudo` starts a shell that prints the start marker and then runs `text`."""
+        """Return a command in which sudo starts a shell that prints the start marker and then runs `text`.
+
+        `sudo` is the words that call sudo. Its `-S` reads the password from the input, and `-p` sets the prompt.
+        """
         print_marker = f"printf %s {self._start_marker} >&2\n"
         shell = portable(print_marker + text)
         return f"exec {sudo} -S -p {self._prompt} -- {shell}"
@@ -81,6 +84,7 @@ class SudoHandshake:
         if prompt in self.stderr:
             self.stderr = self.stderr.replace(prompt, b"", 1)
             self.prompts += 1
+            # A prompt after our answer means that the password was wrong.
             asks_again = self.stage in (SudoStage.ANSWERED, SudoStage.WRONG)
             self.stage = SudoStage.WRONG if asks_again else SudoStage.ASKED
         elif self.stage is SudoStage.ANSWERED and WRONG_PASSWORD.search(self.stderr):

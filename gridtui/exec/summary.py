@@ -94,7 +94,10 @@ def gather(outcomes: Iterable[ExecResult]) -> list[OutputGroup]:
 
 
 def compare(common: OutputGroup, other: OutputGroup, context: int = 3) -> Iterator[str]:
-    """Yield a sanitised unified diff of standard output, then of standard error, without a header."""
+    """Yield a unified diff from the output of `common` to that of `other`: standard output, then standard error.
+
+    The lines are safe to print, and have no file header. `context` unchanged lines surround each change.
+    """
     for stream in ("stdout", "stderr"):
         before = sanitise_output(getattr(common.sample, stream)).split("\n")
         after = sanitise_output(getattr(other.sample, stream)).split("\n")
@@ -140,13 +143,14 @@ def _group_hunks(steps: list[_DiffStep], context: int) -> Iterator[list[_DiffSte
     for index, step in enumerate(steps):
         old_count = step.old_end - step.old_start
         new_count = step.new_end - step.new_start
-        # The second step and the last but one are the outermost changes.
+        # The first two steps are the leading context and the first change. The last two mirror them.
         is_between_changes = 1 < index < len(steps) - 2
         if step.tag == "equal" and is_between_changes and old_count > 2 * context:
+            # End this hunk with the first unchanged lines, and begin the next one with the last.
             hunk.append(_DiffStep.equal(step.old_start, step.new_start, context))
             yield hunk
             hunk = [_DiffStep.equal(step.old_end - context, step.new_end - context, context)]
-        elif old_count > 0 or new_count > 0:
+        elif old_count > 0 or new_count > 0:  # the leading or trailing context may be empty
             hunk.append(step)
     if hunk:
         yield hunk
