@@ -3,7 +3,11 @@
 Each change first passes the gate (`ChangeGate`), which refuses it in read-only mode. The gate returns a permit, which
 supplies sudo passwords and records the change in the audit log.
 
-A "guarded" change of a playbook is one that the node rolls back by itself, unless it is confirmed in time.
+A "guarded" change of a playbook is one that the node rolls back by itself, unless it is confirmed in time. A
+playbook's plan with `check` is a dry run.
+
+`permit.unlock(nodes)` returns the nodes with their sudo passwords from the inventory. `permit.record` writes the audit
+log around a block, which puts each node's status into the mapping that it gets.
 """
 
 from __future__ import annotations
@@ -104,16 +108,15 @@ class Changes:
                 stop=stop,
             )
             description = f"sudo {task.command}" if task.sudo else task.command
-            return await _run_audited(permit, "exec", description, nodes, run.finish)
+            return await _run_audited(permit, "exec", description, nodes, change=run.finish)
 
     async def signal(
         self, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
     ) -> SignalResult:
-        """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process from `top`, and log the result.
+        """Send `TERM`, `KILL`, `HUP`, `INT`, `STOP` or `CONT` to a process of the node `name`. Raises UsageError.
 
-        Raises UsageError.
-
-        A process that has reused the pid is never signalled. `ask` prompts for the sudo password.
+        `process` is one that `top` has returned. Another process that has reused its pid is never signalled. `ask`
+        prompts for the sudo password. If the monitor is running, the result also goes into its log of events.
         """
         from ..ops.processes import SignalProcess
 
@@ -145,8 +148,9 @@ class Changes:
     ) -> dict[str, TransferResult]:
         """Copy files to or from the selected nodes. Raises SelectionError or UsageError.
 
-        `rate` limits all nodes together. With `via_peers`, nodes forward the data to each other, and `on_notice` gets a
-        line when the topology changes. `ask` prompts for the sudo password.
+        `fanout` is how many nodes are served at once, and `rate` limits the bandwidth of all nodes together. With
+        `via_peers`, nodes forward the data to each other, and `on_notice` gets a line when the topology changes. `ask`
+        prompts for the sudo password.
         """
         from ..push import FANOUT, Direction, SftpMode, TransferRun
         from ..push.run import create_masters
@@ -179,8 +183,9 @@ class Changes:
         description = _describe_transfer(plan)
         async with AsyncExitStack() as stack:
             if via_peers:
-                return await _run_audited(permit, "push", description, nodes, lambda: send_via_peers(stack))
+                return await _run_audited(permit, "push", description, nodes, change=lambda: send_via_peers(stack))
 
+            # rsync logs in through OpenSSH's master connections. Our own pool is opened only if the run asks for it.
             masters = await stack.enter_async_context(create_masters(plan, self._access.settings.ssh, self._access.ask))
             run = TransferRun(
                 plan,
@@ -197,18 +202,19 @@ class Changes:
                 stop=stop,
                 _masters=masters,
             )
-            return await _run_audited(permit, "push", description, nodes, run.finish, masters)
+            return await _run_audited(permit, "push", description, nodes, change=run.finish, masters=masters)
 
     def shell(self, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
         """Return the arguments for an interactive shell or `command` on a node.
 
-        Raises KeyError, ResolveError or UsageError.
+        They call the system's `ssh` with gridtui's route, identity and host keys, or else the local shell. With
+        `job_login`, the user is the one that runs jobs. The session is recorded in the audit log.
 
-        Uses the system's `ssh` with gridtui's route, identity and host keys, or the local shell. May read files.
+        May read files. Raises KeyError, ResolveError or UsageError.
         """
         from ..ssh import system
 
-        self._gate.admit()
+        self._gate.admit()  # raises in read-only mode
         node = self._access.nodes[name]
         description = command or "login shell"
         if job_login:
@@ -270,6 +276,7 @@ class Changes:
             _forget_provisioning(nodes, [playbook.name for playbook in plan.playbooks])
 
         description = _describe_playbook_run(plan, forced_task)
+        # With `witness`, some of the nodes store the hash of the log's last entry. A dry run leaves them alone.
         async with permit.record("playbook", description, nodes, witness=not plan.check) as statuses:
             result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
@@ -295,7 +302,10 @@ class Changes:
             raise UsageError(clean(f"{refusal.message}: {reason}"), hint=refusal.hint) from None
 
     def _get_drain_hook(self, plan: PlaybookPlan) -> BatchWrapper | None:
-        """Return a hook that lets jobs finish before a reboot, if one is needed."""
+        """Return a context manager for each batch of nodes, which keeps new jobs away and lets running ones finish.
+
+        Return None if the run reboots no node, or if no job is active.
+        """
         from ..jobs.jobs import queue_exists
 
         if plan.check or not any(playbook.reboots for playbook in plan.playbooks):
@@ -344,7 +354,11 @@ class Changes:
         password: str | None,
         on_progress: PlaybookCallback | None,
     ) -> dict[str, GuardResult]:
-        """Confirm or roll back the guarded changes of a stored playbook run. `verb` is `confirm` or `rollback`."""
+        """Confirm or roll back the guarded changes of a stored playbook run. `verb` is `confirm` or `rollback`.
+
+        `run` is the run's id or a prefix of it, or "" for the last run. `password` is for sudo; if it is None and a
+        node needs one, the user is asked where that is possible.
+        """
         from ..playbooks import artefacts, guard
         from ..playbooks.guard import GuardAccess
 
@@ -415,10 +429,13 @@ class Changes:
             confirm_losses=confirm_losses,
         )
         profile = plan.profile or "default"
-        return await _run_audited(permit, "provision", f"profile {profile}", nodes, run.finish)
+        return await _run_audited(permit, "provision", f"profile {profile}", nodes, change=run.finish)
 
     async def run_as_job_user(self, task: Task, where: str) -> Mapping[str, ExecResult]:
-        """Run a command as the job login on all candidates of a selection."""
+        """Run a command that prepares a Python environment for jobs, as the user that runs jobs.
+
+        It runs on all nodes that `where` may select. Conditions on live values, such as `load<1`, exclude none.
+        """
         from ..exec import ExecPlan, ExecRun
 
         permit = self._gate.admit()
@@ -426,7 +443,7 @@ class Changes:
         nodes = [self._access.nodes[name].for_jobs() for name in names]
         async with self._access.hold_connections() as pool:
             run = ExecRun(task, nodes, pool, ExecPlan())
-            return await _run_audited(permit, "job", "prepare a Python environment", nodes, run.finish)
+            return await _run_audited(permit, "job", "prepare a Python environment", nodes, change=run.finish)
 
     def _with_refresh(self, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
         """Return a callback that makes the monitor sample the changed node again, and then calls `on_result`."""
@@ -447,7 +464,10 @@ async def _run_audited(
     change: Callable[[], Awaitable[dict[str, _Outcome]]],
     masters: ControlMasters | None = None,
 ) -> dict[str, _Outcome]:
-    """Run `change`, and record it in the audit log with each node's status. Return its results."""
+    """Run `change`, and record it in the audit log with each node's status. Return its results.
+
+    `kind` and `description` are for the log's entry. `masters` are the change's SSH logins if it does not use the pool.
+    """
     async with permit.record(kind, description, nodes, masters=masters) as statuses:
         results = await change()
         statuses.update((name, result.status) for name, result in results.items())
@@ -495,8 +515,9 @@ def _apply_login(node: Node, plan: PlaybookPlan) -> Node:
 
 
 def _forget_provisioning(nodes: Iterable[Node], playbooks: Sequence[str]) -> None:
-    """Make `provision` run these playbooks again."""
-    if (state_folder() / "provision").is_dir():
+    """Note that these playbooks are being undone on the nodes, so that the next `provision` does not skip them."""
+    has_provisioned_before = (state_folder() / "provision").is_dir()
+    if has_provisioned_before:
         from ..provision.state import forget_playbooks
 
         forget_playbooks([node.name for node in nodes], playbooks)

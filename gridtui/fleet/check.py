@@ -6,6 +6,12 @@ share it.
 
 To damp means that a state changes only when consecutive runs agree. A posture query is a scan of a node's security,
 which a check adds from time to time. The controller is the machine on which gridtui runs.
+
+An examination is what was measured on one node, or None if the node was not reached in time. A verdict is a node's
+health state with its reasons. Counters are a node's raw readings, from which the next run computes rates. A problem is
+"announced" once a damped check has reported it. A mute, such as an acknowledgement, holds back alerts.
+
+`stored.is_new(text)` notes a warning for the next run, and says whether neither this run nor the previous one had it.
 """
 
 from __future__ import annotations
@@ -69,6 +75,7 @@ class CheckRun:
         self._on_error = _StorageErrors(options.on_error or _ignore)
 
         inventory = access.inventory
+        # If Prometheus is to list the nodes but is unavailable, there are none to select. `finish` reports that.
         self._discovery_error = access.prometheus.discovery_error if access.prometheus else None
         self._names: Sequence[str] = []
         if not self._discovery_error:
@@ -78,10 +85,11 @@ class CheckRun:
         self._rules = health.rules_by_node(self._nodes, access.settings, options.warn, options.crit)
 
         bind_policies(access.settings, inventory)  # raises for an invalid policy
-        if access.prometheus:
+        if access.prometheus:  # raise for a threshold on a metric that Prometheus does not have
             thresholds = [*options.warn.items(), *options.crit.items()]
             require_fields(name for name, limit in thresholds if limit is not None)
 
+        # A threshold's key is a metric such as `disk`, or one with an object, such as `disk:/boot`.
         self._own_metrics = {split_key(key)[0] for key in (*options.warn, *options.crit)}
         """The metrics for which this check has thresholds of its own."""
         self._started = time.time()
@@ -102,11 +110,12 @@ class CheckRun:
         memory = self._load_memory(stored)
         known_states = _recall_nodes(memory, self._nodes, stored)
         is_unattended = options.keep and options.damp and access.ask is None
+        # An unattended check, which has nobody to ask, pauses the logins that nodes have rejected.
         backoff = LoginBackoff(access.settings.ssh, is_unattended, self._on_error)
         _report_new_warnings(access.warnings, stored, options.on_warning)
 
         if self._discovery_error:
-            stored.warnings |= stored.previous_warnings
+            stored.warnings |= stored.previous_warnings  # or they would count as new after the outage
             return _report_outage(self._started, self._discovery_error, self._names, stored, options.damp)
 
         posture = self._plan_posture(stored)
@@ -117,16 +126,19 @@ class CheckRun:
         if posture:
             await self._store_posture(posture, exams, stored)
 
-        previous_controller = stored.states.get(health.CONTROLLER)
+        previous_controller = stored.states.get(health.CONTROLLER)  # `_conclude` replaces it
         report = self._conclude(exams, stored, known_states)
         if options.keep:
-            shared = self._evaluate_with_usual_rules(exams, stored, known_states) if self._own_metrics else stored
+            for_memory = self._evaluate_with_usual_rules(exams, stored, known_states) if self._own_metrics else stored
             backoff.record(exams.values())
-            await asyncio.to_thread(_remember, access, memory, shared, report, previous_controller, self._on_error)
+            await asyncio.to_thread(_remember, access, memory, for_memory, report, previous_controller, self._on_error)
         return report
 
     def _load_memory(self, stored: CheckState) -> FleetMemory:
-        """Load the memory of the inventory. If it cannot be written back, stop relying on later runs."""
+        """Load the memory of the inventory.
+
+        If a damped check cannot write it back, for example on a full disk, it reports all that it sees at once.
+        """
         memory = FleetMemory(self._access.identify_check(), self._on_error)
         memory.load()
         if self._options.damp and self._options.keep and not memory.can_be_kept():
@@ -137,6 +149,7 @@ class CheckRun:
         return memory
 
     def _plan_posture(self, stored: CheckState) -> PostureRound | None:
+        """Return the posture queries that are due. They need SSH, and a check that stores its state."""
         if self._access.prometheus:
             return None
         names = self._names if self._options.keep else ()
@@ -159,8 +172,8 @@ class CheckRun:
             counters=stored.counters,
             max_runtime=options.max_runtime,
             on_result=options.on_result,
-            also=posture.build_queries() if posture else {},
-            last=stored.list_hung(),
+            also=posture.build_queries() if posture else {},  # extra queries, by node
+            last=stored.list_hung(),  # these log in after all others
             rules=self._rules,
             on_notice=None if self._live.monitor else hold_notice,
             _rejected=backoff.list_paused(self._nodes),
@@ -168,15 +181,16 @@ class CheckRun:
 
         errors_in_report = {exam.reach.error for exam in exams.values() if exam}
         for node, text in notices:
-            if self._access.note and text not in errors_in_report and stored.is_new(text):
-                self._access.note(node, text)
+            print_notice = self._access.note
+            if print_notice and text not in errors_in_report and stored.is_new(text):
+                print_notice(node, text)
         return exams
 
     async def _store_posture(
         self, posture: PostureRound, exams: Mapping[str, Examination | None], stored: CheckState
     ) -> None:
         """Store the nodes' replies to the posture queries. A failure does not end the check."""
-        replies = {name: exam.also for name, exam in exams.items() if exam}
+        replies = {name: exam.also for name, exam in exams.items() if exam}  # `also` is the reply to the extra query
         try:
             await posture.store_replies(replies, stored.posture, self._started, self._access.settings.posture.every)
         except (StateError, LockedError) as error:
@@ -188,15 +202,16 @@ class CheckRun:
         stored: CheckState,
         known_states: Mapping[str, health.HealthState],
     ) -> health.CheckReport:
+        """Build the report and update `stored`. `known_states` is the health of the nodes according to the memory."""
         return conclude_check(
             self._access,
-            self._live.alerts.store,
-            self._started,
-            exams,
-            self._rules,
-            stored,
-            known_states,
-            self._own_metrics,
+            mutes=self._live.alerts.store,
+            started=self._started,
+            exams=exams,
+            rules=self._rules,
+            stored=stored,
+            states=known_states,
+            own_metrics=self._own_metrics,
             damp=self._options.damp,
             keep=self._options.keep,
             on_error=self._on_error,
@@ -213,10 +228,12 @@ class CheckRun:
 
         That is what the memory gets, because other checks share it.
         """
-        state = CheckState(None, counters=stored.counters, posture=stored.posture)
+        state = CheckState(path=None, counters=stored.counters, posture=stored.posture)
         usual_rules = health.rules_by_node(self._nodes, self._access.settings)
         parents = _list_parents(self._access)
-        build_report(self._started, exams, usual_rules, parents, state, self._live.alerts.store, states=known_states)
+        mutes = self._live.alerts.store
+        # The report is not needed. Building it fills `state`.
+        build_report(self._started, exams, usual_rules, parents, stored=state, mutes=mutes, states=known_states)
         return state
 
 
@@ -251,7 +268,7 @@ class _StorageErrors:
         """Whether the previous run has not reported a cause."""
 
     def __call__(self, error: StateError) -> None:
-        cause = clean(error.hint or error.message)
+        cause = clean(error.hint or error.message)  # errors with the same advice count as one
         if cause not in self._causes:
             self._causes.add(cause)
             if self.is_new(cause):
@@ -266,9 +283,12 @@ def _remember(
     previous_controller: health.HealthState | None,
     on_error: Callable[[StateError], None],
 ) -> None:
-    """Store the confirmed states in the memory. Store their changes and the metrics in the history, if that is on."""
+    """Store the confirmed states in the memory. Store their changes and the metrics in the history, if that is on.
+
+    `previous_controller` is the controller's state before this run, or None if it had no problem.
+    """
     observed = _build_node_memories(access, memory, stored, report)
-    events = memory.save(access.nodes, observed)
+    events = memory.save(access.nodes, observed)  # the changes that nobody had stored yet; None if saving has failed
     if events is None or not access.settings.history.on:
         return
     from ..monitor.recorder import checks
@@ -279,6 +299,7 @@ def _remember(
     if health.has_changed(previous_verdict, verdict):
         events.append(describe_controller(verdict, report.time))
 
+    # Without damping, the report also shows unconfirmed problems. The history gets only the confirmed ones.
     confirmed = tuple(replace(node, verdict=observed[node.name].health.verdict) for node in report.nodes)
     try:
         path = access.locate_recording()
@@ -296,6 +317,7 @@ def _build_node_memories(
     for node in report.nodes:
         state = stored.states[node.name]
         old_entry = memory.recall(access.nodes[node.name])
+        # `layer` is where the connection has failed. `blamed` names the parent or controller whose failure explains it.
         is_down_without_cause = state.verdict.layer and not state.verdict.blamed
         if is_partial_check and old_entry and is_down_without_cause:
             # The parent that causes this may not be selected, so keep the cause that was known.
@@ -308,7 +330,7 @@ def _build_node_memories(
 async def read_history(access: NodeAccess) -> dict[str, Any]:
     """Return what the memory has kept of each node's earlier samples, such as since when its GPUs are idle.
 
-    The values have the format of `NodeCommands.to_json`.
+    That is the counter `commands`, in the format of `NodeCommands.to_json`. Nodes without it are left out.
     """
     memory = FleetMemory(access.identify_check(), _ignore)
     await asyncio.to_thread(memory.load)
@@ -351,17 +373,21 @@ def conclude_check(
     if own_metrics:
         states = {name: stored.apply_thresholds(state, own_metrics) for name, state in states.items()}
 
+    # Forget the announced problems of removed nodes. A copy of the inventory that shares this state may still have
+    # them; `list_node_names` includes those.
     absent = stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}
     if absent:
         for removed_name in absent - list_node_names(inventory):
             del stored.announced[removed_name]
 
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
+    # A problem that this check does not see with its own thresholds may still exist for the others.
     ended_problems = stored.ended if keep and not own_metrics else {}
     _update_mutes(mutes, ended_problems, exams, started)
     if mutes.error:
         on_error(mutes.error)
 
+    # A policy judges a group of nodes as a whole, such as "at most two may fail".
     members, warnings = bind_policies(access.settings, inventory)
     if access.prometheus and any(node_rules.checks for node_rules in rules.values()):
         warnings.append("gridtui_checks do not run with Prometheus as the source")
@@ -380,7 +406,7 @@ def _update_mutes(
 ) -> None:
     """Store which acknowledged problems have ended, and mute the reboots that the samples announce.
 
-    A failure is left in `mutes.error`.
+    `ended_problems` has the time of each end, by node and problem. A failure is left in `mutes.error`.
     """
     try:
         if ended_problems:
@@ -408,17 +434,18 @@ def _report_outage(
     stored.states[health.CONTROLLER] = health.HealthState(controller, started)
 
     if damp:
-        has_changed, _ = stored.announce(controller)
+        has_changed, _ended_problems = stored.announce(controller)
     else:
         has_changed = health.has_changed(previous_verdict, controller)
 
-    reach = Reach(started, None, "no data", PingMethod.NONE, pending=True)
+    # Each node is shown as unknown. It is blamed on the controller, so that it raises no alert of its own.
+    reach = Reach(started, failed=None, error="no data", method=PingMethod.NONE, pending=True)
     verdicts = [Verdict(name, State.UNKNOWN, controller.since, blamed=health.CONTROLLER) for name in names]
     return health.CheckReport(
-        started,
-        time.time() - started,
-        tuple(health.NodeReport(verdict, reach) for verdict in verdicts),
-        health.NodeReport(controller, changed=has_changed),
+        time=started,
+        seconds=time.time() - started,
+        nodes=tuple(health.NodeReport(verdict, reach) for verdict in verdicts),
+        controller=health.NodeReport(controller, changed=has_changed),
     )
 
 
@@ -429,17 +456,21 @@ def plan_posture(
     max_runtime: float | None,
     on_error: Callable[[StateError], None],
 ) -> PostureRound | None:
-    """Plan the posture queries of this check. Returns None if none is due, which costs one stat(2)."""
+    """Return the posture queries that are due on the nodes `names`, or None. Usually that costs only one stat(2).
+
+    It also updates the summaries of earlier scans in `stored.posture`. `max_runtime` is the check's limit in seconds.
+    """
     settings = access.settings.posture
     inventory = access.inventory
     started = time.monotonic()
-    if not settings.check:
+    if not settings.check:  # the scans are switched off, so old results must not count either
         stored.posture.summaries.clear()
         return None
-    if stored.path is None:
+    if stored.path is None:  # the schedule could not be stored
         return None
 
     try:
+        # Take over newer results of `gridtui posture` and of other checks.
         stored.posture.refresh(posture_schedule.get_store_path(find_origin(inventory)), settings.every)
     except StateError as error:
         on_error(error)

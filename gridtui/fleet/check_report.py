@@ -6,6 +6,9 @@
 - The controller is the machine on which gridtui runs. It has a verdict too, named `health.CONTROLLER`.
 - A node is blamed on its parent, or on the controller, if their failure explains why it is down.
 - A mute is an acknowledgement, a silence, maintenance, or a planned sleep or reboot. It holds back alerts.
+  `mutes.names` are the nodes that have any.
+- Counters are what an examination keeps for the next run, such as raw readings from which rates are computed.
+- `stored.posture` sums up the latest security scan of each node.
 """
 
 from __future__ import annotations
@@ -99,6 +102,7 @@ class _ReportBuilder:
             self._evaluate_node(name, exam)
         confirmed = self._confirm_verdicts()
 
+        # A damped check reports what it has not announced yet. Any other reports what differs from the previous run.
         if self._damp:
             changes = self._announce_changes(confirmed)
         else:
@@ -133,7 +137,7 @@ class _ReportBuilder:
         observation = _build_observation(exam, self._started, posture, self._metrics[name])
 
         is_inconclusive = exam is not None and _is_inconclusive(exam.counters or {}, stored.counters.get(name, {}))
-        if is_inconclusive and previous:
+        if is_inconclusive and previous:  # keep the old state; `_confirm_verdicts` applies the present mutes
             same_verdict = replace(previous.verdict, maintenance=rules.maintenance, mute=None)
             state = replace(previous, verdict=same_verdict)
         else:
@@ -141,6 +145,7 @@ class _ReportBuilder:
         stored.states[name] = state
         self._damped_verdicts[name] = state.verdict
 
+        # Without `damp`, evaluate the node a second time, with rules that need no confirmation.
         damping_matters = is_inconclusive or bool(state.verdict.reasons)
         if damping_matters and not self._damp:
             start = previous if previous and exam else health.HealthState.blank(name, self._started)
@@ -164,6 +169,7 @@ class _ReportBuilder:
             return state, exam
 
         state = drop_unmeasured(state, dismissed_keys)
+        # The counter `commands` remembers the GPUs that the node once had, so remove them there too.
         if exam and exam.counters and "commands" in exam.counters:
             commands = NodeCommands(exam.counters["commands"])
             commands.forget_gpus(dismissed_keys)
@@ -200,6 +206,7 @@ class _ReportBuilder:
     def _assign_blame(self, verdicts: Mapping[str, Verdict]) -> tuple[dict[str, Verdict], Verdict]:
         """Return the verdicts of the nodes, in which `blamed` is now set, and the verdict about the controller."""
         nodes_by_fault = self._find_controller_faults(verdicts)
+        # The controller's clock is judged by the `clock` threshold of the first node.
         first_rules = next(iter(self._rules.values()), None)
         clock_rule = first_rules.metrics.get("clock") if first_rules is not None else None
         controller = health.evaluate_controller(
@@ -213,9 +220,9 @@ class _ReportBuilder:
                 if name in parents and not parents[name]:
                     parents[name] = health.CONTROLLER
 
-        blamed = health.assign_blame({**verdicts, health.CONTROLLER: controller}, parents)
-        controller = blamed.pop(health.CONTROLLER)
-        return blamed, controller
+        with_blame = health.assign_blame({**verdicts, health.CONTROLLER: controller}, parents)
+        controller = with_blame.pop(health.CONTROLLER)
+        return with_blame, controller
 
     def _find_controller_faults(self, verdicts: Mapping[str, Verdict]) -> dict[str, list[str]]:
         """Return the faults of this machine that explain why nodes are down, each with those nodes.
@@ -246,6 +253,7 @@ class _ReportBuilder:
 
     def _announce_changes(self, confirmed: Mapping[str, Verdict]) -> dict[str, dict[str, Any]]:
         """Mark the problems as reported. Return, for each node, the fields of `NodeReport` that say what is new."""
+        # For each node: whether it has a new problem, and the texts of the problems that have ended, by their keys.
         news = {name: self._stored.announce(verdict, self._rules.get(name)) for name, verdict in confirmed.items()}
 
         changes = {}
@@ -279,20 +287,22 @@ class _ReportBuilder:
 
         reboots_of_nodes = ((node.verdict, node.parts.get("reboots", ())) for node in nodes)
         recent_reboots = list_reboots(reboots_of_nodes, self._mutes)
-        # Every check marks the reboots as shown. A damped check also keeps its own record, and reports by that.
+        # `take_unreported` returns the reboots that a record lacks, and adds them to it. Every check updates
+        # `shown_reboots`. A damped check goes by its own record, so that it also reports what another check has shown.
         reboots = take_unreported(self._stored.shown_reboots, recent_reboots, self._started)
         if self._damp:
             reboots = take_unreported(self._stored.announced_reboots, recent_reboots, self._started)
 
         return health.CheckReport(
-            self._started,
-            time.time() - self._started,
-            nodes,
-            controller if shows_controller else None,
+            time=self._started,
+            seconds=time.time() - self._started,
+            nodes=nodes,
+            controller=controller if shows_controller else None,
             reboots=tuple(reboots),
         )
 
     def _build_node_report(self, name: str, verdict: Verdict, change: Mapping[str, Any]) -> health.NodeReport:
+        """Return one node's entry in the report. `change` has the fields that say what is new, such as `changed`."""
         exam = self._exams[name]
         return health.NodeReport(
             verdict,
@@ -346,7 +356,7 @@ def _is_silent(verdict: Verdict, exam: Examination | None) -> bool:
         health.is_down(verdict)
         and verdict.layer in (Layer.ICMP, Layer.TCP)
         and exam is not None
-        and not exam.trips.received
+        and not exam.trips.received  # the number of replies to our pings
     )
 
 
@@ -357,15 +367,15 @@ def _build_observation(
     boot_clock = platform.read_boot_clock()
     if exam is None:
         return health.Observation(reach=Reach(now, pending=True), time=now, boot_clock=boot_clock)
-    parts = exam.sample.parts if exam.sample else {}
-    if posture and posture.worse:
+    parts = exam.sample.parts if exam.sample else {}  # the details behind the metrics, such as each file system
+    if posture and posture.worse:  # one line for each regression since the scan before
         parts = {**parts, "posture": posture.worse}
     return health.Observation(
-        exam.reach,
-        metrics if exam.reach.up else None,
-        parts,
-        now,
-        setup=exam.setup_error is not None,
+        reach=exam.reach,
+        metrics=metrics if exam.reach.up else None,
+        parts=parts,
+        time=now,
+        setup=exam.setup_error is not None,  # an error that the user must fix, such as a wrong host key
         boot_clock=boot_clock,
     )
 

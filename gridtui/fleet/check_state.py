@@ -3,6 +3,10 @@
 With that, the next check knows what is new. A problem is "announced" once `check --changed` has reported it. A verdict
 is a node's health state with its reasons, and a "soft" reason is one that further runs have not confirmed yet. The
 "memory of the inventory" is another file, which all checks share (`FleetMemory`).
+
+A verdict's `layer` is set if the node is down, and says where the connection has failed. Its `alert` is true if the
+node is unhealthy, and neither muted nor `blamed` on the failure of another machine. A node is flapping if its state
+keeps changing. A `VitalFile` has a spare copy elsewhere, for when the state directory fails.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ from ..settings import state_folder
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
+_WHOLE_NODE = ""
+"""Stands for a `Reason.key` in the announcement of a node that was not checked, and so has no reasons."""
 _STORED_CLOSED = "no longer measured"
 _STORED_RESOLVED = "resolved"
 """The prefixes of an announcement's text in the file. Earlier releases print them; never reword them."""
@@ -51,6 +57,7 @@ class Announcement(NamedTuple):
 
     @classmethod
     def from_json(cls, entry: Any) -> Announcement:
+        """Read an entry of `to_json`: the state, and a text such as `resolved: / is 96 % full`."""
         state, stored_text = entry
         prefix, _, text = clean(stored_text).partition(": ")
         return cls(State(state), text, is_unmeasured=prefix == _STORED_CLOSED)
@@ -101,7 +108,7 @@ class CheckState:
                 stored.read()
             except NewerFormatError as error:
                 on_error(error)
-                keep = False
+                keep = False  # do not overwrite the file of a newer release
             except StateError as error:
                 on_error(error)
             yield stored
@@ -146,30 +153,34 @@ class CheckState:
         """Mark a node's problems as announced, and return what is new.
 
         The first value says whether the node has a problem that was not announced yet in its present state. The second
-        has a text for each announced problem that has ended, by `Reason.key`.
+        has a text for each announced problem that has ended, by `Reason.key`. The node's `rules` tell a problem that
+        was repaired from one whose rule was switched off.
         """
         before = self.announced.get(verdict.node, {})
         if not before and verdict.state is State.OK:
             return False, {}
 
-        # Once a node is announced as flapping, only what gets worse is news. Such news cannot repeat.
+        # Once a node is announced as flapping, its problems do not end, and are news only when they get worse. So the
+        # same message is not sent again and again.
         is_flapping = verdict.flapping and FLAPPING in before
         ended_keys = [] if is_flapping else _list_ended_keys(verdict, before)
         current = {key: entry for key, entry in before.items() if key not in ended_keys}
 
         has_news = False
-        if not verdict.known and verdict.alert and not before:
-            current[""] = Announcement(State.UNKNOWN, "not checked in time")
+        was_not_reached_in_time = not verdict.known
+        if was_not_reached_in_time and verdict.alert and not before:
+            current[_WHOLE_NODE] = Announcement(State.UNKNOWN, "not checked in time")
             has_news = True
         for reason in _list_confirmed(verdict):
-            state, text, _ = before.get(reason.key, Announcement(State.OK, ""))
+            # A problem keeps the state and text of its last announcement, unless it is news. OK means that it has none.
+            state, text, _ = before.get(reason.key, Announcement(State.OK, text=""))
             if _is_news(reason, verdict, state, is_flapping):
                 has_news = True
                 state = reason.state
                 # For a node that is down, leave out the fix after the `;`. It is of no use once the login works again.
                 text = reason.text.split("; ")[0] if verdict.layer else reason.text
             if state is not State.OK:
-                current[reason.key] = Announcement(state, text, reason.phase is ReasonPhase.UNMEASURED)
+                current[reason.key] = Announcement(state, text, is_unmeasured=reason.phase is ReasonPhase.UNMEASURED)
         self.announced[verdict.node] = current
 
         endings = {}
@@ -183,7 +194,9 @@ class CheckState:
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Merge a node's state from the memory of the inventory (`shared`) with the state that this check has stored.
 
-        `metrics` are those for which this check has its own thresholds. Their levels and limits come from this check.
+        `metrics` are those for which this check has its own thresholds. For them, the `levels` (how far each
+        rule is violated) and the `limits` (the thresholds that were used) come from this check. For all other metrics,
+        and for the rules that the node must answer (`reach`) and send samples (`probe`), they come from `shared`.
         """
         own = self.states.get(shared.verdict.node)
         if own is None:
@@ -202,7 +215,7 @@ class CheckState:
             probe=shared.probe,
             levels=shared_levels | own_levels,
             limits={**shared.limits, **own_limits},
-            source_rules=None,
+            source_rules=None,  # the cached origin of `limits`, which no longer fits
         )
 
     def read(self) -> None:
@@ -214,7 +227,7 @@ class CheckState:
 
         warnings = document.get("warnings")
         self.previous_warnings = frozenset(map(str, warnings)) if isinstance(warnings, list) else frozenset()
-        stamp = document.get("posture")
+        stamp = document.get("posture")  # the mtime of the file of security scans, when it was last read
         self.posture.stamp = stamp if isinstance(stamp, int) else 0
 
         nodes = document.get("nodes")
@@ -222,7 +235,7 @@ class CheckState:
             nodes = {}
         self.posture.read(nodes)
         for name, entry in nodes.items():
-            if isinstance(entry, dict) and "memory" in entry:
+            if isinstance(entry, dict) and "memory" in entry:  # this key has the node's health state
                 self.states[name] = health.HealthState.from_json(name, entry["memory"])
                 if isinstance(entry.get("counters"), dict):
                     self.counters[name] = entry["counters"]
@@ -290,13 +303,17 @@ def _list_ended_keys(verdict: Verdict, announced: Announced) -> list[str]:
     if confirmed and all(map(is_recovering, confirmed)):
         return []  # the other problems are ending too, so the next run can report all at once
     if is_unobserved(verdict):
-        return []
+        return []  # the node sends no samples, so its problems may still be there
     present_keys = {reason.key for reason in verdict.reasons}
     return [key for key in announced if key not in present_keys]
 
 
 def _is_news(reason: Reason, verdict: Verdict, announced_state: State, is_flapping: bool) -> bool:
-    """Whether a problem must be announced. `announced_state` is the state in which it was last announced, or OK."""
+    """Whether a problem must be announced. `announced_state` is the state in which it was last announced, or OK.
+
+    A problem is no news if it is muted, or if the latest sample no longer shows it. Otherwise it is news if its state
+    has changed or, on a flapping node, has become worse.
+    """
     if not verdict.alert or reason.key in verdict.acknowledged or is_recovering(reason):
         return False
     new_state = worst(announced_state, reason.state) if is_flapping else reason.state

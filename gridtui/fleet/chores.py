@@ -49,7 +49,10 @@ class Updates:
     async def apply(
         self, names: Sequence[str], options: UpgradeOptions, **hooks: Any
     ) -> dict[str, UpgradeResult] | None:
-        """Install the updates, and return each node's result. Return None if the plan was not confirmed."""
+        """Install the updates, and return each node's result. Return None if the plan was not confirmed.
+
+        `hooks` must have the callbacks `confirm` and `on_result`. Any others go to `OperationExecutor.run`.
+        """
         operation = InstallUpdates(
             security=options.security, reboot=options.reboot, batches=options.batches, refresh=options.refresh
         )
@@ -65,7 +68,11 @@ class Reboots:
     async def run(
         self, names: Sequence[str], *, when_free: bool = False, force: bool = False, **hooks: Any
     ) -> dict[str, RebootResult] | None:
-        """Reboot the nodes in turn, and return each node's result. Return None if the plan was not confirmed."""
+        """Reboot the nodes in turn, and return each node's result. Return None if the plan was not confirmed.
+
+        A node that is in use is left out, unless `when_free` waits for it or `force` reboots it anyway. `hooks` are as
+        for `Updates.apply`.
+        """
         operation = Reboot(when_free=when_free, force=force)
         return await _run(self.executor, operation, names, RebootResult.from_outcome, **hooks)
 

@@ -35,15 +35,15 @@ if TYPE_CHECKING:
 def convert_command(result: ExecResult) -> Result:
     error = "" if result.ok else describe_failure(result)
     return Result(
-        result.node,
-        result.status.value,
-        result.ok,
-        error,
-        result.exit,
-        result.stdout,
-        result.stderr,
-        result.seconds,
-        result,
+        node=result.node,
+        status=result.status.value,
+        ok=result.ok,
+        error=error,
+        exit=result.exit,
+        stdout=result.stdout,
+        stderr=result.stderr,
+        seconds=result.seconds,
+        details=result,
         cause=result.cause,
     )
 
@@ -57,7 +57,7 @@ def convert_transfer(result: TransferResult) -> Result:
         result.ok,
         result.error,
         result.exit,
-        listing,
+        stdout=listing,
         seconds=result.seconds,
         details=result,
         cause=result.cause,
@@ -67,7 +67,7 @@ def convert_transfer(result: TransferResult) -> Result:
 def convert_health(node: NodeReport) -> Result:
     state = node.verdict.state
     error = "; ".join(reason.text for reason in node.verdict.reasons)
-    return Result(node.name, state.name.lower(), state is State.OK, error, details=node)
+    return Result(node.name, status=state.name.lower(), ok=state is State.OK, error=error, details=node)
 
 
 def convert_playbook(outcome: PlaybookOutcome) -> Result:
@@ -82,7 +82,8 @@ def convert_playbook(outcome: PlaybookOutcome) -> Result:
 def add_run_error(outcome: PlaybookOutcome, error: str) -> PlaybookOutcome:
     """Return a node's outcome with the `error` of the whole playbook run, which may be "".
 
-    Such an error, for example a failed play for localhost, means that no node is done.
+    Such an error, for example a failed play for localhost, also fails the nodes that were ok. A node that has an error
+    of its own keeps it.
     """
     from ..playbooks import PlaybookStatus
 
@@ -99,14 +100,14 @@ def convert_updates(outcome: Outcome[NodeUpdates], security: bool) -> Result:
     names = [package.name for package in updates.packages if package.security or not security]
 
     has_old_lists = updates.pending is not None and updates.pending.system.has_old_lists
-    if updates.broken:
+    if updates.broken:  # an interrupted upgrade has left packages unconfigured
         status = "failed"
-    elif has_old_lists and not updates.error:
+    elif has_old_lists and not updates.error:  # outdated package lists may hide updates
         status = "unknown"
     else:
         status = updates.status.value
     error = "" if status == "ok" else updates.describe()
-    return _build_result(outcome, status, status == "ok", error, names, updates)
+    return _build_result(outcome, status, ok=status == "ok", error=error, lines=names, details=updates)
 
 
 def convert_upgrade(outcome: UpgradeOutcome) -> Result:
@@ -122,7 +123,7 @@ def convert_upgrade(outcome: UpgradeOutcome) -> Result:
     error = ""
     if not result.ok:
         error = result.error or result.describe()
-    return _build_result(outcome, result.status, result.ok, error, names, result)
+    return _build_result(outcome, result.status, result.ok, error, lines=names, details=result)
 
 
 def convert_reboot(outcome: RebootOutcome) -> Result:
@@ -133,7 +134,8 @@ def convert_reboot(outcome: RebootOutcome) -> Result:
     if result.ok:
         return _build_result(outcome, result.status, ok=True, error="", lines=(), details=result)
 
-    if outcome.ok:  # the plan is to wait until the node is free
+    # The plan to wait until the node is free is an ok outcome, and so has no cause. The `Result` needs one.
+    if outcome.ok:
         outcome = replace(outcome, cause=Cause.IN_USE)
     error = result.error or "; ".join(result.uses)
     return _build_result(outcome, result.status, ok=False, error=error, lines=(), details=result)
@@ -145,7 +147,7 @@ def convert_accounts(outcome: Outcome[NodeAccounts]) -> Result:
 
     report = NodeAccounts.from_outcome(outcome)
     names = [account.name for account in report.accounts]
-    return _build_result(outcome, outcome.status.value, outcome.ok, report.error, names, report)
+    return _build_result(outcome, outcome.status.value, outcome.ok, report.error, lines=names, details=report)
 
 
 def convert_space(outcome: Outcome[SpaceReport]) -> Result:
@@ -162,7 +164,7 @@ def convert_space(outcome: Outcome[SpaceReport]) -> Result:
     if report and report.unreadable_count and outcome.ok:
         message = report.describe_unreadable()
         outcome = replace(outcome, status=Status.PARTIAL, cause=Cause.PERMISSION_DENIED, message=message)
-    return _build_result(outcome, outcome.status.value, outcome.ok, outcome.message, lines, report)
+    return _build_result(outcome, outcome.status.value, outcome.ok, outcome.message, lines, details=report)
 
 
 def convert_removal(outcome: Outcome[Removal]) -> Result:
@@ -171,7 +173,7 @@ def convert_removal(outcome: Outcome[Removal]) -> Result:
 
     error = "" if outcome.ok else outcome.message
     left = outcome.value.left if outcome.value else ()
-    return _build_result(outcome, name_status(outcome), outcome.ok, error, left, outcome.value)
+    return _build_result(outcome, name_status(outcome), outcome.ok, error, lines=left, details=outcome.value)
 
 
 def _build_result(
@@ -203,4 +205,4 @@ def convert_event(event: Any) -> Progress:
 
     parts = [label_event(event), explain_event(event, time.time())]
     text = ": ".join(part for part in parts if part)
-    return Progress(event.node or "", "event", clean(text, 2000), event)
+    return Progress(node=event.node or "", kind="event", text=clean(text, 2000), details=event)

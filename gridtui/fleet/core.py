@@ -47,7 +47,7 @@ class FleetCore:
         self._jobs: Jobs | None = None
         self._calls: FunctionCalls | None = None
         self._forwards: Forwards | None = None
-        if settings.monitor.source != "ssh":
+        if settings.monitor.source != "ssh":  # the samples come from Prometheus, and at its pace
             from ..monitor.prometheus import reader
 
             access.prometheus = reader.PrometheusReader(settings, self.live.reload)
@@ -65,9 +65,11 @@ class FleetCore:
     ) -> Self:
         """Read the inventory from `sources` or the default locations, else use Prometheus's targets or this machine.
 
-        `timeout` limits the seconds spent waiting for the targets. Raises InventoryError.
+        `timeout` limits the seconds spent waiting for the targets. `ask` prompts for secrets, such as the passphrase of
+        a key. Without `settings`, the usual file is loaded. Raises InventoryError.
         """
         paths = inventories.find(list_paths(sources))
+        # A source may list the members of a Serf cluster. Update such files before they are read.
         warnings = refresh_members(paths, lambda: settings or load())
         inventory = inventories.load(paths) if paths else inventories.localhost()
         fleet = cls(inventory, settings or load(), ask)
@@ -124,7 +126,7 @@ class FleetCore:
     async def prepare_environments(self, submissions: Iterable[Submission]) -> Sequence[Submission]:
         """Create the Python environments that submissions require, before `Jobs.submit_all`.
 
-        Raises like `environment`.
+        Return the submissions, which now use those environments. Raises UsageError if one fails on all nodes.
         """
         prepared = []
         for submission in submissions:
@@ -160,7 +162,14 @@ class FleetCore:
         """Runs commands, transfers, playbooks and provisioning."""
         from .changes import Changes
 
-        return Changes(self.access, self.live, self.selector, self.gate, lambda: self.jobs, lambda: self.operations)
+        return Changes(
+            self.access,
+            self.live,
+            self.selector,
+            self.gate,
+            get_jobs=lambda: self.jobs,
+            get_executor=lambda: self.operations,
+        )
 
     @cached_property
     def operations(self) -> OperationExecutor:
@@ -168,7 +177,13 @@ class FleetCore:
         from ..ops.executor import OperationExecutor
         from .upkeep import FleetUpkeep
 
-        upkeep = FleetUpkeep(self.access, self.selector, lambda: self.queries, lambda: self.changes, lambda: self.jobs)
+        upkeep = FleetUpkeep(
+            self.access,
+            self.selector,
+            get_queries=lambda: self.queries,
+            get_changes=lambda: self.changes,
+            get_jobs=lambda: self.jobs,
+        )
         return OperationExecutor(self.access, self.live, self.gate, upkeep)
 
     @property
@@ -235,8 +250,9 @@ class FleetCore:
 
     @property
     def calls(self) -> FunctionCalls:
-        """This fleet's pending function calls."""
+        """Runs calls of Python functions as jobs."""
         from ..jobs.functions import FunctionCalls
 
+        # `probed` says that we know which nodes have Python. Prometheus does not tell.
         self._calls = self._calls or FunctionCalls(self.jobs, self.changes.run_as_job_user, probed=not self.prometheus)
         return self._calls

@@ -71,7 +71,7 @@ class GridFuture(Future[T]):
         """Copy the outcome of the ended job into this future: its result, its exception or its cancellation."""
         if job.cancelled():
             super().cancel()
-        if self.set_running_or_notify_cancel():
+        if self.set_running_or_notify_cancel():  # if this future is cancelled, it wakes the waiters and returns False
             error = job.exception()
             if error:
                 self.set_exception(error)
@@ -102,8 +102,8 @@ class Executor(concurrent.futures.Executor):
         Relative paths in options refer to the working directory of this moment.
 
         The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers`
-        limits the jobs of each `map`, and of calls that are submitted together. Each job is a new process, so the last
-        two have no effect.
+        limits the jobs of each `map`, and of calls that are submitted together. Each job is a new process, so
+        `mp_context` and `max_tasks_per_child` have no effect.
         """
         if isinstance(inventory, int):
             max_workers = inventory
@@ -112,6 +112,7 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("max_workers must be greater than 0")
         options = resolve_paths(options)
         self._fleet = FleetCore.open(inventory or (), settings)
+        # Without `trust`, results may have only harmless types. `at_once` limits the running jobs of an array.
         defaults: dict[str, Any] = {"trust": False}
         if max_workers:
             defaults["at_once"] = max_workers
@@ -129,10 +130,12 @@ class Executor(concurrent.futures.Executor):
         # Like the standard executors, wait for pending calls if the program exits without `shutdown`.
         self._thread = LoopThread(at_exit=self.shutdown)
         self._thread.cleanup.push_async_callback(self._fleet.close)
+        # `holding` keeps the dispatcher running between calls, so that the next job starts at once.
         self._thread.run(lambda: self._thread.cleanup.enter_async_context(self._fleet.calls.holding()))
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
+        # The calls of a batch may have different functions, so each carries its own as the first argument.
         function_and_arguments = (self._add_initializer(fn), *args)
         packed_call = payload.pack_calls([(function_and_arguments, kwargs)])
         with self._lock:
@@ -154,12 +157,14 @@ class Executor(concurrent.futures.Executor):
         Without `chunksize`, the time that the first calls take decides how many calls form a job.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
+        # A call is a pair of its positional arguments and its keywords.
         calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
         options: dict[str, Any] = {"name": suggest_name(_name_function(fn)) or None} | self._options
         # Pickle the function now, because the caller may go on to change its variables.
         function = payload.pack_function(self._add_initializer(fn))
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
+            """Submit the calls in one or more parts, and yield each part's futures, one for each call."""
             if chunksize is not None:
                 yield await self._fleet.calls.submit(function, calls, bundle=chunksize, **options)
                 return
@@ -197,11 +202,11 @@ class Executor(concurrent.futures.Executor):
         options: dict[str, Any] = {"name": name} | self._options
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
-            # The jobs of an array share their environment variables.
+            # The jobs of an array share their environment variables, so begin a new array wherever those change.
             calls = [call for call, _ in batch]
             for _, group in groupby(calls, key=lambda call: call.variables.sent):
                 get_calls = list(group).copy  # `submit_calls` takes a function that returns them
-                yield await self._fleet.calls.submit_calls(None, get_calls, **options)
+                yield await self._fleet.calls.submit_calls(None, get_calls, **options)  # None: no common function
 
         await self._send([future for _, future in batch], submit())
 

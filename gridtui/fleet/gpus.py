@@ -29,6 +29,8 @@ CardState = Literal["free", "busy", "idle", "broken", "integrated"]
 HIDDEN = "(hidden)"
 """Stands for a user whose name we cannot see."""
 HIDDEN_NOTE = "users are hidden on {}: /proc is mounted with hidepid, or the processes are outside this container"
+_NO_PID = 0
+"""The PID of a stand-in for a job that has claimed a card."""
 _GIGABYTE = 2**30
 _QUEUE_ID_LENGTH = 8
 """The key of a job's attempt begins with the id of its queue."""
@@ -51,6 +53,7 @@ class Card:
 
     @property
     def state(self) -> CardState:
+        """The word in the column STATE. An unused GPU that is built into the processor does not count as free."""
         gpu = self.gpu
         works_despite_warning = gpu.state is State.WARNING and gpu.processes  # a hot card still works
         if gpu.problem and not works_despite_warning:
@@ -61,6 +64,7 @@ class Card:
             return "busy"
         if gpu.integrated:
             return "integrated"
+        # In a container, used memory is the only sign of the host's processes. `unified` memory is the main memory.
         if is_filled(gpu.memory, gpu.memory_free, gpu.unified):
             return "busy"
         return "free"
@@ -73,7 +77,7 @@ class Card:
         """
         processes = [replace(process, command=mask_secrets(process.command)) for process in self.gpu.processes]
         running_jobs = {process.job for process in self.gpu.processes}
-        claims = [GpuProcess(0, user=user, job=job) for job, user in self.gpu.claims if job not in running_jobs]
+        claims = [GpuProcess(_NO_PID, user=user, job=job) for job, user in self.gpu.claims if job not in running_jobs]
         return processes + claims
 
     def format_state(self) -> str:
@@ -132,7 +136,7 @@ class Board:
         """Return each user's share, the largest first. A shared card counts for each of its users."""
         totals: dict[str, UserTotal] = {}
         for card in self.cards:
-            claims = [GpuProcess(0, user=user) for _job, user in card.gpu.claims]
+            claims = [GpuProcess(_NO_PID, user=user) for _job, user in card.gpu.claims]
             holders = [*card.gpu.processes, *claims]
             for user in {process.user for process in holders}:
                 total = totals.setdefault(user, UserTotal(user or HIDDEN))
@@ -150,9 +154,10 @@ class Board:
 
 
 def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> list[Card]:
-    """Return the cards in the `parts` of a node's sample. Each gets the longest idle time that any history has for it.
+    """Return a node's cards. `parts` are the details of its sample, among them its GPUs.
 
-    A monitor's sample brings its own history, which counts too.
+    A history says, for each idle card, when it was first and last seen idle. Each card gets the longest idle time in
+    any of `histories`, or in the history `parts["idle"]`, which the samples of a running monitor have.
     """
     all_histories = [parts.get("idle", {}), *histories]
     cards = []
@@ -169,7 +174,7 @@ def list_cards(node: str, parts: Mapping[str, Any], *histories: IdleCards) -> li
 async def read_board(
     access: NodeAccess, selector: NodeSelector, where: str, exclude: str, max_runtime: float | None = None
 ) -> Board:
-    """Sample the selected nodes.
+    """Sample the nodes that `where` selects, except `exclude`, within `max_runtime` seconds, and return their board.
 
     Idle times continue from earlier boards, from `check` and from the background monitor.
     """
@@ -216,7 +221,8 @@ def _continue_history(samples: Mapping[str, Sample], history_of_checks: Mapping[
         idle_for_board = track_idle(board_record, gpus, sample.time)
         idle_for_checks = track_idle(check_record, gpus, sample.time)
         cards += list_cards(name, sample.parts, idle_for_board, idle_for_checks)
-        if idle_for_board:  # for each card, keep the entry that begins earlier
+        # Both have the same cards. An entry begins with the time since which its card is idle, so `min` is the earlier.
+        if idle_for_board:
             idle_by_node[name] = {key: min(idle_for_board[key], idle_for_checks[key]) for key in idle_for_board}
 
     if idle_by_node != old_idle_by_node:
@@ -244,7 +250,7 @@ def format_job(key: str) -> str:
 
 
 def format_holder(process: GpuProcess) -> tuple[str, ...]:
-    """Return the cells from USER to COMMAND."""
+    """Return the cells from USER to COMMAND. A process without a PID stands for a job that has reserved the card."""
     memory = "" if process.memory is None else size(process.memory)
     age = "" if process.age is None else duration(process.age)
     return (

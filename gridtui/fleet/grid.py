@@ -3,6 +3,10 @@
 blocking.py has the same methods as blocking calls. A selection by "live values", such as `load<1`, needs a sample from
 the nodes. A mute holds back a node's alerts. A job is "handed over" if it waits on its node, which starts it without
 this machine.
+
+What the methods have in common: `on_event` gets each `Progress` while they run. A duration is seconds, or a text such
+as `"2h"`. With `dry_run`, they only report what they would do. The `details` of a `Result` or `Progress` are the
+operation's own record.
 """
 
 from __future__ import annotations
@@ -98,6 +102,7 @@ class AsyncNodeGroup:
         return self._resolve().__await__()
 
     async def _resolve(self) -> Self:
+        """Find the group's nodes if they are not known yet. Nodes that are only pinged belong to it too."""
         if self._names is None:
             names = await self._fleet.selector.choose(self._where, self._exclude, ping_only=True)
             self._names = self._require(names)
@@ -146,7 +151,7 @@ class AsyncNodeGroup:
         """
         seconds = _parse_seconds(timeout)
         input_bytes = stdin.encode() if isinstance(stdin, str) else stdin
-        task = Task(command, input_bytes, sudo, seconds, max_output)
+        task = Task(command, stdin=input_bytes, sudo=sudo, timeout=seconds, limit=max_output)
         plan = ExecPlan(batches=parse_batches(str(batch)) if batch else ())
         names = await self._list_logins()
         report = _Reporter(on_event, conversions.convert_command)
@@ -224,7 +229,7 @@ class AsyncNodeGroup:
         plan = TransferPlan(tuple(sources), target, Direction(direction), TransferOptions(filters=filters, **options))
 
         if plan.options.delete and not plan.options.dry_run:
-            dangers = guard.find_dangers(plan)
+            dangers = guard.find_dangers(plan)  # reasons to think that it would delete more than is meant
             if dangers:
                 raise UsageError("; ".join(dangers), hint="if you mean that, use `gridtui push --delete --yes-delete`")
 
@@ -266,7 +271,8 @@ class AsyncNodeGroup:
     ) -> Results:
         """Run a playbook, by name or path.
 
-        Nodes roll back a change that cuts the link. What they will lose is sent to `on_event` first.
+        If a change cuts off our SSH access, the node rolls it back by itself. What the playbook will take away from the
+        nodes is sent to `on_event` first.
         """
         from ..playbooks import PlaybookPlan
 
@@ -307,6 +313,9 @@ class AsyncNodeGroup:
     ) -> Results:
         """List pending updates, or with `apply` install them without asking, like `gridtui updates`.
 
+        `refresh` downloads the package lists first. `security` takes only security updates. `reboot` reboots the nodes
+        that need it afterwards. `batch`, as in `"1,10%"`, says how many nodes are upgraded at a time.
+
         The text of a result has one package per line.
         """
         from ..ops.updates import ListUpdates, RefreshUpdates
@@ -336,7 +345,7 @@ class AsyncNodeGroup:
     ) -> Results:
         """Reboot the nodes in turn without asking, like `gridtui reboot`.
 
-        A node that is in use has the status `in-use`.
+        A node that is in use has the status `in-use`. `when_free` waits for it, and `force` reboots it anyway.
         """
         from ..ops.reboots import Reboot
 
@@ -381,7 +390,7 @@ class AsyncNodeGroup:
         """
         from .uninstall import Uninstall
 
-        operation = Uninstall(lambda: self._fleet.jobs)
+        operation = Uninstall(get_jobs=lambda: self._fleet.jobs)
         return await self._run_operation(
             operation, conversions.convert_removal, sudo_password, on_event, dry_run=dry_run
         )
@@ -429,17 +438,19 @@ class AsyncNodeGroup:
     ) -> Results:
         """Set up new machines, like `gridtui provision`.
 
-        Their host keys must be known, or listed in the file `fingerprints`.
+        `user` and `password` are for the first login, and `key` is the SSH key to install.
+
+        The machines' host keys must be known, or listed in the file `fingerprints`.
         """
         from ..provision import Password, ProvisionPlan
 
         if password:
             password = take_first_line(password)
         plan = ProvisionPlan(
-            user,
-            _to_path(key),
-            Password(password),
-            Password(take_first_line(sudo_password)) if sudo_password else None,
+            user=user,
+            key=_to_path(key),
+            password=Password(password),
+            become=Password(take_first_line(sudo_password)) if sudo_password else None,
             fingerprints=_to_path(fingerprints),
             profile=_to_path(profile),
             dry_run=dry_run,
@@ -476,6 +487,7 @@ class AsyncNodeGroup:
         async def read(queue: _Queue) -> None:
             names = {*await self._resolve_names(), None}  # an event without a node concerns all
             live = self._fleet.live
+            # If we start the monitor, include the events of the nodes that answer while it starts.
             is_starting = live.monitor is None
             async with live.monitoring(), aclosing(live.follow_news(from_start=is_starting)) as events:
                 with suppress(TimeoutError):
@@ -499,12 +511,24 @@ class AsyncNodeGroup:
     ) -> AsyncIterator[Progress]:
         """Yield log lines, merged by time, like `gridtui logs`.
 
-        `since` is an age or a time. What cannot be read yields a `notice`.
+        Without `unit`, `file` and `container`, it reads the whole journal. `since` is an age or a time. `boot` is 0 for
+        the current boot, and -1 for the one before. `lines` is how many earlier lines to read per node and source.
+
+        What cannot be read yields a `notice`.
         """
         from ..ops.logs import LogNotice, LogQuery
 
         start = None if since is None else _parse_since(since)
-        query = LogQuery(unit, _list_paths(file), container, priority, start, lines, follow, boot=boot)
+        query = LogQuery(
+            units=unit,
+            files=_list_paths(file),
+            containers=container,
+            priority=priority,
+            since=start,
+            lines=lines,
+            follow=follow,
+            boot=boot,
+        )
 
         async def read(queue: _Queue) -> None:
             def on_notice(notice: LogNotice) -> None:
@@ -533,7 +557,7 @@ class AsyncNodeGroup:
         if kind == MuteKind.ACKNOWLEDGED:
             if seconds:
                 raise UsageError("an acknowledgement has no duration", hint="it lasts until the alert is resolved")
-            health = await self.check()
+            health = await self.check()  # an acknowledgement covers the problems that the nodes have now
             verdicts = {name: result.details.verdict for name, result in health.items()}
         elif kind == MuteKind.MAINTENANCE:
             self._refuse_with_handover(names, "gridtui maintenance")
@@ -551,8 +575,8 @@ class AsyncNodeGroup:
     def _refuse_with_handover(self, names: Sequence[str], command: str) -> None:
         """Raise UsageError if a change of these nodes' maintenance would affect handed-over jobs.
 
-        Only the command line (`command`) tells the nodes about it. They would otherwise start jobs during the
-        maintenance, or none after it.
+        This API does not tell the nodes of such a change, so they would start jobs during the maintenance, or none
+        after it. The error proposes `command`, which does tell them.
         """
         from ..jobs.jobs import queue_exists
 
@@ -567,7 +591,7 @@ class AsyncNodeGroup:
         has_changed = await asyncio.to_thread(alerts.store.refresh)
         if has_changed:
             self._fleet.live.apply_mutes()
-        error = alerts.store.error
+        error = alerts.store.error  # the store keeps its error instead of raising it
         if error:
             alerts.store.error = None
             raise error
@@ -581,18 +605,19 @@ class AsyncNodeGroup:
         from ..jobs.spec.form import parse_keywords
         from ..jobs.staging.secret_files import describe_withheld
 
-        submission = parse_keywords(command, {}, options)
+        submission = parse_keywords(command, defaults={}, keywords=options)
         where = self._format_selection(await self._resolve_names())
         if where and submission.spec.where:
             where = f"({where}) & ({submission.spec.where})"
         if where:
             submission = replace(submission, spec=replace(submission.spec, where=where))
+        # Options in sbatch's form are passed on to Slurm. For other engines, they give a warning or an error.
         engine = self._fleet.jobs.engine_for(submission.spec)
         submission = submission.for_engine(engine, self._fleet.jobs.on_warning)
 
-        withheld = await asyncio.to_thread(describe_withheld, submission.spec)
-        if withheld:
-            logging.getLogger("gridtui").warning("%s", withheld)
+        unsent_secrets_warning = await asyncio.to_thread(describe_withheld, submission.spec)
+        if unsent_secrets_warning:
+            logging.getLogger("gridtui").warning("%s", unsent_secrets_warning)
 
         prepared = await self._fleet.prepare_environments([submission])
         (number,) = await self._fleet.jobs.submit_all(prepared)
@@ -629,7 +654,7 @@ class AsyncGrid(AsyncNodeGroup):
         where = _to_selection(fleet, nodes)
         without = _to_selection(fleet, exclude)
         if not where and not isinstance(nodes, str):  # an empty list must not mean all nodes
-            return AsyncNodeGroup(fleet, names=())
+            return AsyncNodeGroup(fleet, names=())  # raises SelectionError
 
         selection = combine_selections(where, without, fleet.inventory)
         if selection.needs:  # it depends on live values, so it is resolved later
@@ -709,6 +734,7 @@ class _Reporter:
         self.emit(Progress(step.node, "step", text, step))
 
     def on_playbook_event(self, event: PlaybookEvent) -> None:
+        """Pass on notices, and the results of tasks that have run."""
         from ..playbooks import PlaybookNotice, TaskResult, TaskState
 
         if isinstance(event, PlaybookNotice):
@@ -726,8 +752,8 @@ class _Reporter:
 async def _stream(read: Callable[[_Queue], Awaitable[None]]) -> AsyncIterator[Progress]:
     """Run `read`, and yield what it puts into its queue.
 
-    `read` runs as a task, and is no generator itself, because a loop that ends closes nested generators in no
-    particular order.
+    `read` is a task with a queue, and not a second async generator. An event loop that shuts down closes its async
+    generators in no particular order, which goes wrong for one that is nested in another.
     """
     queue = _Queue()
     reading = asyncio.ensure_future(read(queue))
@@ -738,7 +764,7 @@ async def _stream(read: Callable[[_Queue], Awaitable[None]]) -> AsyncIterator[Pr
             if event is None:
                 break
             yield event
-            queue.task_done()
+            queue.task_done()  # for a `read` that waits for the caller with `queue.join`
         await reading  # raises what `read` has raised
     finally:
         reading.cancel()

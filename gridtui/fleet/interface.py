@@ -37,6 +37,9 @@ R = TypeVar("R")
 def _method(part: str, method: Callable[Concatenate[T, P], R], **renamed: str) -> Callable[Concatenate[Fleet, P], R]:
     """Return a method for `Fleet` that calls `method` on the object `fleet.PART`.
 
+    `PART` is the value of `part`. The new method has the signature and the docstring of `method`, and is a coroutine
+    function if that is one.
+
     `renamed` maps the keywords of earlier releases to the present ones, as in `leave="exclude"`.
     """
 
@@ -160,7 +163,8 @@ class Fleet(FleetCore):
     async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
         """Yield new events until `close`.
 
-        Each caller has its own bounded queue; updates of `statuses` coalesce per node.
+        Each caller has its own bounded queue. With `statuses`, the updates of the nodes' statuses are included; a
+        caller that falls behind gets only the latest one of each node.
         """
         async for event in self.live.events(statuses=statuses):
             yield event
@@ -178,7 +182,7 @@ class Fleet(FleetCore):
         why: str = "",
         verdicts: Mapping[str, Verdict] = NOTHING,
     ) -> Sequence[Mute]:
-        """Alias of `alerts.mute`."""
+        """Hold back the alerts of these nodes, like `alerts.mute`. `hush` is the kind of mute, and `why` a comment."""
         return await self.alerts.mute(names, hush, seconds=seconds, comment=why, verdicts=verdicts)
 
     async def unmute(self, names: Iterable[str], *hushes: MuteKind) -> Sequence[Mute]:

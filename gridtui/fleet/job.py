@@ -1,4 +1,8 @@
-"""The handle of a submitted job, for `gridtui.connect_async`."""
+"""The handle of a submitted job, for `gridtui.connect_async`.
+
+A job's id has a number and, for an element of an array, an index. Without an index, it stands for the whole submission:
+a single job, or all elements of an array. An attempt is one run of a job, and `job.attempt` is the latest one's number.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,7 @@ class AsyncJob:
             submissions = jobs.progress(numbers=[self._id.number])
             if submissions:
                 return submissions[0].counts
-        state = jobs.show(self._id).job.state
+        state = jobs.show(self._id).job.state  # raises UsageError for an unknown job
         return {state: 1}
 
     def _list_elements(self) -> Sequence[Job]:
@@ -82,7 +86,7 @@ class AsyncJob:
 
         def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
             if on_event:
-                on_event(Progress("", "step", f"job {summarise_job(self)}", submissions[0]))
+                on_event(Progress(node="", kind="step", text=f"job {summarise_job(self)}", details=submissions[0]))
 
         stop = Stop()
         timer = None
@@ -97,9 +101,9 @@ class AsyncJob:
 
         if any(job.state not in ENDED for job in jobs):
             raise TimeoutError(f"job {summarise_job(self)}")
-        repeats = self._fleet.job_system.waiter.describe_repeats(jobs)
-        if repeats:
-            logging.getLogger("gridtui").warning("%s", repeats)
+        warning_of_double_runs = self._fleet.job_system.waiter.describe_repeats(jobs)
+        if warning_of_double_runs:
+            logging.getLogger("gridtui").warning("%s", warning_of_double_runs)
         return Results({str(job.id): _describe_job(job, self._find_cause(job)) for job in jobs})
 
     def _find_cause(self, job: Job) -> Cause | None:
@@ -124,7 +128,8 @@ class AsyncJob:
     async def cancel(self, *, wait: bool = True) -> bool:
         """Cancel the job, and return whether anything changed.
 
-        Without `wait`, running jobs end only when something dispatches.
+        Without `wait`, the request is only stored in the queue. Running jobs then end when a dispatcher, such as a
+        later `wait`, brings it to their nodes.
         """
         jobs = self._fleet.jobs
         changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))

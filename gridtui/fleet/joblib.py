@@ -33,6 +33,7 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         super().__init__(nesting_level=nesting_level)
         self._options = resolve_paths(options)
         self._slots = 0
+        """How many of our jobs the nodes can run at once; 0 until that is counted."""
         self._executor: Executor | None = None
         self._futures: set[Future[Any]] = set()
 

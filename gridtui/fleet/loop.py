@@ -1,6 +1,8 @@
 """An event loop in a thread of its own, and the wrappers that turn a fleet's methods into blocking calls.
 
 Plain methods run in that thread too, because SQLite connections belong to one thread.
+
+A `Stop` ends an operation in good order: `stop.ask()` requests that, and `stop.count` says how often it was requested.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class LoopThread:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve(ready)), name="gridtui", daemon=True)
         self._thread.start()
         ready.wait()
-        # Unlike with `atexit`, the thread pools that closing needs still work.
+        # Closing needs thread pools. Python shuts those down before it calls the handlers of `atexit`, but after this.
         threading._register_atexit(_close_at_exit, weakref.ref(self))  # type: ignore[attr-defined]
 
     async def _serve(self, ready: threading.Event) -> None:
@@ -70,7 +72,7 @@ class LoopThread:
             try:
                 await self.cleanup.aclose()
             except Exception as error:
-                self._error = error
+                self._error = error  # `join` raises it
 
     @property
     def is_current(self) -> bool:
@@ -114,12 +116,12 @@ class LoopThread:
                 try:
                     self._schedule(stop.ask if stop else cancel)
                     done.wait()
-                finally:
+                finally:  # for a second Ctrl-C; cancelling a task that is done has no effect
                     self._schedule(cancel)
             raise
 
         was_interrupted = tasks[0].cancelled() or (stop and stop.count)
-        if self._closed and was_interrupted:
+        if self._closed and was_interrupted:  # `close` has cut the work short, so its result is incomplete
             raise _closed_error()
         return tasks[0].result()
 
@@ -217,6 +219,7 @@ def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Conc
         stop = None
         if "stop" in signature.parameters:
             # The caller may have passed it by position, by keyword, or not at all.
+            # Writing to `positional.arguments` also changes `positional.args`.
             arguments: dict[str, Any] = positional.arguments if "stop" in positional.arguments else kwargs
             stop = arguments.get("stop") or Stop()
             arguments["stop"] = stop
@@ -243,7 +246,7 @@ def blocking_iterator(
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> Generator[R, None, None]:
-        items: Any = plain(method)(self, *args, **kwargs)
+        items: Any = plain(method)(self, *args, **kwargs)  # the async iterator, created in the loop's thread
         try:
             with contextlib.suppress(StopAsyncIteration):
                 while True:

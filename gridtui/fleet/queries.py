@@ -1,4 +1,8 @@
-"""Questions to nodes, which change nothing."""
+"""Questions to nodes, which change nothing.
+
+A node's posture is the result of a scan of its security settings. The setting `posture.sudo` also says whether other
+queries may use sudo. `access.ask_sudo` is the prompt for the sudo password, or None if nobody can be asked.
+"""
 
 from __future__ import annotations
 
@@ -65,10 +69,12 @@ class Queries:
     ) -> CheckReport:
         """Run one health check. Raises SelectionError, SettingsError, or LockedError if the same check is running.
 
-        Nodes not reached within `max_runtime` seconds are UNKNOWN. With `damp`, a state changes only when consecutive
-        runs agree. Without `keep`, the check stores nothing, takes no lock and skips posture. Callbacks: `on_result`
-        gets each node's result, `on_error` non-fatal storage errors, and `on_warning` the `warnings` that are new since
-        the previous run.
+        `warn` and `crit` override the thresholds of the settings, by metric. Nodes not reached within `max_runtime`
+        seconds are UNKNOWN. With `damp`, a state changes only when consecutive runs agree. Without `keep`, the check
+        stores nothing, takes no lock and scans no posture.
+
+        `on_result` gets each node's result, `on_error` the storage errors that do not end the check, and `on_warning`
+        the warnings that are new since the previous run.
         """
         from .check import CheckOptions, CheckRun
 
@@ -94,7 +100,11 @@ class Queries:
         max_runtime: float | None = None,
         on_result: Callable[[Examination], None] | None = None,
     ) -> dict[str, Examination | None]:
-        """Return each selected node's facts, or the layer that failed. Raises SelectionError."""
+        """Collect the facts of the selected nodes, such as their operating system. Raises SelectionError.
+
+        Each node's examination has its `facts`, or else says why the connection has failed. It is None if the node was
+        not reached within `max_runtime` seconds. Some facts are also stored, for use while a node is unreachable.
+        """
         from ..monitor.network import MachineStore
 
         exams = await self._selector.examine(
@@ -131,24 +141,34 @@ class Queries:
         if sudo is not None:
             settings = replace(settings, sudo=sudo)
 
+        # With `every`, the stored reports may be enough, so do not ask for a password.
         may_ask = self._access.ask_sudo and settings.sudo and not every
         if may_ask and not password:
             password = await self._access.find_sudo_password(nodes)
 
         gate = asyncio.Semaphore(posture_scans.MAX_CONCURRENT)
-        as_root = None
-        if password and sudo is not False:
-            as_root = SudoPosture(password, gate).ask
+        scan_as_root = None
+        if password and sudo is not False:  # a password overrides the setting, but not `sudo=False`
+            scan_as_root = SudoPosture(password, gate).ask
         return await posture_scans.collect_reports(
-            nodes, store, every, settings, self._access.hold_connections, gate, as_root, on_result, on_error
+            nodes,
+            answers=store,
+            max_age=every,
+            settings=settings,
+            hold_pool=self._access.hold_connections,
+            gate=gate,
+            as_root=scan_as_root,
+            on_result=on_result,
+            on_error=on_error,
         )
 
     async def attest(
         self, where: str = "", exclude: str = "", *, names: Iterable[str] | None = None, enrol: bool = False
     ) -> dict[str, Attestation]:
-        """Verify a fresh TPM quote of each selected node, as its job login.
+        """Verify what each selected node has booted, by a fresh quote: a statement that its TPM chip signs.
 
-        `enrol` makes it the baseline. Raises SelectionError.
+        It logs in as the user that runs jobs. With `enrol`, the quote becomes the baseline with which later ones are
+        compared. Raises SelectionError.
         """
         from ..monitor.attestation import Attestation, AttestationStatus, attest_node
 
@@ -174,7 +194,8 @@ class Queries:
 
         store = posture_scans.open_store(self._access.nodes, find_origin(self._access.inventory), on_error)
         for name in self._access.nodes:
-            if store.answer(name):
+            last_scan = store.answer(name)
+            if last_scan:
                 yield store.build_report(name)
                 await asyncio.sleep(0)
 
@@ -211,17 +232,26 @@ class Queries:
 
         @cache
         def start_unlocking() -> asyncio.Future[Sequence[Node]]:
-            """Decrypt the nodes' sudo passwords, once. This waits for the need, because the vault may ask the user."""
+            """Decrypt the nodes' sudo passwords, once. It is not done in advance, because it may prompt the user."""
             return asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes))
 
         async def verify(node: Node, run: RunCommand) -> str | None:
-            unlocked_nodes = await asyncio.shield(start_unlocking())
+            """Return the password that sudo accepts on a node, or None if it needs none."""
+            unlocked_nodes = await asyncio.shield(start_unlocking())  # other nodes wait for the same task
             unlocked_node = unlocked_nodes[node_names.index(node.name)]
             return await password.verify(unlocked_node, run)
 
         async with self._access.hold_connections() as pool:
             may_use_sudo = self._access.settings.posture.sudo
-            stream = LogStream(query, node_names, lambda: self._access.nodes, pool, may_use_sudo, on_notice, verify)
+            stream = LogStream(
+                query,
+                node_names,
+                nodes=lambda: self._access.nodes,
+                pool=pool,
+                sudo=may_use_sudo,
+                on_notice=on_notice,
+                verify_password=verify,
+            )
             async with aclosing(stream.batches()) as batches:
                 async for batch in batches:
                     yield batch
@@ -247,14 +277,16 @@ class Queries:
 
         connection = await self._live.connect_admin(name)
         journal = await queries.read_journal(connection, unit, lines, self._access.settings.posture.sudo)
-        if not (journal.barred and self._can_ask_for_sudo()):
+        was_denied = journal.barred
+        if not (was_denied and self._can_ask_for_sudo()):
             return journal
 
+        # The first try could use only a sudo without a password. This one may ask for it.
         node = self._access.nodes[name]
         async with self._access.run_scripts([node]) as runner:
             result = await runner.run(node, probes.journal_command(unit, lines), root=True)
         if result.ok:
-            return probes.parse_journal(unit, 0, result.stdout, result.stderr)
+            return probes.parse_journal(unit, status=0, stdout=result.stdout, stderr=result.stderr)
         return replace(journal, error=f"{journal.error}; {result.error}")
 
     async def containers(self, name: str) -> Containers:
@@ -267,7 +299,8 @@ class Queries:
 
         connection = await self._live.connect_admin(name)
         containers = await queries.list_containers(connection, self._access.settings.posture.sudo)
-        if containers.is_partial and self._can_ask_for_sudo():
+        root_may_see_more = containers.is_partial
+        if root_may_see_more and self._can_ask_for_sudo():
             node = self._access.nodes[name]
             async with self._access.run_scripts([node]) as runner:
                 return await add_root_containers(containers, partial(runner.run, node))

@@ -101,7 +101,7 @@ class Results(Mapping[str, Result]):
         text = "; ".join(reasons[:_MAX_REASONS])
         if len(reasons) > _MAX_REASONS:
             text += f"; and {len(reasons) - _MAX_REASONS} more"
-        raise ResultsError(f"{len(failed)} of {len(self)} failed: {text}", list(failed))
+        raise ResultsError(f"{len(failed)} of {len(self)} failed: {text}", failed=list(failed))
 
     def __repr__(self) -> str:
         counts = Counter(result.status for result in self.values())

@@ -122,7 +122,8 @@ class SyncFleet(Proxy):
         timeout: float | None = None,
     ) -> Self:
         """Read the inventory like `Fleet.open`. Raises InventoryError."""
-        return cls(*open_in_thread(lambda: Fleet.open(sources, settings, ask, timeout=timeout)))
+        thread, fleet = open_in_thread(lambda: Fleet.open(sources, settings, ask, timeout=timeout))
+        return cls(thread, fleet)
 
     def close(self) -> None:
         """Cancel running calls, stop monitoring and close all connections.

@@ -8,6 +8,29 @@ keys.
 - The shipped playbooks come with gridtui. One of them, `base`, sets up the grid user: an account for jobs.
 - The dedicated key is the SSH key of gridtui's cron job and background monitor, which have no SSH agent.
 - Witnesses are nodes that store entries of the audit log.
+- A node's plan is an `Outcome` whose `value` is a `Removal`. `node.entry` is the node as the inventory has it.
+
+uninstall.sh replies with lines of the form `KIND VALUE`. In the code, `login` is its reply to the verb `inspect_login`:
+
+    login NAME            the account of the login
+    job_user NAME         the job login, if that account exists
+    needs_root yes        gridtui has files that only root can remove
+    interface NAME        the network interface through which we have logged in
+    shared_home NAME      an account whose home is on a network file system (also in `system`)
+
+`system` is root's reply to `inspect_system`:
+
+    playbook NAME         a playbook that is applied, and has a record for its undo
+    own_playbook NAME     any playbook that has run successfully, also one of the user's own
+    grid_user NAME        the account that `base` has set up for jobs
+    account NAME          an account that `base` has created
+    fixed_home NAME       such an account that must stay, because its home cannot be removed
+    shared_group NAME     such an account that must stay, because its group has further members
+    person NAME           an account that the playbook `users` manages
+    mesh_interface NAME   the interface of the encrypted network that the playbook `mesh` has set up
+    file PATH             one of gridtui's own files
+    running WHAT          another change that is running
+    armed ID              a playbook's change that is rolled back unless it is confirmed
 """
 
 from __future__ import annotations
@@ -51,6 +74,8 @@ UNDO_ORDER = (
 CLEANUP_TIMEOUT = 3600.0
 """Seconds for removing the files of jobs. A workspace may have millions of files."""
 _SCRIPT = Path(__file__).with_suffix(".sh")
+_PROCESS_NAME = "gridtui-uninstall"
+"""The first argument of uninstall.sh, which only names it for `ps`."""
 _ACCOUNT = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 """A harmless name of an account. Names from a node become variables of Ansible, which would evaluate a template."""
 _JOB_USES = ("job", "backlog", "result")
@@ -182,6 +207,7 @@ class Uninstall(Operation[Removal]):
         return [hold_back(plan) for plan in plans]
 
     def _build_cleanup(self, batch: NodeBatch[Removal], *, dry_run: bool) -> str:
+        """Return the script that removes the files of jobs from one account. A dry run only prints their paths."""
         return build_cleanup(
             self._get_jobs,
             batch.unselected,
@@ -218,7 +244,7 @@ class Uninstall(Operation[Removal]):
     async def _inspect_account(self, node: NodeHandle, account: Account) -> Account:
         """Return the account with `has_files` and `has_key` filled in."""
         try:
-            has_files = bool(await self._clean(node, account))
+            has_files = bool(await self._clean(node, account))  # a dry run, because we are planning
         except ScriptError as error:
             if account.access is Access.JOB_LOGIN and error.cause is Cause.LOGIN_REJECTED:
                 # An earlier undo may have removed our key, so try again through root.
@@ -227,7 +253,7 @@ class Uninstall(Operation[Removal]):
 
         has_key = False
         if self._key:
-            has_key = bool(await _run_as(node, account, _read_script(), "gridtui-uninstall", "has_key", self._key))
+            has_key = bool(await _run_as(node, account, _read_script(), _PROCESS_NAME, "has_key", self._key))
         return replace(account, has_files=has_files, has_key=has_key)
 
     async def _clean(self, node: NodeHandle, account: Account) -> bytes:
@@ -245,6 +271,7 @@ class Uninstall(Operation[Removal]):
     # The removal
 
     async def apply_all(self, batch: NodeBatch[Removal]) -> None:
+        """Carry out the plans, one step at a time on all nodes. A node that fails a step skips the later ones."""
         self._cleanup = self._build_cleanup(batch, dry_run=False)
         await batch.apply(self._remove_job_files, is_last=False)
         for playbook in UNDO_ORDER:
@@ -264,7 +291,7 @@ class Uninstall(Operation[Removal]):
             # After the undo, other accounts than the login may be gone, or closed to us.
             if account.has_key and account.access is not Access.LOGIN:
                 await self._remove_key(node, account)
-        if "base" in removal.playbooks:
+        if "base" in removal.playbooks:  # take the accounts that must stay off the list of those that its undo removes
             await _ask(node, "prepare", root=True)
         return plan
 
@@ -285,14 +312,14 @@ class Uninstall(Operation[Removal]):
         await self._clean(node, login)
         if login.has_key:
             await self._remove_key(node, login)
-        if self._key:
+        if self._key:  # take the node off this machine's list of the logins that accept the key
             await asyncio.to_thread(service_key.forget_node, node.entry)
 
         removal = await _add_leftovers(node, removal)
         return Outcome(node.name, Status.CHANGED, message="uninstalled", value=removal)
 
     async def _remove_key(self, node: NodeHandle, account: Account) -> None:
-        await _run_as(node, account, read_script(service_key.SCRIPT), self._key)
+        await _run_as(node, account, read_script(service_key.SCRIPT), self._key)  # without options, it removes the key
 
     # What people read
 
@@ -326,7 +353,7 @@ def name_status(outcome: Outcome[Removal]) -> str:
 
 def encode_outcome(outcome: Outcome[Removal]) -> dict[str, object]:
     """Return a node's entry in `uninstall --json`."""
-    removal = outcome.value or Removal((), needs_root=False)
+    removal = outcome.value or Removal(accounts=(), needs_root=False)
     return {
         "node": outcome.node,
         "status": name_status(outcome),
@@ -349,7 +376,7 @@ def _read_script() -> str:
 
 async def _ask(node: NodeHandle, verb: str, *arguments: str, root: bool = False) -> _Reply:
     """Run one verb of uninstall.sh on a node, and return its reply."""
-    done = await node.run(_read_script(), "gridtui-uninstall", verb, *arguments, root=root, timeout=300)
+    done = await node.run(_read_script(), _PROCESS_NAME, verb, *arguments, root=root, timeout=300)
     return _parse_reply(done.stdout)
 
 
@@ -370,10 +397,12 @@ async def _run_as(node: NodeHandle, account: Account, script: str, *arguments: s
 async def _run_script_as(node: NodeHandle, account: Account, script: str, timeout: float) -> bytes:
     """Run a script as an account, in the way that `account.access` says, and return its output."""
     if account.access is Access.ROOT:
+        # The verb `run_as` of uninstall.sh runs the text of $payload as the account.
         wrapper = f"payload={quote(script)}\n{_read_script()}"
-        done = await node.run(wrapper, "gridtui-uninstall", "run_as", account.name, root=True, timeout=timeout)
+        done = await node.run(wrapper, _PROCESS_NAME, "run_as", account.name, root=True, timeout=timeout)
     elif account.access is Access.JOB_LOGIN:
-        done = await node.reach(node.entry.for_jobs()).run(script, timeout=timeout)
+        job_login = node.reach(node.entry.for_jobs())
+        done = await job_login.run(script, timeout=timeout)
     else:
         done = await node.run(script, timeout=timeout)
     return done.stdout
@@ -404,6 +433,7 @@ async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
 
     This also finds the jobs of schedulers, and of gridtui on other machines.
     """
+    # A "use" is something that keeps a node busy, such as a job or a person's session.
     done = await node.run(uses.build_script(), root=removal.needs_root)
     all_uses = uses.parse_uses(done.stdout.decode("utf-8", "replace"))
     obstacles = [str(use) for use in all_uses if use.kind in _JOB_USES or use.user in removal.removed_accounts]
@@ -425,7 +455,8 @@ async def _require_idle_accounts(node: NodeHandle, removal: Removal) -> None:
     """
     for name in removal.removed_accounts:
         if name == node.entry.job_user:
-            await node.reach(node.entry.for_jobs()).disconnect()
+            job_login = node.reach(node.entry.for_jobs())
+            await job_login.disconnect()
         reply = await _ask(node, "list_processes", name, root=True)
         if reply["login"]:
             fix = "end that login; it may belong to a dashboard, to `watch --jobs` or to a dispatcher"
@@ -501,7 +532,7 @@ def _list_accounts(login: str, job_logins: Sequence[str], system: _Reply) -> tup
 
 
 def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
-    """Return what remains after the undo of `base`."""
+    """Describe what remains after the undo of `base`: accounts that must stay, and a setting that may stop working."""
     reasons = {
         "fixed_home": "its home is shared, or has a file system mounted in it",
         "shared_group": "other accounts are in its group",
@@ -518,7 +549,11 @@ def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
 
 
 async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
-    """Add what the undo of the playbooks removes, and what it leaves because people have come to rely on it."""
+    """Ask the node what the undo of its playbooks would do, and return the removal with the answer filled in.
+
+    That is the packages and homes that go, what people lose, and what stays because they have come to rely on it.
+    Raises SkipError if the node would refuse the undo.
+    """
     script = undo_preview.build_script(removal.playbooks, node.entry.vars)
     done = await node.run(script, root=True, timeout=300)
     preview = undo_preview.parse_preview(done.stdout.decode("utf-8", "replace"))
@@ -637,6 +672,7 @@ async def _undo_playbook(batch: NodeBatch[Removal], playbook: str) -> None:
             failures = await _run_undo(batch, playbook, names, grid_user=grid_user)
 
         for name, error in failures.items():
+            # After a stop request, the node is left partly uninstalled.
             status = Status.PARTIAL if error.cause is Cause.STOPPED else choose_status(error.cause)
             message = f"cannot undo {playbook}: {error}; the same command goes on from here"
             batch.record(Outcome(name, status, error.cause, message, batch.outcomes[name].value))
@@ -647,7 +683,7 @@ async def _run_undo(
 ) -> dict[str, GridtuiError]:
     """Run the undo of a playbook on some nodes. Return the error of each node on which it has failed.
 
-    With `check`, it is a dry run.
+    With `check`, it is a dry run. `grid_user` is the name that the grid user has on all these nodes, if they have one.
     """
     # These win over the inventory, which may ask for the playbook to be present.
     variables = {f"{playbook}_state": "absent"}

@@ -47,7 +47,8 @@ class FleetUpkeep:
     async def list_problems(self, name: str, *, only_unmuted: bool) -> dict[str, str]:
         """Check a node's health, and return the text of each problem by `RULE:OBJECT`.
 
-        Problems that an upgrade or a boot causes for a short time are left out.
+        Problems that an upgrade or a boot causes for a short time are left out. With `only_unmuted`, so are those that
+        a person has muted. A key is, for example, `disk:/boot`.
         """
         report = await self.get_queries().check(fold([name]), keep=False)
         problems = {}
@@ -101,7 +102,8 @@ class FleetUpkeep:
     ) -> AsyncIterator[None]:
         """Keep new jobs off a node during the `async with` block. The block begins when its jobs have ended.
 
-        `on_step` gets lines of progress. It waits until `stop`, or at most `patience` seconds.
+        `on_step` gets lines of progress. The wait ends at `stop`, or after `patience` seconds, which default to the
+        setting `jobs.drain`. Without `patience` and without a job queue, the block begins at once.
         """
         from ..jobs.jobs import get_system, queue_exists
 
@@ -122,7 +124,10 @@ def _is_accepted(verdict: Verdict, problem: str) -> bool:
 
 
 async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:
-    """Return the words of a node's route that may name another host."""
+    """Return the words in a node's ProxyJump and ProxyCommand, any of which may be the name of a host on its way.
+
+    A ProxyCommand usually names the node itself too, so without a ProxyJump its `own_names` are left out.
+    """
     route = await routes.find(node)
     route_text = " ".join((*route.jump, route.proxy_command))
     words = set(re.findall(r"[\w.-]+", route_text))
@@ -133,6 +138,6 @@ async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set
     for hop in route.jump:  # [USER@]HOST[:PORT]
         host_and_port = hop.rpartition("@")[2]
         host = host_and_port.partition(":")[0]
-        hop_route = await routes.find(Node(host, host))
+        hop_route = await routes.find(Node(name=host, address=host))
         words.add(hop_route.endpoint.host)
     return words

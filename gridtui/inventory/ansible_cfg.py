@@ -86,7 +86,7 @@ def read_inventory_paths() -> tuple[list[Path], str]:
             origin = str(file)
             folder = file.parent
 
-    if "{{CWD}}" in text:
+    if "{{CWD}}" in text:  # Ansible's placeholder for the working directory
         text = text.replace("{{CWD}}", os.getcwd())
     paths = [part.strip() for part in text.split(",")]
     return [folder / _expand(path) for path in paths if path], origin
@@ -106,7 +106,10 @@ def read_connection_defaults() -> dict[str, tuple[str, str]]:
 
 
 def find_vault_passwords() -> list[tuple[str, Path]]:
-    """Return the label and path of each vault password file or program. `prompt` is returned as a path too."""
+    """Return the label and path of each file or program that Ansible is configured to get vault passwords from.
+
+    In place of a path, a setting may have the word `prompt`, which means to ask the user. It is returned as a path too.
+    """
     identities, _, _ = read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")
     configured_label, _, _ = read_setting("defaults", "vault_identity", "ANSIBLE_VAULT_IDENTITY")
     default_label = configured_label or "default"
@@ -124,7 +127,7 @@ def find_vault_passwords() -> list[tuple[str, Path]]:
 
     path, _, folder = read_setting("defaults", "vault_password_file", "ANSIBLE_VAULT_PASSWORD_FILE")
     if path:
-        path = path.replace("{{CWD}}", os.getcwd())
+        path = path.replace("{{CWD}}", os.getcwd())  # Ansible's placeholder for the working directory
         passwords.append((default_label, folder / _expand(path)))
     return passwords
 
