@@ -6,7 +6,17 @@ while the job waits. Any other attempt is terminated and removed, and its output
 
 A *self-placed* attempt is one whose node a scheduler such as Slurm chooses. A *backlog* is a node's own list of waiting
 attempts. A job on several nodes has one *rank* on each, and the nodes after the first are its *peers*. *Survivors* are
-processes of an attempt that its node could not stop.
+processes of an attempt that its node could not stop. An attempt is *continued* if its node has put the job's next
+attempt into its backlog by itself.
+
+An *engine* runs attempts, for example over SSH or through Slurm. The *dispatcher* is the process that drives the
+engines. The `actions` tell it for which attempts to `fetch` the outputs, to `keep` only the files, or to `remove`
+everything from the node.
+
+A `row` is a job with its current attempt, as the queue has stored them. Its `request` is what the user has asked for,
+such as "cancel". A `PendingState` means that the attempt waits in a scheduler's queue or in a backlog, whereas a job in
+`JobState.QUEUED` has no attempt on its way. `ACTIVE` has all states in which an engine has the job. Each change of a
+job's state must be counted with `tx.count_change`, and other changes are announced with `tx.touch`.
 """
 
 from __future__ import annotations
@@ -49,6 +59,7 @@ _ALIVE: dict[Phase, StoredState] = {
     Phase.RUNNING: JobState.RUNNING,
     Phase.FROZEN: JobState.FROZEN,
 }
+"""The reported phases of an attempt that is not over, each with the state that its job gets."""
 
 
 def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine: str) -> ReportActions:
@@ -63,11 +74,13 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
 def _apply_report(tx: QueueTransaction, report: AttemptReport, engine: str, actions: ReportActions) -> None:
     """Apply one report, depending on whether its attempt is current, lost or outdated. Adds to `actions`."""
     key = report.key
-    # The dispatcher combines the ranks of a current attempt into one report, so a further rank is outdated.
+    # The dispatcher combines the ranks of a current attempt into one report, which has the rank 0.
+    # So a report with a higher rank is outdated.
     row = None if key.rank else load_row(tx, key.id)
 
     if row and row.attempt == key.attempt and row.state in ACTIVE:
-        if row.engine in ("", engine):  # two engines may see the same nodes
+        # Two engines may see the same nodes. An attempt from an earlier version of gridtui has no engine stored.
+        if row.engine in ("", engine):
             _apply_to_current(tx, row, report, actions)
         return
 
@@ -75,7 +88,8 @@ def _apply_report(tx: QueueTransaction, report: AttemptReport, engine: str, acti
     if row and lost:
         node, started = lost
         if node and report.node not in ("", node):
-            return  # another node has sent it, which shares the home or lies; the right one may still report
+            # The report is from another node, which shares the home directory or lies. The right one may still report.
+            return
         if _should_reinstate(report, row):
             _reinstate(tx, row, key, node, started, actions)
             row = load_row(tx, key.id)
@@ -93,8 +107,9 @@ def _dispose_of_outdated(tx: QueueTransaction, report: AttemptReport, actions: R
     if report.phase is Phase.UNKNOWN:
         return  # the node does not have it
     key = report.key
+    is_first_rank = not key.rank  # also true for a job on one node
     # If the queue lists files, the attempt has ended even if the report says RUNNING: the reply to a start may be late.
-    if report.phase is not Phase.LOST and not key.rank and _has_files(tx, key):
+    if report.phase is not Phase.LOST and is_first_rank and _has_files(tx, key):
         actions.keep.append(key)
     else:
         actions.remove.append(key)
@@ -148,13 +163,16 @@ def _should_reinstate(report: AttemptReport, row: JobRow) -> bool:
 def _reinstate(
     tx: QueueTransaction, row: JobRow, key: AttemptKey, node: str, started: float | None, actions: ReportActions
 ) -> None:
-    """Make the lost attempt `key` the current one again. An attempt that has replaced it is closed and removed."""
+    """Make the lost attempt `key` the current one again. An attempt that has replaced it is closed and removed.
+
+    `node` and `started` are those of the lost attempt. The job becomes STARTING, until the caller applies the report.
+    """
     if row.state in ACTIVE:
         outcome = "is back" if _is_in_backlog(row) else "already succeeded"
-        close_attempt(tx, row, None, f"attempt {key.attempt} {outcome}", bad=False)
+        close_attempt(tx, row, cause=None, reason=f"attempt {key.attempt} {outcome}", bad=False)
         actions.remove.append(tx.key(row.number, row.element, row.attempt))
     elif row.state is JobState.QUEUED:
-        tx.dequeued[row.number].append(row.element)
+        tx.dequeued[row.number].append(row.element)  # the job is no longer ready for a placement
 
     # The audit log lacks at least the attempt's new end (unaudited = 1).
     tx.cursor.execute(
@@ -166,7 +184,7 @@ def _reinstate(
         """,
         (row.number, row.element, key.attempt),
     )
-    # A held job is running after all, so the dispatcher has to freeze it.
+    # A held job is running after all, so the dispatcher has to freeze it. The column `wish` stores the request.
     request = "hold" if row.state is JobState.HELD else row.request
     tx.cursor.execute(
         """
@@ -216,14 +234,17 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
 
 
 def _apply_to_unfinished(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
-    """Apply a report on a current attempt that has not ended according to the queue."""
+    """Apply a report on a current attempt that has not ended according to the queue.
+
+    The phase LOST means that the attempt can never finish. UNKNOWN means that the node has no such attempt.
+    """
     previous_node = row.node
     row = _record_location(tx, row, report)
     if report.is_continued:
         row = row._replace(continued=_accept_successor(tx, row))
 
     if report.phase is Phase.ENDED:
-        if row.peers:  # note which of its nodes has ended it
+        if row.peers:  # the `culprit` is the node whose rank has ended the attempt
             tx.cursor.execute(
                 "UPDATE attempt SET culprit = ? WHERE number = ? AND element = ? AND attempt = ?",
                 (report.node, row.number, row.element, row.attempt),
@@ -236,7 +257,7 @@ def _apply_to_unfinished(tx: QueueTransaction, row: JobRow, report: AttemptRepor
     elif report.phase is Phase.UNKNOWN:
         if row.request == "cancel":
             finish_job(tx, row, JobState.CANCELLED, "cancelled")
-        elif row.state is not JobState.STARTING:
+        elif row.state is not JobState.STARTING:  # a starting attempt may not have reached its node yet
             record_loss(tx, row, report.why or "the node has no record of the attempt")
     else:
         _record_alive(tx, row, report, has_moved=row.node != previous_node)
@@ -245,8 +266,8 @@ def _apply_to_unfinished(tx: QueueTransaction, row: JobRow, report: AttemptRepor
 def _accept_successor(tx: QueueTransaction, row: JobRow) -> bool:
     """Record that the node has put the job's next attempt into its backlog, and return whether the queue accepts it.
 
-    It does so only if the submission is handed over to the nodes, and no later attempt has started elsewhere while this
-    one counted as lost.
+    The queue accepts that next attempt only if the submission's jobs are meant for backlogs (its `handover` is set),
+    and no later attempt has started elsewhere while this one counted as lost.
     """
     tx.cursor.execute(
         """
@@ -268,7 +289,10 @@ def _accept_successor(tx: QueueTransaction, row: JobRow) -> bool:
 
 
 def _record_location(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> JobRow:
-    """Store the engine's id for the attempt, and the node that its scheduler has chosen. Return the updated row."""
+    """Store the engine's id for the attempt, and the node that its scheduler has chosen. Return the updated row.
+
+    If the scheduler has requeued the attempt, its former node goes to `earlier_nodes`, and its start time is cleared.
+    """
     new = row
     if report.engine_id:
         new = new._replace(engine_id=clean(report.engine_id, _MAX_NAME_LENGTH))
@@ -277,7 +301,7 @@ def _record_location(tx: QueueTransaction, row: JobRow, report: AttemptReport) -
         is_pending = report.phase in (Phase.WAITING, Phase.HELD)
         node = clean(report.node, _MAX_NAME_LENGTH)
         if not node and not is_pending:
-            node = row.node
+            node = row.node  # the report names no node, so keep the known one
         new = new._replace(node=node)
 
         had_started = row.node and row.started is not None
@@ -298,7 +322,10 @@ def _record_location(tx: QueueTransaction, row: JobRow, report: AttemptReport) -
 
 
 def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, has_moved: bool) -> None:
-    """Record a waiting, held, running or frozen attempt. Writes only on change."""
+    """Record a waiting, held, running or frozen attempt. Writes only on change.
+
+    `has_moved` means that the report has given the attempt another node.
+    """
     state = _ALIVE[report.phase]
     is_pending = isinstance(state, PendingState)
     if is_pending and not row.self_placed:  # it waits in a node's backlog
@@ -306,6 +333,7 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, has_
             _confirm_handover(tx, row)
         return
 
+    # A scheduler gives its own reason, such as `PENDING Resources`. Otherwise the only one is a warning of survivors.
     reason = clean(report.why, 300) if row.self_placed else report.survivors
     if state is row.state and reason == row.why and not has_moved:
         return
@@ -323,7 +351,11 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, has_
 
 
 def _confirm_handover(tx: QueueTransaction, row: JobRow) -> None:
-    """Record that the node has the attempt in its backlog. A job that waits for a retry keeps its reason."""
+    """Record that the node has the attempt in its backlog.
+
+    The job's reason becomes `HANDED_OVER` if this is the first confirmation of an attempt that we have sent, or if the
+    job has no reason. So a job that waits for a retry by its node still shows why it has failed.
+    """
     was_sending = tx.cursor.execute(
         """
         UPDATE attempt
@@ -361,10 +393,14 @@ def _update_active_job(
 
 
 def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> float:
-    """Record and return the start time on the controller's clock. Nodes report only durations."""
+    """Return when the attempt started, on the controller's clock. Nodes report only durations.
+
+    A new start time is also noted for the submission. The caller stores it for the attempt.
+    """
     if row.started is not None:
         return row.started
 
+    # `age` is the time since the start, and `elapsed` the run time. They differ if the attempt ended a while ago.
     seconds_ago = report.age or report.elapsed or 0.0
     started = min(tx.now, tx.now - seconds_ago)  # not in the future
     started = max(started, row.placed)  # and not before the placement
@@ -375,9 +411,10 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
 
 
 def _backdate_succession(tx: QueueTransaction, row: JobRow, started: float) -> None:
-    """Make the earlier attempts that the node has continued end when this one started, if their end is later.
+    """Correct the times of a job's attempts, so that none overlaps with the current one, which began at `started`.
 
-    A node may have replaced a lost attempt long before the queue heard of that.
+    A node may have replaced a lost attempt long before the queue heard of that, and then the stored end is too late.
+    Such continued attempts now end at `started`, which also becomes the time at which the current one was placed.
     """
     values = (row.number, row.element, row.attempt, started)
     corrected = tx.cursor.execute(
@@ -402,13 +439,14 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     reason = _describe_end(report)
     row = row._replace(has_survivors=bool(report.survivors))
 
+    # `REJECTED` means refused, evicted, or a sandbox that did not start (BROKEN). INVALID means that it can never run.
     # An attempt that was evicted from its node has run. Its job is queued again once its files have arrived.
     has_run = report.cause is Cause.EVICTED and not row.self_placed
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.remove.append(key)
-        if report.cause is Cause.BROKEN and not _shapes_sandbox(tx, row.number):
-            node = report.node if row.peers else row.node
-            nodes.record_sandbox_failure(tx, node, reason)
+        if report.cause is Cause.BROKEN and not _may_break_own_sandbox(tx, row.number):
+            faulty_node = report.node if row.peers else row.node
+            nodes.record_sandbox_failure(tx, faulty_node, reason)
         occupied = report.cause is Cause.REFUSED and report.exit == OCCUPIED
         record_rejection(tx, row, report.cause, reason, occupied=occupied)
         return
@@ -425,7 +463,10 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
 
 
 def _describe_end(report: AttemptReport) -> str:
-    """Return the reason to store for an ended attempt. It is "" if the exit status says everything."""
+    """Return the reason to store for an ended attempt. It is "" if the exit status says everything.
+
+    A warning of survivors is appended. It must not hide a failure, so then the exit status is spelled out before it.
+    """
     reason = clean(report.why, 500)
     if not reason and report.cause:
         reason = REASONS.get(report.cause, "")
@@ -440,7 +481,7 @@ def _describe_end(report: AttemptReport) -> str:
 def _record_result(tx: QueueTransaction, row: JobRow, report: AttemptReport, reason: str) -> None:
     """Store the times, exit status and usage of an attempt. Its job stays `running` until the outputs are fetched."""
     started = _record_start(tx, row, report)
-    is_start_known = row.started is not None or report.age
+    is_start_known = row.started is not None or report.age  # `age` has the seconds since the start
     ended = tx.now
     if report.elapsed is not None and is_start_known:
         # The attempt may have ended long ago, while no dispatcher was running.
@@ -473,8 +514,8 @@ def _record_result(tx: QueueTransaction, row: JobRow, report: AttemptReport, rea
     _update_active_job(tx, row, JobState.RUNNING, started)
 
 
-def _shapes_sandbox(tx: QueueTransaction, number: int) -> bool:
-    """Whether the job's own options could keep a sandbox from starting."""
+def _may_break_own_sandbox(tx: QueueTransaction, number: int) -> bool:
+    """Whether the job's own options could keep a sandbox from starting. Then the node is not to blame."""
     (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (number,)).fetchone()
     spec = decode_spec(body)
     has_too_little_memory = 0 < spec.needs.memory < MIN_SANDBOX_MEMORY

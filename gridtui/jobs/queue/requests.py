@@ -1,4 +1,9 @@
-"""What users ask for: cancel, retry, hold, release and drain. `control.py` has the rules for jobs."""
+"""What users ask for: cancel, retry, hold, release and drain. `control.py` has the rules for jobs.
+
+The *dispatcher* is the process that starts and stops jobs on the nodes. It holds the *lease*, through which other
+processes wake it. A *drained* node gets no new jobs. Several inventories may share the queue, so a node is stored under
+a name that is *qualified* with its inventory.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +43,12 @@ class UserRequests:
 
     def interrupt(self, ids: Sequence[JobId]) -> list[JobId]:
         """Like `cancel`, but running jobs get SIGINT first. A later `cancel` ends the wait."""
-        return self._change(lambda tx: control.cancel(tx, ids, "interrupt"), None)
+        return self._change(lambda tx: control.cancel(tx, ids, request="interrupt"), now=None)
 
     def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
-        """Requeue failed, lost or cancelled jobs with all retries, and end retry delays.
+        """Queue failed, lost or cancelled jobs again, with all their retries. Jobs that wait for a retry stop waiting.
 
-        Raises UsageError for a failed dependency.
+        Raises UsageError for a failed dependency, and for a job that an earlier release has run with another inventory.
         """
         self._inventories.require_retry({id.number for id in ids})
         return self._change(lambda tx: control.retry(tx, ids), now)
@@ -63,28 +68,28 @@ class UserRequests:
     def drain(self, node: str, why: str = "", *, is_temporary: bool = False) -> None:
         """Stop placing jobs on a node. A temporary drain ends with this process."""
         with self._connection.transaction() as tx:
-            nodes.drain(tx, node, why, identify_process() if is_temporary else "")
+            nodes.drain(tx, node, why, process=identify_process() if is_temporary else "")
         self._lease.wake_all()
 
     def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
-        """Resume placing jobs on a node, and end its quarantine.
+        """Resume placing jobs on a node, and end its quarantine, which keeps jobs off a node after failures.
 
-        Without `clear_quarantine`, its wrong results still count.
+        With `clear_quarantine`, the queue also forgets the wrong results that the node has given for verified jobs.
         """
-        own = self._scope.qualify(node)
+        own_name = self._scope.qualify(node)
         with self._connection.transaction() as tx:
             # Other inventories may have drained the same machine under their own names.
-            for stored in {own, *self._nodes.list_drains(node)}:
+            for stored in {own_name, *self._nodes.list_drains(node)}:
                 nodes.undrain(tx, stored)
             if clear_quarantine:
-                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (own,))
+                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (own_name,))
         self._lease.wake_all()
 
     def hand_over(self, numbers: Sequence[int]) -> None:
         """Ask the dispatcher to give the jobs of these submissions to the nodes, as `gridtui job handover` does."""
-        self._lease.require_backlogs()
+        self._lease.require_backlogs()  # raises UsageError if the running dispatcher is too old for this
         with self._connection.transaction() as tx:
-            handovers.set_mode(tx, numbers, "explicit")
+            handovers.set_mode(tx, numbers, mode="explicit")
         self._lease.wake_all()
 
     def list_cancels(self) -> list[AttemptKey]:

@@ -1,4 +1,8 @@
-"""What the queue knows about attempts that have run: their files, who has been told of them, and what they used."""
+"""What the queue knows about attempts that have run: their files, who has been told of them, and what they used.
+
+An *attempt* is one run of a job. A *submission* has a `number`, and is a single job or an array of jobs, which are its
+*elements*. A verified job runs on several nodes until enough results agree, and each result is a *vote*.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,10 @@ class ResultRecords:
             return queries.select_with_survivors(cursor, number)
 
     def votes(self, key: AttemptKey, node: str) -> tuple[list[Vote], bool]:
-        """Return the unconfirmed results of an attempt's job, and whether `node` is reliable."""
+        """Return the unconfirmed results of an attempt's job, and whether `node` is reliable.
+
+        A reliable node has had so many confirmed results that a new one may be accepted unchecked.
+        """
         with self._database.read() as cursor:
             votes = verification.select_votes(cursor, key)
             is_reliable = verification.is_reliable(cursor, self._scope.qualify(node))
@@ -79,8 +86,9 @@ class AnnouncementRecords:
     def mark_audited(self, attempts: Sequence[tuple[AttemptKey, str, str]]) -> None:
         """Store that the audit log has these results of `list_unaudited` now."""
         rows = []
-        for key, _, status in attempts:
-            unaudited = 1 if status == "running" else 0  # the log still lacks the end of a running attempt
+        for key, _node, status in attempts:
+            # This column counts the entries that the log lacks. Of a running attempt, the end is still missing.
+            unaudited = 1 if status == "running" else 0
             rows.append((unaudited, key.id.number, element_of(key.id), key.attempt))
         with self._database.write() as cursor:
             cursor.executemany(
@@ -90,8 +98,10 @@ class AnnouncementRecords:
     def ended_with_notify(self, after: int) -> tuple[int, list[SubmissionProgress]]:
         """Return the queue's change number, and the ended submissions that ask for a notification.
 
-        Only those are returned that have changed since `after`, which is the change number from an earlier call.
+        The change number rises with each change of the queue. Only submissions are returned that have changed since
+        `after`, which is that number from an earlier call.
         """
+        # The scope's condition selects this inventory's submissions. `body` is the specification, as JSON.
         sql = f"""
             SELECT number
             FROM submission INDEXED BY submission_changed

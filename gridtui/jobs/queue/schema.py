@@ -337,7 +337,8 @@ def encode_spec(spec: Spec) -> str:
     if spec.verify:
         document["verify"] = _shallow_dict(spec.verify)
 
-    # A running process of an earlier version rejects these keys, so they are stored only if they are used.
+    # A process of an earlier version of gridtui may still read the queue. It rejects the following keys, so they are
+    # stored only if they are used.
     if not spec.sandbox.weakest:
         del document["sandbox"]["weakest"]
     if not (spec.needs.gpu_share or spec.needs.gpu_id):
@@ -347,9 +348,9 @@ def encode_spec(spec: Spec) -> str:
 
 
 def _shallow_dict(value: Any) -> dict[str, Any]:
-    """Return a dataclass's fields.
+    """Return a dataclass's fields by name, without copying their values.
 
-    The deep copy of `dataclasses.asdict` would take longer than the whole submission.
+    The deep copy of `dataclasses.asdict` would take longer than all the rest of submitting a job.
     """
     return {item.name: getattr(value, item.name) for item in fields(value)}
 
@@ -430,7 +431,7 @@ def to_utf8(text: str) -> str:
 
 
 def attempt_column(name: str) -> str:
-    """Return SQL for a column of the current attempt, in a statement on the table `job`."""
+    """Return a subquery that reads the column `name` of a job's current attempt, for a statement on the table `job`."""
     return f"""(
         SELECT a.{name}
         FROM attempt a

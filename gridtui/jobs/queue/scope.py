@@ -59,7 +59,10 @@ class Scope:
 
 
 def split_name(stored: str, first_id: str) -> tuple[str, str]:
-    """Return the inventory and the plain name of the result of any scope's `qualify`."""
+    """Split a stored name such as `0123abcd/node1` into the id of its inventory and the plain name.
+
+    A name without an id belongs to the first inventory, whose id is `first_id`.
+    """
     match = _QUALIFIED.fullmatch(stored)
     if match is None:
         return first_id, stored

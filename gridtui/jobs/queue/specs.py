@@ -36,24 +36,26 @@ class SpecRecords:
     def pin_snapshot(self, number: int, snapshot: str) -> Spec:
         """Set a submission's input snapshot unless it has one, and return the resulting specification."""
         with self._connection.transaction() as tx:
-            self._connection.specs.forget(number)  # another process may have pinned it
+            # Drop the cached specification, because another process may have set the snapshot.
+            self._connection.specs.forget(number)
             spec = self._connection.specs.get(tx.cursor, number)
             if not spec.snapshot:
                 spec = replace(spec, snapshot=snapshot)
                 tx.cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (schema.encode_spec(spec), number))
                 self._connection.specs.forget(number)
-            tx.touch(number)
-            tx.reload.add(number)
+            tx.touch(number)  # mark the submission as changed
+            tx.reload.add(number)  # and have the cache of ready jobs read it again
         return spec
 
     def list_snapshots(self, inventory: str = "") -> dict[str, bool]:
         """Return the snapshots that one or all inventories use, and for each whether a job can still start with it.
 
-        Every job that has not succeeded can, because it may be retried. Opens its own connection, so that it can run in
-        a thread: 100,000 submissions take about 100 ms.
+        An empty `inventory` means all. Every job that has not succeeded can still start, because it may be retried.
+        This opens its own connection, so that it can run in a thread: 100,000 submissions take about 100 ms.
         """
+        # A submission has one column for each state, which counts its jobs in that state.
         not_succeeded = " + ".join(state for state in STATES if state is not JobState.SUCCEEDED)
-        # Python writes these values, but SQLite rejects them as malformed JSON.
+        # Python writes `Infinity` and `NaN`, but SQLite rejects them as malformed JSON.
         body = "replace(replace(body, 'Infinity', '0'), 'NaN', '0')"
         with contextlib.closing(Database.open(NAME, MIGRATIONS, self._connection.folder)) as database:
             rows = database.rows(

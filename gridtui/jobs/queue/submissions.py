@@ -2,9 +2,16 @@
 
 A *submission* is a single job or an array of jobs, which are its *elements*. It has one row of shared data and one
 short row per job. The table `awaited` has its dependencies, and its column `awaited` counts those that are pending.
+In the table, `target` and `element` name the job that is waited for, and `how` is the condition. `met` is NULL while
+the dependency is pending, 1 if it is met, and 0 if it never can be.
 
 A submission can depend only on lower numbers, so cycles are impossible. A dependency is evaluated when all of its jobs
 have ended, so a failed array element can be retried while others run.
+
+A submission's row also has one column for each state, which counts its jobs in that state. The transaction `tx`
+collects changes of these counts (`count_change`), and queries see them only after `tx.flush()`. `tx.reload` has the
+submissions that the cache of ready jobs must read again. A job's column `why` is its reason, and `wish` is the user's
+pending request, such as "cancel".
 """
 
 from __future__ import annotations
@@ -38,7 +45,7 @@ def _add_dependencies(tx: QueueTransaction, number: int, after: Sequence[After])
     """Store a new submission's dependencies, and return why they can never be met, or "". Raises UsageError."""
     pending = 0
     blocked = ""
-    for dependency in dict.fromkeys(after):
+    for dependency in dict.fromkeys(after):  # without duplicates
         if dependency.id.number >= number or not _exists(tx, dependency.id):
             raise UsageError(f"unknown job {dependency.id} in dependency", hint="`gridtui job list` lists them")
         met, reason = _evaluate_dependency(tx, dependency)
@@ -72,6 +79,7 @@ def recheck_dependencies(tx: QueueTransaction, number: int) -> str:
 def update_dependants(tx: QueueTransaction) -> None:
     """Release or cancel the dependants of jobs that ended in this transaction, transitively."""
     tx.flush()
+    # `tx.ended` has the numbers of submissions with ended jobs. Cancelling a dependant adds its number.
     while tx.ended:
         rows = tx.cursor.execute(
             "SELECT rowid, number, target, element, how FROM awaited WHERE target = ? AND met IS NULL",
@@ -85,7 +93,7 @@ def update_dependants(tx: QueueTransaction) -> None:
             tx.cursor.execute("UPDATE submission SET awaited = awaited - 1 WHERE number = ?", (number,))
             tx.touch(number)
             tx.reload.add(number)
-            if reason:
+            if reason:  # the dependency can never be met
                 _cancel_blocked(tx, number, reason)
         tx.flush()
 
@@ -112,7 +120,10 @@ def _exists(tx: QueueTransaction, id: JobId) -> bool:
 
 
 def _evaluate_dependency(tx: QueueTransaction, after: After) -> tuple[bool | None, str]:
-    """Return whether a dependency is met (None while pending), and the reason if it never can be."""
+    """Return whether a dependency is met (None while pending), and the reason if it never can be.
+
+    The condition OK needs all jobs to succeed, FAILED needs one to fail or be lost, and ANY accepts every end.
+    """
     counts = _final_counts(tx, after.id)
     if counts is None:
         return None, ""
@@ -168,7 +179,8 @@ def submit(
 ) -> int:
     """Insert a submission and return its number. Raises UsageError.
 
-    It is an array if it has indices in `array` or items in `each`. `after` has its dependencies.
+    It is an array if it has indices in `array` or items in `each`. `after` has its dependencies. If one of them
+    can never be met, the jobs are cancelled at once.
     """
     elements = _elements(array, each)
     command = normalise_text(spec.command)
@@ -180,7 +192,7 @@ def submit(
     rows = _job_rows(number, str(state.value), elements)
     tx.cursor.executemany("INSERT INTO job (number, element, state, item) VALUES (?, ?, ?, ?)", rows)
     job_count = len(array) or len(each) or 1
-    tx.count_change(number, None, state, job_count)
+    tx.count_change(number, old=None, new=state, jobs=job_count)
     tx.reload.add(number)
 
     if after:
@@ -229,7 +241,10 @@ def _job_rows(
 
 
 def _elements(array: Sequence[int], each: Sequence[str]) -> Iterator[tuple[int, bytes | None]]:
-    """Return the element number and the encoded item of each job of a new submission. Raises UsageError."""
+    """Return the element number and the encoded item of each job of a new submission. Raises UsageError.
+
+    The numbers are the indices in `array`, or count the items of `each` from 1. Only the jobs of `each` have an item.
+    """
     if array and each:
         raise UsageError("an array has indices or items, not both")
     size = len(array) or len(each)
@@ -266,10 +281,10 @@ def _encode_items(items: Sequence[str]) -> list[bytes]:
 def prune(database: Database, before: float, most: int, limit: int | None = None) -> list[int]:
     """Delete old submissions in one transaction, and return their numbers.
 
-    A submission is old if it ended `before` a time, or is not within the `most` jobs that ended last. With a `limit`,
-    only that many are deleted, the oldest ones.
+    Only ended submissions are deleted: those that ended before the time `before`, and as many of the oldest as is
+    necessary to keep at most `most` ended jobs. With a `limit`, only that many of the oldest submissions go.
     """
-    count_jobs = " + ".join(STATES)
+    count_jobs = " + ".join(STATES)  # the sum of the columns that count the jobs by state
     rows = database.rows(
         f"SELECT number, ended, {count_jobs} FROM submission WHERE stage = 'ended' ORDER BY ended DESC"
     )
@@ -299,6 +314,7 @@ def _delete_submission(cursor: sqlite3.Cursor, number: int) -> bool:
 
     # ON DELETE CASCADE removes the child rows.
     cursor.execute("DELETE FROM submission WHERE number = ?", (number,))
+    # The table `total` has the sums for the whole queue, under names such as `jobs failed`.
     decrements = [(1, "submissions ended")]
     decrements += [(count, f"jobs {state}") for state, count in zip(STATES, counts, strict=True) if count]
     cursor.executemany("UPDATE total SET jobs = jobs - ? WHERE what = ?", decrements)

@@ -44,7 +44,10 @@ _ENDS = """
 
 
 def list_job_marks(window: Window, nodes: Sequence[str]) -> list[Mark]:
-    """Return the starts of jobs on these nodes. Blocks. Raises StateError."""
+    """Return marks for the starts of jobs on these nodes. Blocks. Raises StateError.
+
+    Each step of the window gets at most one mark, which describes the first start and counts all of them.
+    """
     rows = _query(_STARTS, window.since, window.until, window.step, json.dumps(nodes))
     return [
         Mark(started, MarkKind.JOB, node, clean(f"job {number} ({name}) started"), total)

@@ -2,6 +2,9 @@
 
 Each submission's row has one column for each state, with the number of its jobs in that state. Its *stage* follows from
 these counts: running, waiting or ended. The table `total` has the sums for the whole queue.
+
+A submission is known by its `number`. It is a single job or an array of jobs, which are its *elements*. The *change
+number* of the queue rises with each transaction that changes a submission, so that readers can ask for what is new.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ def job_id(number: int, element: int) -> JobId:
 
 def stage_of(counts: dict[StoredState, int]) -> SubmissionStage:
     """Return the stage of a submission that has these numbers of jobs in each state."""
-    if any(counts[state] for state in PLACED):
+    if any(counts[state] for state in PLACED):  # the states of a job that is on a node
         return SubmissionStage.RUNNING
     if any(counts[state] for state in _WAITING):
         return SubmissionStage.WAITING
@@ -122,7 +125,7 @@ class QueueTransaction:
         self._longest = max(self._longest, seconds)
 
     def flush(self) -> None:
-        """Write the collected counts, so that queries see them."""
+        """Write the collected counts, and the start and end times of submissions, so that queries see them."""
         for number, moves in self._moves.items():
             self._write_counts(number, moves)
         self._moves.clear()
@@ -144,7 +147,7 @@ class QueueTransaction:
         """Add `moves` to a submission's counts by state, and update its stage and the queue's totals."""
         sql = f"SELECT stage, {COUNT_COLUMNS} FROM submission WHERE number = ?"
         old_stage, *old_counts = self.cursor.execute(sql, (number,)).fetchone()
-        is_new = not any(old_counts)
+        is_new = not any(old_counts)  # then the totals do not include the submission yet
 
         counts = dict(zip(STATES, old_counts, strict=True))
         for state, change in moves.items():
@@ -173,7 +176,7 @@ class QueueTransaction:
         )
 
     def close(self) -> None:
-        """Write all remaining changes. Call just before the commit."""
+        """Write all remaining changes, and give the changed submissions a new change number. Call before the commit."""
         self.flush()
         if not self._touched:
             return

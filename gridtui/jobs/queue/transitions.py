@@ -7,6 +7,16 @@ when its outputs have been fetched; only then does its job get a result.
 A *backlog* is a node's own list of waiting attempts, which it runs without the controller. Such a node retries a failed
 attempt by itself, and the failed attempt is then *continued*. A *self-placed* attempt is one whose node a scheduler
 such as Slurm chooses. An attempt is *bad* if its job should avoid that node from now on.
+
+A job on several nodes has *peers*, which are its nodes after the first. A *verified* job runs on several nodes, one
+after the other, until a *quorum* of its results agree. *Survivors* are processes that a node could not stop.
+
+A job is identified by its submission's `number` and its `element`, the index in an array. In the tables, `why` is a
+reason for people, and `wish` is `JobRow.request`. `PendingState.QUEUED` means that the attempt waits in a backlog or at
+a scheduler, whereas a job in `JobState.QUEUED` has no attempt on its way. `ACTIVE` has all states in which it has one.
+
+The transaction `tx` must be told of each change of a job's state (`count_change`). Its lists `dequeued`, `requeued` and
+`reload` keep the cache of ready jobs up to date. `tx.queue` is the id that the keys of this inventory's attempts have.
 """
 
 from __future__ import annotations
@@ -149,7 +159,8 @@ def place(
 ) -> list[StartRequest]:
     """Create an attempt for each placement, and return the requests that start them.
 
-    Jobs that were cancelled, held or placed since the planning are skipped.
+    A placement assigns a job to a node. Jobs that were cancelled, held or placed since the planning are skipped, and so
+    are those that wait for a dependency or for a retry delay. `get_spec` returns the specification for a `number`.
     """
     requests = []
     for placement in placements:
@@ -199,7 +210,8 @@ def _add_attempt(tx: QueueTransaction, placement: Placement, attempt: int, cpus_
     # An attempt holds no CPUs until its scheduler has found a node.
     cpus = 0.0 if is_self_placed else cpus_per_node * (1 + len(placement.peers))
 
-    # unaudited = 2: the audit log lacks its start and its end. bound = 1: this version knows inventories.
+    # unaudited = 2: the audit log lacks its start and its end.
+    # bound = 1: a trigger refuses rows without it, to stop versions of gridtui that do not know inventories.
     tx.cursor.execute(
         """
         INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits,
@@ -238,6 +250,7 @@ def _encode_gpus(placement: Placement) -> str:
 
 
 def _encode_limits(placement: Placement) -> str:
+    """Return the stored form of the limits that the node enforces, with why it lacks others. It is "" if unknown."""
     return json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else ""
 
 
@@ -289,9 +302,11 @@ def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_rec
 def _record_successor(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
     """Record the job's next attempt, which the node has added to its backlog by itself. Return the job's state.
 
-    A request of the user is kept, because that attempt may already be running.
+    `reason` says why the previous attempt has ended. The counts of failures and losses are stored as `row` has them.
+    A request of the user is kept, because the next attempt may already be running.
     """
-    # The new row is a copy of the old one. The audit log lacks its start and its end (unaudited = 2).
+    # The new row is a copy of the old one, and counts as placed when that one ended.
+    # `unaudited` and `bound` get the same values as in `_add_attempt`.
     tx.cursor.execute(
         """
         REPLACE INTO attempt (
@@ -306,7 +321,8 @@ def _record_successor(tx: QueueTransaction, row: JobRow, reason: str) -> JobStat
         (row.ended, row.number, row.element, row.attempt),
     )
 
-    delay = retry_delay(row.failures) if row.exit else 1.0
+    has_command_failed = bool(row.exit)
+    delay = retry_delay(row.failures) if has_command_failed else 1.0
     not_before = (row.ended or tx.now) + delay
     tx.cursor.execute(
         """
@@ -318,14 +334,15 @@ def _record_successor(tx: QueueTransaction, row: JobRow, reason: str) -> JobStat
         (PendingState.QUEUED, reason, not_before, row.failures, row.losses, row.number, row.element),
     )
     tx.count_change(row.number, row.state, PendingState.QUEUED)
-    return JobState.QUEUED
+    return JobState.QUEUED  # this is how users see the stored state
 
 
-def _follow_move(tx: QueueTransaction, row: JobRow) -> bool:
+def _assign_to_destination(tx: QueueTransaction, row: JobRow) -> bool:
     """Assign an attempt to the node to which it was about to move, and return whether there is such a node.
 
-    This applies only to a queue that was adopted from another controller, whose epoch is above 0. That controller may
-    have moved the attempt after it wrote its last copy of the queue.
+    This applies only to a queue that we have adopted from another controller, which shows in an `epoch` above 0. We
+    have only a copy of that queue, in which `destination` announces a move from one backlog to another. The other
+    controller may have carried out the move after it wrote the copy.
     """
     job = row.number, row.element
     is_moved = tx.cursor.execute(
@@ -341,8 +358,8 @@ def _follow_move(tx: QueueTransaction, row: JobRow) -> bool:
         (*job, row.attempt, tx.scope.id),
     ).rowcount
     if is_moved:
-        new_node = attempt_column("node")
-        tx.cursor.execute(f"UPDATE job SET node = {new_node} WHERE number = ? AND element = ?", job)
+        node_subquery = attempt_column("node")
+        tx.cursor.execute(f"UPDATE job SET node = {node_subquery} WHERE number = ? AND element = ?", job)
     return bool(is_moved)
 
 
@@ -356,7 +373,7 @@ def take_back(tx: QueueTransaction, keys: Sequence[AttemptKey]) -> bool:
         row = load_row(tx, key.id)
         if row is None or row.attempt != key.attempt or row.state not in (PendingState.QUEUED, JobState.STARTING):
             continue
-        if _follow_move(tx, row):
+        if _assign_to_destination(tx, row):
             has_moved = True
             continue
 
@@ -387,6 +404,9 @@ def is_success(exit: int | None, cause: Cause | None) -> bool:
 
 def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: str, *, occupied: bool) -> JobState:
     """Close an attempt that was refused or evicted, or whose sandbox failed. Return the job's new state.
+
+    The job is normally queued again. It fails if it can never run (`Cause.INVALID`), or was rejected too often. A
+    sandbox that has failed (`Cause.BROKEN`) counts as a loss.
 
     `occupied` means that other queues had reserved the node's resources. The job does not avoid the node then.
     """
@@ -427,12 +447,13 @@ def _retry_after_refusal(tx: QueueTransaction, row: JobRow, reason: str) -> JobS
 
 
 def _count_refusals(tx: QueueTransaction, row: JobRow) -> int:
-    """Count how often this node has refused the job since it last ran or was retried, without being occupied.
+    """Count the refusals in the job's latest unbroken series of them, but only those of the node that refused last.
 
     Other nodes do not count: the next may have the missing mount or space, and a job returns to a node only if no other
     is left.
     """
     # Of a job on several nodes, `culprit` is the node that has refused.
+    # A refusal is not `bad` if the node was only occupied, or if the user has retried the job since.
     attempts = tx.cursor.execute(
         """
         SELECT cause, bad, coalesce(nullif(culprit, ''), node)
@@ -463,7 +484,7 @@ def _waits_for_idle(tx: QueueTransaction, row: JobRow) -> bool:
 
 def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
     """Count consecutive quick rejections, including this one, for the backoff."""
-    # The delay has reached its maximum before the twelfth.
+    # Twelve rows are enough, because `retry_delay` reaches its maximum with fewer.
     attempts = tx.cursor.execute(
         """
         SELECT cause, ended - placed
@@ -491,7 +512,8 @@ def record_loss(
     several nodes. With `may_still_run`, it is marked as abandoned, so that a later cancel goes to its node too.
     """
     reason = clean(reason, _MAX_REASON_LENGTH)
-    close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers, is_abandoned=may_still_run)
+    can_become_current = may_return and not row.peers
+    close_attempt(tx, row, cause=None, reason=reason, bad=False, lost=can_become_current, is_abandoned=may_still_run)
 
     losses = row.losses + 1
     if row.continued:
@@ -507,7 +529,10 @@ def record_loss(
 
 
 def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str, may_still_run: bool) -> list[JobId]:
-    """Mark attempts as lost, and return the jobs that were queued again or given up."""
+    """Mark attempts as lost, and return their jobs. Attempts that are no longer current are skipped.
+
+    A next attempt that the node has put into its backlog does not count. `may_still_run` is as for `record_loss`.
+    """
     lost = []
     for key in keys:
         row = load_row(tx, key.id) if key.queue == tx.queue else None
@@ -539,9 +564,13 @@ def publish(
 ) -> dict[AttemptKey, JobState]:
     """Complete ended attempts after their outputs were fetched, and return the new states of their jobs.
 
-    `done` has each attempt's key, its local output directory, whether the fetch succeeded, and an error or note. `kept`
-    has the files that remain on nodes, `final` the failures that a retry would not fix, and `verifications` the
-    decisions on verified jobs. Attempts that are no longer current are skipped.
+    Attempts that are no longer current are skipped. The arguments are:
+
+        done            each attempt's key, its local output directory, whether the fetch succeeded, and a message
+        kept            the files that remain on nodes
+        final           the attempts whose failure a retry would not fix
+        verifications   for verified jobs, what the attempt's result means
+        get_spec        returns the specification for a submission's number
     """
     kept = kept or {}
     states = {}
@@ -565,12 +594,12 @@ def publish(
         )
 
         verification = verifications.get(key)
-        if row.cause is Cause.EVICTED:
+        if row.cause is Cause.EVICTED:  # it had to give way to the node's owner, which is no failure of the job
             states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
         elif verification and not has_failed:
             states[key] = _apply_verification(tx, row, key, verification)
         else:
-            if row.cause is Cause.CANCELLED and not row.has_survivors:
+            if row.cause is Cause.CANCELLED and not row.has_survivors:  # a warning of survivors must stay
                 reason = join_reasons("cancelled", note)
             retries = _count_allowed_retries(row, get_spec(row.number), is_final=key in final)
             states[key] = _finish_or_retry(tx, row._replace(retries=retries), has_failed, reason)
@@ -588,14 +617,18 @@ def _count_allowed_retries(row: JobRow, spec: Spec, *, is_final: bool) -> int:
 def _apply_verification(
     tx: QueueTransaction, row: JobRow, key: AttemptKey, verification: VerificationResult
 ) -> JobState:
-    """End a verified job after a successful attempt, or queue it for another run. Return its new state."""
+    """End a verified job after a successful attempt, or queue it for another run. Return its new state.
+
+    The verdict UNDECIDED means that too few results have agreed, and PENDING that another run is needed. Any other
+    verdict accepts the result.
+    """
     record_verification(tx, key, verification)
-    nodes.record_success(tx, row.node)
+    nodes.record_success(tx, row.node)  # this resets the count of its failures
 
     if verification.verdict is ResultVerdict.UNDECIDED:
         return finish_job(tx, row, JobState.FAILED, clean(verification.note, _MAX_REASON_LENGTH))
     if verification.verdict is not ResultVerdict.PENDING:
-        return finish_job(tx, row, JobState.SUCCEEDED, "")
+        return finish_job(tx, row, JobState.SUCCEEDED, reason="")
     if row.request == "cancel":
         return finish_job(tx, row, JobState.CANCELLED, "cancelled")
     return _requeue(tx, row._replace(exit=None), delay=0.0, reason=clean(verification.note, _MAX_REASON_LENGTH))
@@ -608,7 +641,8 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, has_failed: bool, reason
     """
     if not has_failed:
         nodes.record_success(tx, row.node)
-        return finish_job(tx, row, JobState.SUCCEEDED, "")
+        return finish_job(tx, row, JobState.SUCCEEDED, reason="")
+    # After a continued attempt, the next one may already run. The request to cancel then stays for that one.
     if row.cause is Cause.CANCELLED or (row.request == "cancel" and not row.continued):
         return finish_job(tx, row, JobState.CANCELLED, reason)
 
@@ -624,12 +658,13 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, has_failed: bool, reason
 
 
 def _may_blame_node(row: JobRow) -> bool:
-    """Whether a failed attempt can count toward the quarantine of its node."""
+    """Whether a failed attempt can count toward the quarantine of its node, which keeps jobs away from it."""
     if is_success(row.exit, row.cause):
         return False  # only the fetch has failed
     if row.exit == nodes.EX_DATAERR:
         return False  # the job says that its input is invalid
-    # A scheduler checks its own nodes, and an exclusion would outlast the quarantine for all jobs that wait there.
+    # A scheduler checks its own nodes. Also, the jobs that wait there would exclude the node beyond its quarantine.
+    # A job with peers may have failed on any of its nodes.
     return not row.self_placed and not row.peers
 
 
@@ -773,7 +808,10 @@ def _requeue(tx: QueueTransaction, row: JobRow, delay: float, reason: str) -> Jo
 def load_requests(
     tx: QueueTransaction, keys: Sequence[AttemptKey], get_spec: Callable[[int], Spec]
 ) -> list[StartRequest]:
-    """Rebuild the start requests of placed attempts. Those that are no longer current are skipped."""
+    """Rebuild the start requests of placed attempts. Those that are no longer current are skipped.
+
+    The request of a self-placed attempt names no node, even if its scheduler has chosen one.
+    """
     requests = []
     for key in keys:
         row = tx.cursor.execute(
@@ -797,7 +835,7 @@ def load_requests(
             item=decode_item(item),
             node=node,
             level=SandboxLevel(level),
-            gpus=tuple(map(int, gpus.split())),
+            gpus=tuple(map(int, gpus.split())),  # stored as `0 2`
             engine=engine,
             peers=decode_peers(key.id, peers),
         )

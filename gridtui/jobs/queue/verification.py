@@ -2,7 +2,10 @@
 
 The runs of a job are consecutive attempts on nodes of different owners. Attempts with equal results have the same
 `result`. Sampling follows BOINC's adaptive replication: a node needs a series of confirmed results, and one wrong
-result ends the series.
+result ends the series. Of a node with such a series, only a sample of the results is checked by another run.
+
+A job is identified by its submission's `number` and its `element`, the index in an array. A *vote* is a result that is
+not confirmed yet, so its attempt has the verdict PENDING.
 """
 
 from __future__ import annotations
@@ -63,7 +66,10 @@ def select_votes(cursor: sqlite3.Cursor, key: AttemptKey) -> list[Vote]:
 def select_voters(
     cursor: sqlite3.Cursor, number: int, element: int | None = None
 ) -> Mapping[int | None, frozenset[str]]:
-    """Return the owners that have computed a result, for one queued element or for all."""
+    """Return the owners of the nodes that have voted on each queued job of a submission.
+
+    The keys are the jobs' indices, or None for a job that is no array. With `element`, only that job is looked at.
+    """
     element_filter = "" if element is None else f" AND a.element = {element:d}"
     rows = cursor.execute(
         f"""
@@ -103,7 +109,8 @@ def record_verification(tx: QueueTransaction, key: AttemptKey, verification: Ver
 
     for vote in select_votes(tx.cursor, key):  # the new one is among them
         verdict = ResultVerdict.WRONG if vote in verification.wrong else verification.verdict
-        is_copy = vote.attempt in verification.copies  # then its output directory is forgotten
+        # An attempt that only repeats the accepted result loses its output directory, the column `fetched`.
+        is_copy = vote.attempt in verification.copies
         tx.cursor.execute(
             f"UPDATE attempt SET verdict = ?, fetched = CASE WHEN ? THEN '' ELSE fetched END {where}",
             (verdict, is_copy, *job, vote.attempt),

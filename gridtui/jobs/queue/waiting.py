@@ -32,6 +32,7 @@ class AwaitedJobs:
                 queue.job(id)
 
         self._known: dict[int, SubmissionProgress] = {}
+        """The progress of each submission when it was last read."""
         self._pending = sorted(self._whole | {id.number for id in self._single})
         """Submissions that had not ended at the last check."""
 
@@ -45,14 +46,15 @@ class AwaitedJobs:
         if has_changed and self._on_progress:
             self._on_progress([self._known[number] for number in sorted(self._known)])
 
-        if not self._whole.isdisjoint(self._pending):
+        is_whole_submission_pending = not self._whole.isdisjoint(self._pending)
+        if is_whole_submission_pending:
             return False
         return all(self._queue.job(id).state in ENDED for id in self._single)
 
     def _update_pending(self) -> bool:
         """Read the pending submissions again, and drop those that have ended. Return whether any has changed.
 
-        Stops after the first batch that has an unfinished submission.
+        To save queries, this stops after the first batch that has an unfinished submission.
         """
         has_changed = False
         while self._pending:
@@ -61,7 +63,8 @@ class AwaitedJobs:
                 if self._known.get(submission.number) != submission:
                     has_changed = True
                 self._known[submission.number] = submission
-                if submission.group is not SubmissionStage.ENDED:
+                stage = submission.group
+                if stage is not SubmissionStage.ENDED:
                     unfinished.append(submission.number)
 
             self._pending = unfinished + self._pending[BATCH:]
