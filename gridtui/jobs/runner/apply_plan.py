@@ -41,7 +41,10 @@ def copy_and_hash(source: bytes, target: bytes) -> bytes:
 
 
 def fetch(source: bytes, target: bytes, digest: bytes) -> bool:
-    """Copy a regular file if it has this digest, and return whether it has. A damaged file leaves the cache."""
+    """Copy a regular file if it has this digest, and return whether the copy exists.
+
+    `source` is in the cache or in root/. One in the cache that has another digest is damaged, and is removed.
+    """
     if os.path.islink(source) or not os.path.isfile(source):
         return False
     if copy_and_hash(source, target) != digest:
@@ -55,7 +58,7 @@ def fetch(source: bytes, target: bytes, digest: bytes) -> bool:
 def adjust(path: bytes, mode: int, time: bytes) -> None:
     """Set a file's permissions and times."""
     os.chmod(path, mode & 0o777)
-    nanoseconds = int(time.replace(b".", b""))
+    nanoseconds = int(time.replace(b".", b""))  # it has exactly nine decimals
     os.utime(path, ns=(nanoseconds, nanoseconds))
 
 
@@ -85,6 +88,7 @@ def apply_step(line: bytes, cache: bytes) -> None:
     prepared = b"new/" + item
     path = b"root/" + name
 
+    # These two prepare a content in new/, from the cache or else from NAME. `try` is for an optional file.
     if action in (b"fetch", b"try"):
         digest = item[-DIGEST_LENGTH:]
         is_fetched = fetch(cache + b"/" + digest, prepared, digest) or fetch(path, prepared, digest)
@@ -110,7 +114,7 @@ def main() -> None:
     cache = os.fsencode(sys.argv[1])
     try:
         for line in sys.stdin.buffer:
-            apply_step(line[:-1], cache)
+            apply_step(line[:-1], cache)  # without its line break
     except OSError as error:
         sys.exit("cannot update the workspace: " + str(error.strerror))
 

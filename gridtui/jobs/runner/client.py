@@ -6,7 +6,11 @@ polled on this channel.
 
 An attempt is one run of a job, and a keeper is the process that supervises it on the node. The backlog has the attempts
 that a node starts by itself. A job on several nodes has one rank on each. Survivors are processes of a job that refuse
-the keeper's signals.
+the keeper's signals. The spool is the node's directory with one folder for each attempt. The greeting is the node's
+status, and a node's owner may set rules for the jobs on it, or opt out of them.
+
+A request is a line `NUMBER VERB WORDS...`. Each line of its reply begins with a nonce, a random word that only this
+channel knows, and the same number. A request with the number 0 gets no reply. Output without the nonce is noise.
 """
 
 from __future__ import annotations
@@ -94,6 +98,7 @@ def _is_turned_away(report: AttemptReport) -> bool:
 
 
 def _has_short_output(report: AttemptReport) -> bool:
+    """Whether the attempt has printed something, but so few bytes that its report should include them."""
     return 0 < report.output <= MAX_INLINE_OUTPUT
 
 
@@ -152,8 +157,11 @@ class RunnerClient:
     ) -> RunnerClient:
         """Connect to the runner, and install its script first if needed. Raises SshError.
 
-        `on_probe` is called if the node first tests its sandboxes. The other arguments are for `build_serve_command`.
+        `node` is the node's name, `queue` the id of our job queue, and `shell` the shell that runs the runner.
+        `controller` is `EPOCH NAME` for a queue that was adopted from another controller. `on_probe` is called if the
+        node first tests its sandboxes.
         """
+        # If the first try finds no runner, install it and try once more.
         for has_installed in (False, True):
             runner = cls(connection, node, queue)
             runner._on_probe = on_probe
@@ -178,7 +186,7 @@ class RunnerClient:
 
     async def _greet(self, command: str) -> None:
         """Open the channel with this command, get the node's greeting, and start the heartbeat."""
-        self._channel = await self._connection.open(command, self)
+        self._channel = await self._connection.open(command, self)  # it will call our `received` and `closed`
         user = _get_user_name()
         reply = await self._ask(f"hello {self._nonce} {user}")
         self.greeting = _parse_greeting(reply, self.greeting)
@@ -192,7 +200,9 @@ class RunnerClient:
         done = await self._connection.run(command, input=build_script(), timeout=REPLY_TIMEOUT)
         if done.exit_status:
             reason = clean(done.stderr, 300) or f"exit status {done.exit_status}"
-            evidence = Evidence(self.node, command, done.exit_status, clean(done.stderr))
+            evidence = Evidence(
+                node=self.node, command=command, exit_status=done.exit_status, stderr=clean(done.stderr)
+            )
             raise ShellError(f"{self.node}: cannot install the runner: {reason}", evidence=evidence)
 
     @property
@@ -218,7 +228,8 @@ class RunnerClient:
         """Start an attempt, unless it was started before, and return its state. Raises SshError.
 
         `launcher` and `inputs` are the shell texts that set up its sandbox and place its inputs. `slots` overrides the
-        node's number of CPUs. With an `entry`, the node may repeat the job by itself.
+        node's number of CPUs. With an `entry`, the node may repeat the job by itself. `secrets` are variables for the
+        job, by name.
 
         A new attempt is RUNNING, and its end arrives through `reports`. A rank waits for `release`. If the node refuses
         the attempt, it is ENDED with `Cause.REFUSED`, or stays WAITING if its `entry` is stored.
@@ -228,7 +239,7 @@ class RunnerClient:
         if secrets is not None:
             preceding_lines = _encode_secrets(secrets) + preceding_lines
         if request.spec.has_ranks:
-            arguments += " gated"
+            arguments += " gated"  # the command does not begin before `release`
 
         reply = await self._ask(f"start {arguments}", preceding_lines)
         for report in self._parse_reports(reply):
@@ -254,13 +265,18 @@ class RunnerClient:
 
         Running ones go on, but the node does not repeat them.
         """
+        # The poll is sent right after the recall, without waiting for its reply.
         _, reports = await asyncio.gather(self._ask_in_batches("recall", keys), self.poll(keys))
         return reports
 
     def _prepare_start(
         self, request: StartRequest, launcher: str, inputs: str, slots: float | None, entry: BacklogEntry | None
     ) -> tuple[str, bytes]:
-        """Send an attempt's scripts. Returns the arguments for `start` or `store`, and the lines that precede it."""
+        """Upload an attempt's scripts, and return the two parts of a request `start` or `store`.
+
+        These are its arguments, and the lines that must precede it. Each of those begins with a letter: `x` for the
+        attempt's own variables, `n` for its needs, `d` for a description, and `e` for its entry in the backlog.
+        """
         scripts = build_scripts(request)
         texts = (
             launcher.encode("utf-8", "surrogateescape"),
@@ -279,10 +295,15 @@ class RunnerClient:
         if entry:
             encoded_entry = wire.encode_entry(request, entry, time.localtime())
             lines += f"e {encoded_entry}\n"
-        return f"{request.key} {names} {limits}", b"x " + scripts.extra + b"\n" + lines.encode()
+        arguments = f"{request.key} {names} {limits}"
+        variables_line = b"x " + scripts.extra + b"\n"
+        return arguments, variables_line + lines.encode()
 
     async def poll(self, keys: Sequence[AttemptKey] | None = None) -> list[AttemptReport]:
-        """Return the state of these attempts, or of all that the node has. Raises SshError."""
+        """Return the state of these attempts, or of all that the node has. Raises SshError.
+
+        Those that are running or frozen are watched from now on, so their ends arrive through `reports`.
+        """
         if keys is None:
             return await self._poll_all()
 
@@ -346,6 +367,8 @@ class RunnerClient:
 
         The directory is empty text if the attempt has been removed.
         """
+        # The reply says where the attempt is: `at spool`, or `at kept` after `keep`. Then it has each line of the
+        # attempt's report, after the word `left`.
         reply = await self._ask(f"files {key}")
         if b"at spool" in reply:
             folder = f"{self.greeting.home}/spool/{key}/work"
@@ -357,7 +380,10 @@ class RunnerClient:
         return folder, wire.parse_files(report_lines)
 
     async def find_checkpoint(self, key: AttemptKey) -> int:
-        """Return the generation of the attempt's newest checkpoint; 0 if it has none. Raises SshError."""
+        """Return the serial number of the attempt's newest checkpoint, or 0 if it has none. Raises SshError.
+
+        A checkpoint is a saved state of the job's files, from which a later attempt can continue.
+        """
         reply = b"".join(await self._ask(f"checkpoint {key}"))
         return int(reply) if re.fullmatch(rb"[0-9]{1,9}", reply) else 0
 
@@ -398,7 +424,7 @@ class RunnerClient:
             self._channel.write(b"bye\n")
             self._channel.write_eof()
             self._channel.close()
-        self._end(None)
+        self._end(error=None)
 
     # ---- protocol ----
 
@@ -452,14 +478,14 @@ class RunnerClient:
         return [report for report in reports if report]
 
     async def _complete_report(self, report: AttemptReport) -> AttemptReport:
-        """Return the report, with the job's output if it has ended and that is short.
+        """Return the report. If the attempt has run to an end with a short output, read that and add it as `tail`.
 
         An attempt that is over is no longer watched.
         """
         if report.phase in (Phase.ENDED, Phase.LOST, Phase.UNKNOWN):
             self._running.discard(report.key)
         if report.phase is Phase.ENDED and _has_short_output(report) and report.cause is not Cause.REFUSED:
-            output = await self.read(report.key, 0, MAX_INLINE_OUTPUT)
+            output = await self.read(report.key, offset=0, limit=MAX_INLINE_OUTPUT)
             return replace(report, tail=output[:MAX_INLINE_OUTPUT])
         return report
 
@@ -500,6 +526,7 @@ class RunnerClient:
         if report.key not in self._running and not has_survived:
             return
 
+        # `_emit_end` has to ask the node for the output or for its status. This callback cannot wait for that.
         needs_requests = _has_short_output(report) or _is_turned_away(report)
         if report.phase is Phase.ENDED and needs_requests:
             task = asyncio.create_task(self._emit_end(report))
@@ -531,7 +558,8 @@ class RunnerClient:
 
     def _on_reply_line(self, line: ReplyLine) -> None:
         """Handle a line with the nonce: an event, or a part of the reply to a request."""
-        if line.number == 0:
+        is_event = line.number == 0
+        if is_event:
             self._on_event(line.rest)
             return
         request = self._requests.get(line.number)
@@ -551,10 +579,12 @@ class RunnerClient:
     def _on_other_line(self, line: bytes) -> None:
         """Handle a line without the nonce: a part of a log, or a message from the runner's start. Ignores others."""
         for request in self._requests.values():
-            if request.data is not None:
+            if request.data is not None:  # this request is receiving a log
                 self._add_data(request, line)
                 return
 
+        # At its start, the node may say `absent` (the runner is not installed), `probing` (it tests its sandboxes
+        # first) or `unfit REASON` (it cannot run jobs).
         is_greeted = bool(self.greeting.home)
         if line == b"absent" and not is_greeted:
             self._is_absent = True
@@ -574,7 +604,7 @@ class RunnerClient:
             return
         if not request.done.done():  # otherwise, its caller was cancelled
             request.data.append(line)
-        self._splitter.reset_noise()
+        self._splitter.reset_noise()  # too much noise would close the channel
 
     def _decode_data(self, lines: list[bytes]) -> bytes:
         """Decode the lines of a log: base64, or the hexadecimal output of od, whose lines begin with a space."""
@@ -622,7 +652,15 @@ def _encode_secrets(secrets: Mapping[str, str]) -> bytes:
 def _parse_greeting(reply: list[bytes], previous: Greeting) -> Greeting:
     """Parse the lines `NAME VALUE` of the reply to `hello` or `beat`.
 
-    The reply to `beat` lacks what never changes, so that comes from the previous greeting.
+    The reply to `beat` lacks what never changes, so that comes from the previous greeting. The lines are:
+
+        boot ID, home PATH, free BYTES     the boot id, the runner's directory, and the free space there
+        level TEXT                         one line of the output of the sandbox probe
+        closed WHY, idle_closed WHY        the owner rejects all jobs, or those for idle nodes
+        policy LIMITS, sandbox required    the owner's limits, and that jobs must run in a sandbox
+        fleeting WHY                       jobs end with the connection
+        lasting                            a backlog resumes after a reboot
+        reserved ...                       one queue's reservation
     """
     values: dict[str, str] = {}
     level_lines = []

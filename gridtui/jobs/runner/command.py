@@ -5,6 +5,9 @@ directory. The keeper, which supervises the attempt on the node, runs it with /b
 
 An array is a job with many elements, which differ only in their variables. A job on several nodes has one rank on each.
 A project's job runs in a copy of the user's folder. A session is a terminal that enters a running attempt.
+
+`request.level` is the attempt's sandbox, where PLAIN means none. `request.engine` says how it runs, such as `ssh` or
+`slurm`. `_read_script` reads the `.sh` files of this folder, which take their arguments from variables named `gt_*`.
 """
 
 from __future__ import annotations
@@ -61,9 +64,10 @@ def build_scripts(
     spec = request.spec
     if uses_terminal(spec) and not session:
         # The job is only a placeholder. The terminal's session runs the command.
+        # shell.sh waits for that session, and exits with `gt_status` if the terminal goes away.
         placeholder = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
         session_scripts = build_scripts(request, session=spec.command)
-        return JobScripts(_encode(placeholder), session_scripts.script, b"")
+        return JobScripts(command=_encode(placeholder), script=session_scripts.script, extra=b"")
 
     is_session = bool(session)
     reads_secrets = has_secrets and bool(spec.secrets or spec.secret_files)
@@ -90,7 +94,7 @@ def build_scripts(
     if variables:
         long_exports, extra = _build_element_exports(request)
         text = long_exports + text
-    return JobScripts(_encode(f"{text}\n"), _encode(script), _encode(extra))
+    return JobScripts(command=_encode(f"{text}\n"), script=_encode(script), extra=_encode(extra))
 
 
 def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -> str:
@@ -98,21 +102,25 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
     spec = request.spec
     setup = _export_environment(spec)
     if reads_secrets:
+        # The lines of `_build_secrets_reader` have put `export` commands into this variable.
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    if spec.project and may_use_runner(request.engine):
+    if spec.project and may_use_runner(request.engine):  # only our runner on the node creates the following file
         # This file names a directory with programs that the controller has sent (add_tools in workspace.sh).
         tools = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
         setup += f"[ ! -s {tools} ] || PATH=$PATH:$(cat {tools})\n"
-    if uses_workspace(spec) and not request.level:
+    has_sandbox = bool(request.level)
+    if uses_workspace(spec) and not has_sandbox:  # a workspace is a copy of the project that stays on the node
         setup += _build_editable_check(spec)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
+        # The job's standard input was sent as a file. Open it, and remove it so that the job does not find it.
         setup += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
     setup += _imitate_schedulers(request, is_session)
 
     if (spec.project or spec.checkpoints or spec.has_ranks) and not is_session:
         # With a trap, the shell waits for its program after a signal, and so the sandbox waits too.
+        # Each status is the usual 128 plus the number of the signal.
         setup += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
     return setup
 
@@ -134,6 +142,7 @@ def _export_environment(spec: Spec) -> str:
 
 def _locate_attempt(spec: Spec, is_session: bool) -> str:
     """Return a shell expression for the attempt's directory, as the job's command sees it."""
+    # Such a command may run in a shell of its own, whose $0 is not the file `cmd`. GRIDTUI_DIR is exported for it.
     runs_in_further_shell = spec.project or spec.has_ranks or is_session
     return "$GRIDTUI_DIR" if runs_in_further_shell else "${0%/*}"
 
@@ -152,9 +161,14 @@ def _build_secrets_reader(request: StartRequest, is_session: bool) -> str:
 
 
 def _build_editable_check(spec: Spec) -> str:
-    """Return the line that runs editable.sh if the project is a Python package."""
-    root = os.path.relpath("/", f"/{get_checkout(spec).folder}")  # such as `../..`
+    """Return the line that runs editable.sh if the project is a Python package.
+
+    That script warns if the node has an editable install of another checkout, whose code the job would then run.
+    """
+    start_folder = get_checkout(spec).folder  # where the command starts, relative to the project's root
+    root = os.path.relpath("/", f"/{start_folder}")  # the way back from there, such as `../..`
     is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
+    # The word `sh` becomes the script's $0, and the last two are its arguments.
     check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
     return f"{is_no_package} || {check} >&2\n"
 
@@ -170,6 +184,7 @@ def _imitate_schedulers(request: StartRequest, is_session: bool) -> str:
         text += 'export PBS_O_WORKDIR="$PWD"\n'
 
     if "#SBATCH" in schedulers and request.engine != "slurm":
+        # Without Slurm, put our stand-in for `srun` in the PATH. install_srun.sh writes `gt_srun` below `gt_bin`.
         attempt = _locate_attempt(request.spec, is_session)
         srun = quote("#!/bin/sh\n" + _read_script("srun"))
         text += f"gt_bin={attempt}/tmp gt_srun={srun}\n" + _read_script("install_srun")  # noqa: S108
@@ -209,7 +224,11 @@ def count_processes(spec: Spec) -> int:
 
 
 def _wrap_ranks(request: StartRequest, command: str) -> tuple[str, str]:
-    """For a job with ranks, return the lines that precede its own variables, and the command that replaces its own."""
+    """Adapt a command to a job with ranks. Return the lines for the top of `cmd`, and the command to run instead.
+
+    ranks.sh exports the variables with which the ranks find each other. mpi.sh runs a command under mpirun, and
+    slurm_ranks.sh runs one on each node of a Slurm job. GRIDTUI_SLOTS is the number of processes per node.
+    """
     spec = request.spec
     slots = count_processes(spec)
     prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={slots}\n'
@@ -237,7 +256,12 @@ def _pass_command(script_name: str, command: str) -> str:
 
 
 def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_session: bool) -> str:
-    """Return project.sh, after the variables that make it run `setup` and `command`."""
+    """Return shell text that runs `setup` and then `command`, in the user's login shell where that is possible.
+
+    The text is project.sh, after the variables that are its arguments. With an empty `gt_shell`, it uses /bin/sh and
+    reads no profile. It changes to `gt_folder` if that is set. It marks the lines of standard error in the log, unless
+    `gt_terminal` is set.
+    """
     is_sandboxed = request.level and not is_session
     has_login = is_session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
     terminal = "1" if is_session else ""
@@ -253,7 +277,8 @@ def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_ses
 def _build_element_exports(request: StartRequest) -> tuple[str, str]:
     """Return the exports of this element's variables in two parts: for the command, and for `JobScripts.extra`.
 
-    The first part is empty unless the variables do not fit in the one line of the second.
+    Normally all are in the second part, so that the elements of an array can share the command. But that part is one
+    short line. If the variables do not fit, all except GRIDTUI_ATTEMPT go to the first part.
     """
     assignments = build_variables(request)
     line = "export " + quote(*assignments)
@@ -278,16 +303,16 @@ def build_variables(request: StartRequest) -> list[str]:
         "GRIDTUI_CPUS": f"{needs.cpus:g}",
         "GRIDTUI_MEMORY": needs.memory,
     }
-    if needs.gpu_share:
+    if needs.gpu_share:  # the job gets only a part of a card, such as 0.25
         share = f"{needs.gpu_share:g}"
         variables["GRIDTUI_GPU_SHARE"] = share
         # Without these, JAX and TensorFlow would take most of the card at their start.
         variables["XLA_PYTHON_CLIENT_MEM_FRACTION"] = share
         variables["TF_FORCE_GPU_ALLOW_GROWTH"] = "true"
-    if key.id.index is not None:
+    if key.id.index is not None:  # an element of an array
         variables["GRIDTUI_INDEX"] = key.id.index
         variables["GRIDTUI_ITEM"] = request.item
-        if request.spec.grid:
+        if request.spec.grid:  # then the item is like `lr=0.1 seed=3`, and each parameter becomes a variable
             variables.update(arrays.split_grid_item(request.item))
 
     # Only scripts with a scheduler's headers get its variables, because programs use them to detect that scheduler.
@@ -344,7 +369,7 @@ def _compute_slurm_id(number: int, index: int | None) -> int:
     """
     if index is None:
         return number
-    factor = 10**6 if index < 10**6 else 10**9
+    factor = 10**6 if index < 10**6 else 10**9  # leave six digits for the index, or nine for a larger one
     return number * factor + index
 
 

@@ -5,6 +5,8 @@ run of a job, and has a directory in the runner's `spool/`.
 
 For `gridtui job shell`, a placeholder job runs `shell.sh`. The terminal's session runs the same script, joins the job's
 cgroup and opens the FIFO `door`. The job ends when that FIFO closes, or when the heartbeats stop.
+
+`portable(script, *arguments)` returns a command that runs a POSIX sh script, whatever the node's login shell is.
 """
 
 from __future__ import annotations
@@ -64,7 +66,10 @@ def read_parts() -> str:
 
 @cache
 def build_script() -> bytes:
-    """Return the runner as a node gets it: the sandbox probe, apply_plan.py, and the parts without comments."""
+    """Return the runner as a node gets it: the parts without comments, after two definitions that they use.
+
+    The function `probe` tests which sandboxes work. APPLY_PLAN is a Python program that updates a project's copy.
+    """
     probe = b"probe() {\n" + sandbox.PROBE + b"\n}\n"
     apply_plan = quote(read_script(_FOLDER / "apply_plan.py"))  # Python needs its indentation
     parts = read_stripped_script(*list_parts())
@@ -81,10 +86,12 @@ SHELL_JOB = read_stripped_script(_FOLDER / "shell.sh")
 def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") -> str:
     """Return the command that starts the runner, or prints `absent` if it is not installed.
 
-    It works in sh, csh, tcsh, zsh and fish. `controller` is `EPOCH NAME` for a queue that was adopted from another
-    controller.
+    It works in sh, csh, tcsh, zsh and fish. `queue` is the id of the job queue, and `shell` runs the runner.
+
+    `controller` is set only for a queue that was adopted from another controller, as `EPOCH NAME`. Nodes refuse a
+    controller with a lower epoch than they have seen.
     """
-    queue = queue or "-"
+    queue = queue or "-"  # an empty word would vanish from the runner's arguments
     text = (
         f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}; exec {shell} "$f" serve {queue} {shell}'
     )
@@ -101,7 +108,7 @@ def build_runner_command(*arguments: str) -> str:
 def build_install_command() -> str:
     """Return the command that installs the runner atomically from standard input."""
     text = f'runner_home="{HOME}"\n' + read_stripped_script(_FOLDER / "install.sh")
-    size = len(build_script())
+    size = len(build_script())  # with it, install.sh notices an incomplete input
     return "exec " + portable(text, VERSION, str(size))
 
 
@@ -113,13 +120,15 @@ def build_enter_command(key: AttemptKey, command: str = "") -> str:
 def build_session_commands(key: AttemptKey, name: str, is_owner: bool) -> tuple[str, str]:
     """Return two commands: one stores its input as a script, and the other runs that script inside an attempt.
 
-    `name` tells this session from others. The job ends with the session of its owner, but not with that of a guest.
+    A session is a terminal in a job, and `name` tells it from others. With `is_owner`, the job is a placeholder for
+    this session, and ends with it. Otherwise the session is a guest, and the job goes on after it.
     """
     role = "owner" if is_owner else "guest"
     script_name = f"enter.{name}"
     store = portable(_read_script_for_attempt("store_session.sh", key), role, script_name)
 
-    # $1 is the text of shell.sh, which finds the attempt's directory through its $0.
+    # $1 is the text of shell.sh. The path after it becomes its $0, from which it gets the attempt's directory.
+    # GRIDTUI_UNIT marks the session's processes as the job's, so they are found without a cgroup (sandbox/control.sh).
     enter = f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} -c "$1" "{HOME}/spool/{key}/cmd" {role} {script_name}'
     return store, portable(enter, SHELL_JOB)
 

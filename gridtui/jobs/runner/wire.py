@@ -191,7 +191,7 @@ class ReplySplitter:
 
 
 def parse_report(rest: bytes, node: str) -> AttemptReport | None:
-    """Parse a line about an attempt: `KEY STATE NAME=VALUE... why=REASON`.
+    """Parse a line from `node` about an attempt. `rest` is `KEY STATE NAME=VALUE... why=REASON`, without the nonce.
 
     Returns None if the key or the state is invalid. Invalid values are dropped.
     """
@@ -203,14 +203,20 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         return None
 
     if phase in (Phase.LOST, Phase.UNKNOWN):
-        # These have only a reason, without `why=`.
+        # These have only a reason, without `why=`. A mark before it says that the node has put the job's next attempt
+        # into its backlog.
+        is_continued = details.startswith("continued=1 ")
         reason = details.removeprefix("continued=1 ")
-        return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=reason != details)
+        return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=is_continued)
     return _parse_details(key, phase, node, details)
 
 
 def _parse_details(key: AttemptKey, phase: Phase, node: str, details: str) -> AttemptReport:
-    """Build a report from `NAME=VALUE... why=REASON`. An end without a valid cause counts as a lost attempt."""
+    """Build a report from `NAME=VALUE... why=REASON`. An end without a valid cause counts as a lost attempt.
+
+    An example is `exit=0 cause=exit level=bwrap took=150 wrote=12 why=`: the job ran for 1.5 s in the sandbox bwrap,
+    printed 12 bytes, and exited by itself. `AttemptReport` describes all fields.
+    """
     pairs, _, reason = details.partition("why=")
     values = _parse_pairs(pairs.split(" "))
 
@@ -250,7 +256,8 @@ def _parse_details(key: AttemptKey, phase: Phase, node: str, details: str) -> At
 def parse_files(lines: Sequence[bytes]) -> UnfetchedFiles:
     """Parse the lines of a report into the files that a job has left.
 
-    The first line has their number and size, and the others have names. Reports of older runners have neither.
+    The first line has their number and size, as in `... files=2 bytes=4096 why=`. Each further line has a name. Reports
+    of older runners have none of this.
     """
     first_line = lines[0] if lines else b""
     pairs = first_line.decode("utf-8", "replace").partition(" why=")[0]
@@ -321,8 +328,12 @@ def encode_limits(request: StartRequest, now: time.struct_time) -> str:
 def _encode_idle_rules(idle: Idle, now: time.struct_time) -> str:
     """Return `AFTER,LOAD,BATTERY,FREEZE,EVICT,UNTIL`.
 
-    AFTER is in seconds, LOAD in thousandths, and the last three in centiseconds. UNTIL is the time that is left of the
-    job's allowed hours, or `-` if it may run at any time.
+    AFTER     the seconds without keyboard or mouse input that the job needs
+    LOAD      the highest load per CPU from other programs, in thousandths
+    BATTERY   1 if the job may run on battery power
+    FREEZE    centiseconds from the owner's return until the job is frozen
+    EVICT     centiseconds from then until it is terminated
+    UNTIL     centiseconds that are left of the job's allowed hours, or `-` if it may run at any time
     """
     after = _round_finite(idle.after)
     load = _round_finite(idle.load * 1000)
@@ -348,7 +359,8 @@ def _to_millicores(cpus: float) -> int:
 def encode_needs(request: StartRequest, slots: float | None) -> str:
     """Return the resources that an attempt needs: `MILLICORES BYTES SLOTS [shared] [GPU...]`.
 
-    SLOTS has the millicores that the node offers to jobs, or `-` for all. `shared` asks for only a part of a GPU.
+    `slots` is the number of CPUs that the node offers to jobs, or None for all. SLOTS has it in millicores, or is `-`.
+    `shared` asks for only a part of a GPU.
     """
     needs = request.spec.needs
     # Needs are rounded down and slots up, so that rounding never rejects jobs that exactly fill a node.
@@ -368,7 +380,10 @@ def encode_reservation(resources: Reservation) -> str:
 
 
 def parse_reservation(text: str) -> Reservation | None:
-    """Parse `QUEUE USER MILLICORES BYTES GPUS [ahead]`. Returns None if it is invalid."""
+    """Parse `QUEUE USER MILLICORES BYTES GPUS [ahead]`. Returns None if it is invalid.
+
+    This says what a queue has reserved on the node. With `ahead`, that is for jobs that still wait.
+    """
     match = _RESERVATION.fullmatch(text)
     if not match:
         return None
@@ -401,14 +416,17 @@ def parse_policy(text: str) -> OwnerPolicy | None:
 
 
 def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_time) -> str:
-    """Return an attempt's entry for the backlog (backlog.sh): `POSITION,KIND,RETRIES,KEY HOURS [stored]`."""
+    """Return an attempt's entry for the backlog (backlog.sh): `POSITION,KIND,RETRIES,KEY HOURS [stored]`.
+
+    The first word becomes the name of the entry's file. `now` is the controller's local time.
+    """
     spec = request.spec
     key = request.key
 
     # The node starts entries in the order of their names: the highest priority first, then by job and element.
-    urgency = 1000 - entry.priority
+    inverted_priority = 1000 - entry.priority  # priorities go from -1000 to 1000
     index = key.id.index or 0
-    position = f"{urgency:04}{key.id.number:09}{index:09}"
+    position = f"{inverted_priority:04}{key.id.number:09}{index:09}"
 
     # Attempts of one kind have the same requirements. So if one does not fit on the node, none does.
     requirements = repr((spec.needs, spec.idle, request.level, request.gpus))
@@ -439,7 +457,8 @@ def _count_seconds_left(hours: Hours, now: time.struct_time) -> int:
     This goes by the controller's clock, because the node's may be wrong.
     """
     minute = _get_minute_of_day(now)
-    if not hours.holds(minute):
+    is_allowed_now = hours.holds(minute)
+    if not is_allowed_now:
         return 0
     return _count_minutes(minute, hours.end) * 60 - now.tm_sec
 

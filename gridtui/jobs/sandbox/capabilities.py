@@ -44,11 +44,20 @@ class SandboxCapabilities:
             return None
         enforced = tuple(name for name in LIMITS if name in self.enforced)
         reason = "" if enforced == LIMITS else self.unlimited
-        return JobLimits(enforced, reason, self.engine == "docker")
+        return JobLimits(enforced, why=reason, has_docker=self.engine == "docker")
 
 
 def parse_capabilities(text: str) -> SandboxCapabilities:
-    """Parse untrusted output, ignoring unknown lines. Never raises."""
+    """Parse the untrusted output of the probe, ignoring unknown lines. Never raises.
+
+    The known lines are:
+
+        bwrap                     a level that works
+        limits scope cpu memory   how limits are enforced, and on which resources
+        engine podman             the container engine
+        unlimited REASON          why a resource is not limited
+        failed systemd REASON     a level that is installed, but does not start
+    """
     levels: set[SandboxLevel] = set()
     limits = ""
     engine = ""
@@ -74,7 +83,7 @@ def parse_capabilities(text: str) -> SandboxCapabilities:
 
 def _explain_degradation(working: Collection[SandboxLevel], failed: Mapping[SandboxLevel, str]) -> str:
     """Say why jobs get a weaker level than is installed, or return "". `failed` has the reason of each failure."""
-    best = choose_level(Sandbox(), working)
+    best = choose_level(Sandbox(), working)  # what a job gets that has no wishes for its sandbox
     if best is None:
         if SandboxLevel.PLAIN in failed:
             return f"cannot start a job: {failed[SandboxLevel.PLAIN]}"
@@ -89,7 +98,8 @@ def _explain_degradation(working: Collection[SandboxLevel], failed: Mapping[Sand
 def choose_level(sandbox: Sandbox, levels: Collection[SandboxLevel]) -> SandboxLevel | None:
     """Return the strongest of these levels that the job allows, or the weakest if it asks for that.
 
-    A job gets a container if and only if it has an image. Returns None if no level fits.
+    The job allows the levels from `sandbox.least` to `sandbox.most`. It gets a container if and only if it has an
+    image. Returns None if no level fits.
     """
     if sandbox.image:
         candidates = [level for level in levels if level >= SandboxLevel.CONTAINER]

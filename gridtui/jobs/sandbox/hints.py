@@ -1,4 +1,8 @@
-"""Recognise failures and delays that a sandbox or a limit has caused."""
+"""Recognise failures and delays that a sandbox or a limit has caused.
+
+A sandbox level above PLAIN isolates a job from its node. A project's job, as of `gridtui run`, gets a copy of the
+user's folder, and at the level PLAIN also the profile of the login shell.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ _MAX_LINES = 20
 def explain_throttling(spec: Spec, report: AttemptReport) -> str:
     """Return a hint if the default limit of one CPU has made a job wait for a quarter of its time, or else "".
 
-    A single busy thread touches the limit too, but hardly waits. An idle job is throttled on purpose.
+    A single busy thread touches the limit too, but hardly waits. A job for idle nodes is throttled on purpose.
+    `report.throttled` has the seconds for which the limit has held the job back.
     """
     if spec.needs.cpus != 1 or spec.idle:
         return ""
@@ -33,7 +38,10 @@ def explain_throttling(spec: Spec, report: AttemptReport) -> str:
 
 
 def explain_failure(spec: Spec, level: SandboxLevel | None, tail: bytes) -> str:
-    """Return the restriction that has made a job fail and the option that lifts it, or "". `tail` ends its log."""
+    """Return the restriction that has made a job fail and the option that lifts it, or "".
+
+    `level` is the sandbox in which the job has run, if known. `tail` is the end of its log.
+    """
     lines = _OWN_FILE.sub(b"", tail).splitlines()[-_MAX_LINES:]
     matches = [_NO_COMMAND.search(line) for line in lines]
     missing_programs = [match[1] for match in matches if match]
@@ -41,14 +49,18 @@ def explain_failure(spec: Spec, level: SandboxLevel | None, tail: bytes) -> str:
     if b"source" in missing_programs:
         return "/bin/sh has no `source`; fix: write `. ./FILE`, or begin a script with #!/bin/bash"
     if level is not None and level > SandboxLevel.PLAIN:
-        return _explain_isolation(spec, f"the sandbox {level.word}", lines, bool(missing_programs))
+        return _explain_isolation(spec, f"the sandbox {level.word}", lines, misses_program=bool(missing_programs))
     if level is SandboxLevel.PLAIN and missing_programs and not spec.project:
         return "the job lacks the PATH of your profile; if the program is there, fix: its full path, or gridtui run"
     return ""
 
 
 def _explain_isolation(spec: Spec, sandbox: str, lines: list[bytes], misses_program: bool) -> str:
-    """Explain the last line of a log that a sandbox may have caused, or return "". `sandbox` begins the message."""
+    """Find the last of the log's `lines` that a sandbox may have caused, and explain it. Return "" if there is none.
+
+    `sandbox` is the subject of the message, such as "the sandbox bwrap". `misses_program` means that the log has an
+    error `command not found`.
+    """
     for line in reversed(lines):
         if not spec.sandbox.network and _NETWORK.search(line):
             return f"{sandbox} has no network; fix: --network"

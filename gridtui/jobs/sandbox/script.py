@@ -49,7 +49,7 @@ _Variables = dict[str, str | int]
 
 @renamed_keywords(order="request")
 def build_launcher(request: StartRequest, level: SandboxLevel) -> str:
-    """Return the launcher. It is smaller than 27 kB unless there are many mounts."""
+    """Return the launcher for an attempt at this level. It is smaller than 27 kB unless there are many mounts."""
     variables, body = _build_parts(request, level)
     shared = _read_fragments(_COMMON)
     systemd_creates_cgroups = level is SandboxLevel.SYSTEMD and not _can_use_holder(request)
@@ -59,9 +59,13 @@ def build_launcher(request: StartRequest, level: SandboxLevel) -> str:
 
 
 def _build_probe() -> bytes:
-    """Return probe.sh, after a function `level_NAME` for each level, which defines the launcher of a test job."""
+    """Return the script that finds out which levels work on a node, by running a test job at each.
+
+    It is probe.sh, after a shell function `level_NAME` for each level. Calling one defines that level's launcher.
+    """
+    # The test job has a memory limit of 256 MiB. Its key is a dummy.
     spec = Spec("true", needs=Needs(memory=1 << 28), sandbox=Sandbox(image="gridtui-probe"))
-    request = StartRequest(AttemptKey("00000000", JobId(1), 1), spec)
+    request = StartRequest(AttemptKey(queue="00000000", id=JobId(1), attempt=1), spec)
 
     shared = _read_fragments(_COMMON + _CGROUP_CREATION)
     text = f"level_shared() {{\n{shared}}}\n"
@@ -102,9 +106,9 @@ def _list_optional_fragments(request: StartRequest, level: SandboxLevel) -> list
     if request.gpus:
         names.append("gpus.sh")
     if level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD):
-        names.append("users.sh")
+        names.append("users.sh")  # gives names to the users of root's jobs
     if level in (SandboxLevel.BWRAP, SandboxLevel.CONTAINER):
-        names.append("own.sh")
+        names.append("own.sh")  # chooses the user of a job that root starts
     if request.spec.sandbox.mounts and level is not SandboxLevel.PLAIN:
         names.append("mounts.sh")
     if request.spec.needs.memory:
@@ -114,6 +118,7 @@ def _list_optional_fragments(request: StartRequest, level: SandboxLevel) -> list
 
 def _build_bwrap(mounts: Sequence[Mount]) -> str:
     """Return the functions of the level bwrap, for a job with these mounts."""
+    # Each text replaces a line in bwrap.sh. They check the mounts, add their options, and recognise paths inside them.
     slots = {
         "places": "".join(map(_format_mount_point_check, mounts)),
         "mounts": "".join(map(_format_bwrap_mount, mounts)),
@@ -129,7 +134,12 @@ def _can_use_holder(request: StartRequest) -> bool:
 
 
 def _build_systemd(request: StartRequest) -> tuple[_Variables, str]:
-    """Return the further variables and the functions of the level systemd."""
+    """Return the further variables and the functions of the level systemd.
+
+    A job runs in a service of its own (systemd.sh), or is started through the holder (held.sh). Both ways need
+    service.sh. If the job can use the holder, it gets both, and either.sh chooses on the node.
+    """
+    # `box_stop` is the script that systemd runs after a job's own service. It records the exit status and the usage.
     variables: _Variables = {"box_stop": read_fragment("counts.sh") + read_fragment("stop.sh")}
     service = read_fragment("service.sh")
     mounts = "".join(map(_format_systemd_mount, request.spec.sandbox.mounts))
@@ -174,7 +184,10 @@ def _read_fragments(names: Sequence[str]) -> str:
 
 
 def _fill_slots(text: str, slots: Mapping[str, str]) -> str:
-    """Replace each line `: NAME`. Uses a single pass, because an inserted path could contain such a line."""
+    """Replace each line `: NAME` in a fragment with the text `slots[NAME]`.
+
+    This uses a single pass, because an inserted path could contain such a line.
+    """
     names = "|".join(slots)
     return re.sub(rf"^: ({names})\n", lambda match: slots[match[1]], text, flags=re.MULTILINE)
 
@@ -184,7 +197,11 @@ def _get_mount_point(mount: Mount) -> str:
 
 
 def _format_source_check(mount: Mount) -> str:
-    """Return the commands that refuse the job if it cannot use the node's directory."""
+    """Return the commands that refuse the job if it cannot use the node's directory.
+
+    The directory must exist. If it is mounted at its own path, it may contain the job's directory. Then the job's user
+    must be able to enter it, which `box_check_access` tests.
+    """
     path = quote(mount.path)
     reason = quote(f"cannot mount {mount.path}: not found")
     commands = f"[ -e {path} ] || box_refuse {reason}\n"
@@ -203,6 +220,7 @@ def _format_mount_point_check(mount: Mount) -> str:
 def _format_target_test(mount: Mount) -> str:
     """Return the line of `box_is_mounted` (bwrap.sh) that succeeds for a path inside this mount."""
     prefix = quote(_get_mount_point(mount).rstrip("/") + "/")
+    # $1 is the path. The slashes keep /data from matching /database.
     return f'box_begins_with "$1/" {prefix} && return\n'
 
 
