@@ -44,12 +44,12 @@ def parse_array(text: str) -> Indices:
     listed, percent, limit = text.partition("%")
     indices = Indices(parse_indices(listed))
     if percent:
-        indices.at_once = parsers.parse_integer(limit, 1, MAX_ARRAY_SIZE)
+        indices.at_once = parsers.parse_integer(limit, minimum=1, maximum=MAX_ARRAY_SIZE)
     return indices
 
 
 def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
-    """Parse `1-4,9` or `0-100:10`, keeping the order."""
+    """Parse `1-4,9` or `0-100:10`, keeping the order. Duplicates and more than `limit` indices are errors."""
     indices: list[int] = []
     for part in text.split(","):
         match = _RANGE.fullmatch(part.strip())
@@ -93,7 +93,7 @@ def format_indices(indices: Sequence[int]) -> str:
             parts.append(f"{indices[start]}-{indices[end]}")
         elif length >= 3:
             parts.append(f"{indices[start]}-{indices[end]}:{step}")
-        else:
+        else:  # too short for a range with a step; the second index may begin the next run
             parts.append(str(indices[start]))
             end = start
         start = end + 1
@@ -102,7 +102,7 @@ def format_indices(indices: Sequence[int]) -> str:
 
 def parse_ids(texts: Iterable[str]) -> tuple[JobId, ...]:
     """Parse comma-separated job ids (`12`, `12.7`, `12.1-10:3`, `12-15`) and drop duplicates."""
-    ids: dict[JobId, None] = {}
+    ids: dict[JobId, None] = {}  # a set that keeps its order
     for text in texts:
         for part in text.split(","):
             ids.update(dict.fromkeys(_parse_id_range(part.strip(), text)))
@@ -157,14 +157,14 @@ def parse_after(text: str) -> tuple[After, ...]:
 
 
 def split_condition(text: str) -> tuple[str, AfterCondition]:
-    """Split `12.4:any` into the id and the condition, which defaults to OK."""
+    """Split `12.4:any` into the id and the condition. The default is OK, which waits for the job's success."""
     name, colon, word = text.rpartition(":")
     if not colon or word.strip().isdecimal():  # the step of `12.1-9:2`
         return text.strip(), AfterCondition.OK
     try:
         return name.strip(), AfterCondition(word.strip())
     except ValueError:
-        near = difflib.get_close_matches(word, [*AfterCondition], 1)
+        near = difflib.get_close_matches(word, [*AfterCondition], n=1)
         choices = ", ".join(AfterCondition)
         hint = f"did you mean {near[0]}?" if near else f"choose from {choices}"
         raise UsageError(f"unknown dependency condition `{clean(word, 40)}`", hint=hint) from None
@@ -196,7 +196,7 @@ def parse_grid_values(text: str) -> tuple[str, ...]:
 
 def check_grid_parameter(name: str, values: Sequence[str]) -> tuple[str, tuple[str, ...]]:
     """Return a parameter's name and values, or raise UsageError for an invalid name or an empty or repeated value."""
-    parsers.check_variable(name, "")
+    parsers.check_variable(name, value="")  # a parameter becomes an environment variable
     if not all(values):
         raise UsageError(f"the parameter {name} has an empty value", hint=f"write {name}=VALUE,VALUE or {name}=1-5")
     if len(set(values)) < len(values):

@@ -3,6 +3,10 @@
 Values are taken literally: `NO` is not False, `1:30:00` is not 5400, and `1.10` is not 1.1.
 
 A `node` here is a node of the YAML tree (yaml_reader.py), not a machine. A job's `key` is its name under `jobs:`.
+
+A node's `id` is "scalar", "sequence" or "mapping", and the `value` of a sequence is the list of its items. The `values`
+of a job are its parsed fields, in the form that `build_submission` takes. Each `JobField` has a `key` in the file, such
+as `gpu-id`, and a name among these values, which is its `value`: `gpu_id`.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ def parse_yaml(
     reader = _JobFileParser(source, folder or Path(os.path.abspath(source)).parent, on_warning)
     try:
         submissions = reader.parse_document(compose(text, source))
-    except InvalidYamlNode:
+    except InvalidYamlNode:  # the error is in `reader.problems`
         submissions = []
     if reader.problems:
         reader.problems.sort(key=lambda error: (error.line or 0, error.column or 0))
@@ -90,7 +94,8 @@ class _JobFileParser(YamlNodeReader):
     """Parses one job file. It continues after an error, so that all errors are reported at once.
 
     `add_error` records an error and returns. `fail` records one and raises InvalidYamlNode, which skips the rest of the
-    field or job.
+    field or job. Both take the faulty node, a message and a hint. The second argument of the inherited methods `read_*`
+    is what their errors call the node. `suggest` returns a hint for an unknown key.
     """
 
     def __init__(self, source: str, folder: Path, on_warning: WarningCallback) -> None:
@@ -103,7 +108,7 @@ class _JobFileParser(YamlNodeReader):
             self.fail(None, "empty job file", "write `jobs:`, or a single job with `run:`")
         entries = self.read_mapping(root, "a job file")
         if "jobs" not in entries and "defaults" not in entries:
-            return [self.parse_job("", root, entries, {})]
+            return [self.parse_job(key="", node=root, entries=entries, defaults={})]
 
         for key, (key_node, _) in entries.items():
             if key not in ("jobs", "defaults"):
@@ -130,7 +135,7 @@ class _JobFileParser(YamlNodeReader):
         for key in ("name", *_BODY_KEYS):
             if key in entries:
                 forbidden = entries.pop(key)
-                self.add_error(forbidden.key_node, f"`{key}` is not allowed in `defaults`", "")
+                self.add_error(forbidden.key_node, f"`{key}` is not allowed in `defaults`", hint="")
         return self.parse_values(entries)
 
     def iter_jobs(self, node: Any) -> Iterator[tuple[str, Any]]:
@@ -143,7 +148,7 @@ class _JobFileParser(YamlNodeReader):
         else:
             jobs += self.read_mapping(node, "`jobs`").items()
         if not jobs:
-            self.fail(node, "no jobs defined", "")
+            self.fail(node, "no jobs defined", hint="")
         if len(jobs) > MAX_JOBS:
             self.fail(node, f"too many jobs: {len(jobs):,}, the limit is {MAX_JOBS:,}", "use an array")
 
@@ -156,7 +161,7 @@ class _JobFileParser(YamlNodeReader):
                     "use letters, digits, `_`, `.` and `-`, starting with a letter",
                 )
             elif key in seen:
-                self.add_error(key_node, f"duplicate job name `{key}`", "")
+                self.add_error(key_node, f"duplicate job name `{key}`", hint="")
             else:
                 seen.add(key)
                 yield key, value
@@ -169,14 +174,14 @@ class _JobFileParser(YamlNodeReader):
     def sort_jobs(self, submissions: Mapping[str, Submission], job_nodes: Mapping[str, Any]) -> list[Submission]:
         """Put each job after those that it depends on, and otherwise keep the order of the file. Fails on a cycle.
 
-        Both arguments have the jobs by key.
+        Both arguments have the jobs by key. The YAML nodes give the error its position.
         """
         keys = list(submissions)
         positions = {key: position for position, key in enumerate(keys)}
         waits_for: dict[str, set[str]] = {}  # the unsorted jobs, each with its unsorted dependencies
-        followers: dict[str, list[str]] = {key: [] for key in keys}
+        followers: dict[str, list[str]] = {key: [] for key in keys}  # for each job, those that depend on it
         for key, job in submissions.items():
-            waits_for[key] = {dependency for dependency, _ in job.follows}
+            waits_for[key] = {dependency for dependency, _condition in job.follows}
             for dependency in waits_for[key]:
                 followers[dependency].append(key)
 
@@ -194,7 +199,7 @@ class _JobFileParser(YamlNodeReader):
         if waits_for:
             stuck = list(waits_for)
             listed = ", ".join(f"`{key}`" for key in stuck[:5])
-            self.fail(job_nodes[stuck[0]], f"circular dependency: {listed}", "")
+            self.fail(job_nodes[stuck[0]], f"circular dependency: {listed}", hint="")
         return ordered
 
     def parse_job(
@@ -207,27 +212,29 @@ class _JobFileParser(YamlNodeReader):
     ) -> Submission:
         """Parse the mapping of one job. Its fields override `defaults`, which override the headers of its script.
 
-        `key` is "" in a file with a single job. `job_keys` has the keys of all jobs, which `after` may name.
+        `key` is "" in a file with a single job. `entries` is the content of `node`, and loses `run` and `script`.
+        `job_keys` has the keys of all jobs, which `after` may name.
         """
         earlier_problems = len(self.problems)
         run_entry = entries.pop("run", None)
         script_entry = entries.pop("script", None)
+        # A job is named after its key, or else after its script. Its own field `name` overrides both.
         identity = {"name": parsers.suggest_name(key), "key": key} if key else {}
 
         command = ""
         header: dict[str, Any] = {}
         if run_entry and script_entry:
-            self.add_error(node, "cannot combine `run` and `script`", "")
+            self.add_error(node, "cannot combine `run` and `script`", hint="")
         elif run_entry:
             command = self.parse_command(run_entry.value_node)
         elif script_entry:
             command, default_name, header = self.parse_script(script_entry.value_node)
             identity.setdefault("name", header.pop("name", default_name))
         else:
-            self.add_error(node, "a job needs `run` or `script`", "")
+            self.add_error(node, "a job needs `run` or `script`", hint="")
 
         own_values = self.parse_values(entries, job_keys)
-        if len(self.problems) > earlier_problems:
+        if len(self.problems) > earlier_problems:  # this job has errors, and all of them are recorded now
             raise InvalidYamlNode
 
         inherited = _override(header, defaults)
@@ -243,7 +250,7 @@ class _JobFileParser(YamlNodeReader):
             return shlex.join(self.read_text(item, "a word of `run`") for item in node.value)
         text = self.read_text(node, "run")
         if not text.strip():
-            self.fail(node, "the command is empty", "")
+            self.fail(node, "the command is empty", hint="")
         return text
 
     def parse_script(self, node: Any) -> tuple[str, str, dict[str, Any]]:
@@ -251,7 +258,8 @@ class _JobFileParser(YamlNodeReader):
         path = parsers.make_absolute(self.read_text(node, "script"), self.folder)
         try:
             text = script.read_script(path)
-            if script.parse_options(text, str(path)):
+            has_gridtui_headers = bool(script.parse_options(text, str(path)))
+            if has_gridtui_headers:
                 self.add_error(
                     node,
                     f"cannot use a script with {script.MARK} lines in a job file",
@@ -260,11 +268,12 @@ class _JobFileParser(YamlNodeReader):
             header = headers.parse_headers(text, str(path))
             values = submission.parse_header_values(header.fields, str(path), self.folder)
         except SpecError as error:
-            self.fail(node, str(error), "")
+            self.fail(node, str(error), hint="")
         except UsageError as error:
             self.fail(node, error.message, error.hint)
         for warning in header.warnings:
             self.on_warning(warning)
+        # `sbatch` has the options that no job field can express. They take effect only under Slurm.
         return text, parsers.suggest_name(path.name), values | {"sbatch": header.sbatch}
 
     def parse_values(self, entries: Mapping[str, YamlEntry], job_keys: Collection[str] = ()) -> dict[str, Any]:
@@ -273,7 +282,7 @@ class _JobFileParser(YamlNodeReader):
         for key, (key_node, node) in entries.items():
             dashed = key.replace("_", "-")
             try:
-                if dashed == "after":
+                if dashed == "after":  # `follows` gets the dependencies on other jobs of this file
                     values["after"], values["follows"] = self.parse_after(node, job_keys)
                 elif dashed == "each":
                     values["each"] = self.parse_items(node)
@@ -338,12 +347,15 @@ class _JobFileParser(YamlNodeReader):
         value = self.read_text(node, name)
         if field.key == "labels":
             return parsers.check_label(name, value)
-        return field.read(f"{name}={value}", self.folder)
+        return field.read(f"{name}={value}", self.folder)  # as on the command line
 
     def parse_after(
         self, node: Any, job_keys: Collection[str]
     ) -> tuple[tuple[After, ...], tuple[tuple[str, AfterCondition], ...]]:
-        """Parse `after` into the dependencies on job ids, and those on the other jobs of this file (`job_keys`)."""
+        """Parse `after` into the dependencies on job ids, and those on the other jobs of this file (`job_keys`).
+
+        For example, `after: 12, build:any` has one of each kind.
+        """
         after: list[After] = []
         follows: list[tuple[str, AfterCondition]] = []
         for item in self.read_list(node):
@@ -424,5 +436,5 @@ def _override(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, A
 
 def read_items(path: Path) -> tuple[str, ...]:
     """Read the file of `--each`. Raises UsageError."""
-    content = script.read_option_file(path, submission.MAX_ITEM_FILE_BYTES, "items from")
+    content = script.read_option_file(path, submission.MAX_ITEM_FILE_BYTES, what="items from")
     return submission.decode_items(content, clean(str(path), 200))

@@ -75,9 +75,10 @@ def _parse_path(text: str, folder: Path) -> str:
 
 
 def _parse_data(text: str, folder: Path) -> str:
-    """Make the path of a data set absolute, without resolving its last part.
+    """Make the path of a data set absolute, without following a link in its last part.
 
-    If that part is a link, the job looks for the data under the link's name.
+    `make_absolute` follows all links in a path that has `..`. But if the last part is a link, the job looks for the
+    data under the link's name.
     """
     path = Path(text)
     has_parent_and_name = len(path.parts) > 1 and path.name not in ("", "..")
@@ -91,7 +92,7 @@ def _parse_secret(text: str, _: Path) -> str:
     """Parse the name of a variable that holds a secret. `NAME=VALUE` is refused."""
     if "=" in text:
         raise UsageError("invalid secret: others can read a command line", hint="export it, and give only its name")
-    parsers.check_variable(text, "")
+    parsers.check_variable(text, value="")
     return text
 
 
@@ -99,7 +100,7 @@ def _parse_where(text: str, _: Path) -> str:
     """Parse a selection of nodes. Only the syntax is checked, because resolving names needs an inventory."""
     from ...inventory import select
 
-    select(text)
+    select(text)  # raises an error for invalid syntax
     return text.strip()
 
 

@@ -23,7 +23,8 @@ def parse_form(texts: Mapping[str, str], folder: Path, on_warning: Callable[[str
     """Build submissions from the text fields of a form. Blocks. Raises GridtuiError.
 
     The keys of `texts` are `command`, `options` (as on the command line), `file` (a job file), and those of `FIELDS`.
-    Empty texts are ignored. Paths are relative to `folder`.
+    Empty texts are ignored. Paths are relative to `folder`. Only a job file can give more than one submission.
+    `on_warning` is told of probable mistakes.
     """
     given = {key: text for key, text in texts.items() if text.strip()}
     if "file" in given:
@@ -45,7 +46,10 @@ def parse_form(texts: Mapping[str, str], folder: Path, on_warning: Callable[[str
 
 
 def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mapping[str, object]) -> Submission:
-    """Parse Python keywords, which are the fields of a job file with `_` for `-`. Raises UsageError."""
+    """Parse Python keywords, which are the fields of a job file with `_` for `-`. Raises UsageError.
+
+    `keywords` override `defaults`, except those that are None. `array` may also be a collection of indices.
+    """
     from .document import parse_yaml
 
     def encode(value: object) -> object:
@@ -62,7 +66,7 @@ def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mappi
     try:
         # JSON is valid YAML, so the job file parser provides validation and hints.
         text = json.dumps(fields, default=encode, ensure_ascii=False)
-        [submission] = parse_yaml(text, "options", Path.cwd())
+        [submission] = parse_yaml(text, source="options", folder=Path.cwd())
     except SpecError as error:
         raise UsageError(error.message, hint=error.hint) from None
     return submission
@@ -71,13 +75,18 @@ def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mappi
 def _store_text(values: dict[str, Any], key: str, text: str, folder: Path) -> None:
     """Parse the text of the form's field `key` into the values for `build_submission`. Raises UsageError."""
     for field, word in _split_text(key, text):
-        if field.shape is FieldShape.ONE and field.value in values:
+        is_already_set = field.value in values  # `field.value` is the field's key in `values`
+        if field.shape is FieldShape.ONE and is_already_set:
             raise UsageError(f"`{field.key}` is given twice")
         store_value(values, field, word, folder)
 
 
 def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
-    """Split the text of the form's field `key`, and yield each unparsed value with the job field that it sets."""
+    """Split the text of the form's field `key`, and yield each unparsed value with the job field that it sets.
+
+    A field that takes one value gets the whole text. For the others, each word is a value. The text of `options` is a
+    command line, such as `--cpus 4 --hold`.
+    """
     if key != "options" and FIELDS[key].shape is FieldShape.ONE:
         yield FIELDS[key], text
         return
@@ -111,7 +120,10 @@ def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
 
 
 def _read_file(given: Mapping[str, str], folder: Path, on_warning: Callable[[str], None]) -> list[Submission]:
-    """Read a job file. `where` further restricts each of its jobs."""
+    """Read the job file that the form's field `file` names. `given` has the form's texts that are not empty.
+
+    The only other field that may be set is `where`, which further restricts the nodes of each job.
+    """
     others = [key for key in given if key not in ("file", "where")]
     if others:
         raise UsageError(f"cannot combine `{others[0]}` with a job file", hint="set it in the file")

@@ -1,6 +1,9 @@
 """Parse and format single field values: numbers, names, labels, variables, paths, mounts, sandbox levels.
 
 Invalid input raises UsageError. Local paths are made absolute. Durations and sizes are in `gridtui.model.amounts`.
+
+`clean(text, limit)` replaces unprintable characters and cuts the text at the limit. So `clean(text, limit) == text`
+tests that a text is printable and not too long.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ def parse_cpus(text: str) -> float:
 def parse_gpus(text: str) -> float:
     """Parse a whole number of GPUs, or a part of one: `2` or `0.25`."""
     if "." not in text:
-        return parse_integer(text, 0, 1024)
+        return parse_integer(text, minimum=0, maximum=1024)
     if not _GPU_FRACTION.fullmatch(text.strip()):
         raise UsageError(
             f"invalid number of GPUs {quote_input(text)}", hint="try `2`, or a part of one from `0.01` to `0.99`"
@@ -75,7 +78,7 @@ def parse_verification(text: str) -> Verification:
     if not match:
         raise UsageError(f"invalid verification {quote_input(text)}", hint="try `2` or `2/3`")
     quorum, runs = match.groups()
-    return Verification(int(quorum), int(runs or 0))
+    return Verification(quorum=int(quorum), runs=int(runs or 0))  # 0 stands for the default
 
 
 def format_verification(rule: Verification) -> str:
@@ -210,7 +213,7 @@ def parse_variable(text: str, environ: Mapping[str, str]) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if equals:
         return check_variable(key, value)
-    key, _ = check_variable(key, "")
+    key, _ = check_variable(key, value="")  # an invalid name is reported before a missing variable
     if key not in environ:
         raise UsageError(f"the variable {key} is not set on this machine", hint=f"write {key}=VALUE")
     return check_variable(key, environ[key])
@@ -232,11 +235,14 @@ def parse_licence(text: str) -> tuple[str, int]:
     key, _, count = text.partition("=")
     if not _LABEL.fullmatch(key.strip()):
         raise UsageError(f"invalid licence {quote_input(text)}", hint="write NAME or NAME=2")
-    return key.strip(), parse_integer(count or "1", 1, 1_000_000)
+    return key.strip(), parse_integer(count or "1", minimum=1, maximum=1_000_000)
 
 
 def parse_engine(text: str, what: str = "engine") -> str:
-    """Parse the name of an engine. Only the syntax is checked, because plug-ins add names."""
+    """Parse the name of an engine. Only the syntax is checked, because plug-ins add names.
+
+    `what` is how the error calls the text.
+    """
     if not re.fullmatch(r"\w[\w.-]{0,62}", text.strip(), re.ASCII):
         raise UsageError(f"invalid {what} {quote_input(text)}", hint="try ssh, slurm, htcondor or kubernetes")
     return text.strip()
@@ -283,7 +289,10 @@ def quote_argument(text: str, parameters: Collection[str]) -> str:
 
 
 def parse_input(text: str, folder: Path) -> Input:
-    """Parse `PATH` or `PATH:NAME`. The path need not exist yet."""
+    """Parse `PATH` or `PATH:NAME`, where NAME is what the file is called in the job's directory.
+
+    The path is relative to `folder`, and need not exist yet.
+    """
     path, colon, inside = text.rpartition(":")
     if not colon:
         path = text
@@ -291,7 +300,7 @@ def parse_input(text: str, folder: Path) -> Input:
     if not path:
         raise UsageError(f"invalid input {quote_input(text)}", hint="write PATH or PATH:NAME")
     source = make_absolute(path, folder)
-    return Input(str(source), _parse_relative_path(inside or source.name, "input name"))
+    return Input(str(source), _parse_relative_path(inside or source.name, what="input name"))
 
 
 def read_requirements(text: str, folder: Path) -> str:
@@ -301,22 +310,22 @@ def read_requirements(text: str, folder: Path) -> str:
         from ..workspaces.uv import export_requirements
 
         return export_requirements(path)
-    requirements = script.decode_text(script.read_option_file(path, MAX_REQUIREMENTS_BYTES, "the requirements"))
+    requirements = script.decode_text(script.read_option_file(path, MAX_REQUIREMENTS_BYTES, what="the requirements"))
     if _NOT_TEXT.search(requirements):
         raise UsageError(f"cannot read the requirements {quote_input(text)}: it is not UTF-8")
     return requirements
 
 
 def parse_pattern(text: str) -> str:
-    """Parse an output pattern; see `staging.patterns`."""
-    parts = _parse_relative_path(text, "output pattern").split("/")
+    """Check and normalise a pattern for files in the job's directory, such as `out/**/*.png` (`staging.patterns`)."""
+    parts = _parse_relative_path(text, what="output pattern").split("/")
     if any("**" in part and part != "**" for part in parts):
         raise UsageError(f"invalid output pattern {quote_input(text)}", hint="`**` must stand alone between slashes")
     return "/".join(parts)
 
 
 def _parse_relative_path(text: str, what: str) -> str:
-    """Parse a path inside the job directory."""
+    """Check and normalise a path inside the job directory. `what` is how the error calls the path."""
     parts = PurePosixPath(text).parts
     is_inside = bool(parts) and not text.startswith(("/", "~")) and ".." not in parts
     is_printable = clean(text, 1001) == text
@@ -329,7 +338,10 @@ def _parse_relative_path(text: str, what: str) -> str:
 
 
 def parse_destination(text: str, folder: Path, what: str = "directory") -> str:
-    """Parse the path of `--into` or `--log` and check its placeholders."""
+    """Parse the path of `--into` or `--log` and check its placeholders, such as `{id}`.
+
+    `what` is "directory" or "file", for the error message.
+    """
     if not text.strip() or clean(text, 4097) != text:
         raise UsageError(f"invalid output {what} {quote_input(text)}")
     path = make_absolute(text, folder)
@@ -337,7 +349,7 @@ def parse_destination(text: str, folder: Path, what: str = "directory") -> str:
     new_part = path.relative_to(_find_existing_directory(path))
     for placeholder in re.findall(r"\{([^{}]*)\}", str(new_part)):
         if placeholder not in _PLACEHOLDERS:
-            near = difflib.get_close_matches(placeholder, _PLACEHOLDERS, 1)
+            near = difflib.get_close_matches(placeholder, _PLACEHOLDERS, n=1)
             hint = f"did you mean {{{near[0]}}}?" if near else "choose from {id}, {number}, {index} and {name}"
             raise UsageError(f"unknown placeholder `{{{clean(placeholder, 40)}}}`", hint=hint)
     return str(path)
@@ -352,7 +364,10 @@ def _find_existing_directory(path: Path) -> Path:
 
 
 def parse_mount(text: str) -> Mount:
-    """Parse `PATH[:INSIDE][:rw]`."""
+    """Parse `PATH[:INSIDE][:rw]`: a node's directory, where it appears in the sandbox, and whether it is writable.
+
+    The mount's `inside` is empty if it is the same as the path.
+    """
     path, *rest = text.split(":")
     writable = False
     if rest and rest[-1] in ("rw", "ro"):
@@ -363,7 +378,7 @@ def parse_mount(text: str) -> Mount:
             f"invalid mount {quote_input(text)}",
             hint="write PATH, PATH:INSIDE or PATH:INSIDE:rw with absolute paths",
         )
-    return Mount(path, "" if inside == path else inside, writable)
+    return Mount(path, inside="" if inside == path else inside, writable=writable)
 
 
 def _is_mount_path(path: str) -> bool:
@@ -407,7 +422,7 @@ def _parse_level(word: str, text: str) -> SandboxLevel:
     """Return the sandbox level named `word`. `text` is the user's whole input, for the error message."""
     levels = {level.word: level for level in SandboxLevel}
     if word not in levels:
-        near = difflib.get_close_matches(word, levels, 1)
+        near = difflib.get_close_matches(word, levels, n=1)
         if near:
             hint = f"did you mean {near[0]}?"
         else:
@@ -418,7 +433,7 @@ def _parse_level(word: str, text: str) -> SandboxLevel:
 
 
 def format_sandbox(least: SandboxLevel, most: SandboxLevel) -> str:
-    """Format the weakest and the strongest level as `parse_sandbox` reads them."""
+    """Format the weakest and the strongest level as `parse_sandbox` reads them. PLAIN to CONTAINER are all levels."""
     if (least, most) == (SandboxLevel.PLAIN, SandboxLevel.CONTAINER):
         return "any"
     if most is SandboxLevel.CONTAINER:

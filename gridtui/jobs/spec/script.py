@@ -39,7 +39,10 @@ def detect_wide_encoding(content: bytes) -> str:
 
 
 def normalise_text(text: str) -> str:
-    """Remove a byte order mark and CRLF line endings, which stop Linux from running a script."""
+    """Remove a byte order mark and CRLF line endings, which stop Linux from running a script.
+
+    In a script that ends its lines only with CR, these become LF. Any other CR inside a line stays.
+    """
     text = text.removeprefix(_BOM)
     if "\r" not in text:
         return text
@@ -54,6 +57,7 @@ def decode_text(content: bytes) -> str:
     Bytes that cannot be decoded become surrogates.
     """
     encoding = detect_wide_encoding(content)
+    # The little-endian mark of UTF-32 begins with that of UTF-16. Without a mark, we must name the byte order.
     has_mark = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
     if encoding and not has_mark:
         encoding += "-LE" if content[0] else "-BE"  # big-endian Latin text begins with NUL
@@ -94,7 +98,7 @@ def read_script(path: Path) -> str:
         text = None
     if text is None or "\0" in text:
         raise UsageError(f"{shown} is not a script", hint=_suggest_input(path))
-    if not text.strip("\ufeff\r\n\t "):
+    if not text.strip(_BOM + "\r\n\t "):
         raise UsageError(f"the script {shown} is empty")
     return text
 

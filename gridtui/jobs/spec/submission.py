@@ -2,6 +2,9 @@
 
 A `Spec` describes one job. An array runs it many times: for each index of `array`, for each item (a line of text) of
 `each`, or for each combination of a `grid`. An engine is the way in which a job runs, such as `ssh` or `slurm`.
+
+`values` and `given` have the parsed fields of a job, under the names of its options with `_` for `-`. A `JobField` has
+that name as its `value`. A job with a `project` runs in a copy of that local directory.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ class Submission:
         if engine == "slurm":
             return replace(self, spec=_add_sbatch_options(self.spec, self.sbatch), sbatch=())
         for option in self.sbatch:
+            # `otherwise` says what it means to do without the option: an error, a warning, or nothing.
             if isinstance(option.otherwise, SpecError):
                 raise option.otherwise
             if option.otherwise:
@@ -90,10 +94,11 @@ def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
 
     Options of the command line override the job's own engine options, which override `#SBATCH` lines.
     """
+    # An option of the command line has the line number 0.
     from_header = _combine_options([option for option in options if option.line], spec.needs)
     from_command_line = _combine_options([option for option in options if not option.line], spec.needs)
     combined = {**from_header, **spec.engine_options, **from_command_line}
-    if combined.get("ntasks") == "1":
+    if combined.get("ntasks") == "1":  # one task needs no option
         del combined["ntasks"]
 
     counted_by_slurm = _list_slurm_licences(options)
@@ -130,9 +135,11 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
 
     The job's `needs` decide the memory and the number of GPUs, so options that contradict them are dropped.
     """
+    # An option without a name only carries a warning for other engines. `gres` follows below.
     combined = {option.name: option.value for option in options if option.name not in ("", "gres")}
     if needs.memory:
         combined.pop("mem", "")
+    # These two stay only if they still add up to the job's memory. Their values are like `512M`.
     for name, count in (("mem-per-cpu", needs.cpus), ("mem-per-gpu", needs.gpus)):
         megabytes_each = needs.memory / max(count, 1) / 2**20
         if combined.get(name) != f"{megabytes_each:.10g}M":
@@ -144,6 +151,7 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
         if option.name == "gres":
             kind = option.value.partition(":")[0]
             resources[kind] = option.value
+    # A GPU has only its type here. It gets the job's number of GPUs, unless an option such as `--gpus` has that.
     gpu_type = resources.pop("gpu", "")
     has_gpus_option = any(name.startswith("gpus") for name in combined)
     if gpu_type and needs.gpus and not has_gpus_option:
@@ -160,7 +168,7 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
     """Build a submission from values keyed by `JobField.value`; missing ones get defaults. Raises UsageError.
 
     `values` may have further keys: `each` (items), `grid` (values by parameter), `arguments` (a list or shell text),
-    `idle`, `follows`, `key` and `sbatch`. Paths are relative to `folder`.
+    `idle` (an `Idle`), and `follows`, `key` and `sbatch` as in `Submission`. Paths are relative to `folder`.
     """
     if len(command.encode("utf-8", "surrogateescape")) > script.MAX_COMMAND_BYTES:
         raise UsageError("the command is larger than 1 MB", hint="send it as an input and run ./SCRIPT")
@@ -200,7 +208,7 @@ def _build_items(given: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _check_files(given: Mapping[str, Any]) -> None:
-    """Raise UsageError if inputs overlap or are missing, or if `into` would get no files."""
+    """Raise UsageError if inputs overlap or are missing, or if the output directory `into` would get no files."""
     inputs = tuple(given.get("inputs", ()))
     _check_input_names(inputs)
     if not given.get("after") and not given.get("follows"):  # a dependency may create the inputs later
@@ -210,7 +218,10 @@ def _check_files(given: Mapping[str, Any]) -> None:
 
 
 def _build_arguments(command: str, given: Mapping[str, Any]) -> str:
-    """Return the script's arguments as shell text. Raises UsageError."""
+    """Return the script's arguments as shell text. Raises UsageError.
+
+    A text is taken as it is. The items of a list are quoted, except for variables such as the grid's parameters.
+    """
     arguments = given.get("arguments")
     if not arguments:
         return ""
@@ -228,6 +239,7 @@ def _build_spec(command: str, given: Mapping[str, Any], folder: Path) -> Spec:
     outputs = tuple(given.get("outputs", ()))
     into = given.get("into", "")
     if outputs and not into and not project:
+        # The placeholders are filled in for each job. A project's outputs need no directory of their own.
         into = str(folder / "job-{number}" / "{index}")
     array_limit = getattr(given.get("array"), "at_once", 0)  # the 8 of `1-100%8`
 
@@ -279,7 +291,7 @@ def _build_spec(command: str, given: Mapping[str, Any], folder: Path) -> Spec:
 def read_default_engine() -> str:
     """Return `$GRIDTUI_ENGINE`; empty if it is unset. Raises UsageError."""
     name = os.environ.get("GRIDTUI_ENGINE", "")
-    return parsers.parse_engine(name, "$GRIDTUI_ENGINE") if name else ""
+    return parsers.parse_engine(name, what="$GRIDTUI_ENGINE") if name else ""
 
 
 def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, folder: Path) -> dict[str, Any]:
@@ -294,7 +306,10 @@ def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, fol
 
 
 def store_value(values: dict[str, Any], field: JobField, text: str, folder: Path) -> None:
-    """Parse one occurrence of a field into the values for `build_submission`. Raises UsageError."""
+    """Parse one occurrence of a field into the values for `build_submission`. Raises UsageError.
+
+    A repeatable field adds to its mapping (PAIRS) or its tuple (MANY). Any other replaces its earlier value.
+    """
     value: Any = True if field.shape is FieldShape.FLAG else field.read(text, folder)
     if field.shape is FieldShape.PAIRS:
         name, setting = value
@@ -314,7 +329,7 @@ def find_mistakes(spec: Spec, folder: Path) -> Iterator[str]:
     if program.startswith("./") and os.path.isfile(folder / name) and not is_sent and not spec.project:
         yield f"{program} is not sent to the node; add --input {name}"
     for pattern in spec.outputs:
-        if re.search(r"%[0-9]*[jAx]", pattern):  # placeholders of sbatch
+        if re.search(r"%[0-9]*[jAx]", pattern):  # such as `%j`; in sbatch, `--output` names the log
             yield f"--output {pattern} fetches a file of that name; use --log FILE to save the job's log"
 
 
@@ -336,14 +351,14 @@ def _build_verification(given: Mapping[str, Any], folder: Path) -> Verification 
         if "verify_with" in given or "verify_sample" in given:
             raise UsageError("`verify-with` and `verify-sample` need `verify`", hint="add `--verify 2`")
         return None
-    compare = given.get("verify_with", "").strip()
+    compare = given.get("verify_with", "").strip()  # a local command that compares two results; it runs in `folder`
     if "\0" in compare:
         raise UsageError("invalid compare command: contains a NUL character")
     return replace(
         rule,
         compare=compare,
         directory=str(folder.absolute()) if compare else "",
-        sample=given.get("verify_sample", 1.0),
+        sample=given.get("verify_sample", 1.0),  # the share of a reliable node's results that is checked
     )
 
 
@@ -352,6 +367,7 @@ def _build_sandbox(given: Mapping[str, Any]) -> Sandbox:
     image = given.get("image", "")
     if image and not _is_image_name(image):
         raise UsageError(f"invalid image name `{clean(image, 60)}`")
+    # The weakest and the strongest level that the job allows. By default, it allows all.
     least, most = given.get("sandbox") or (SandboxLevel.PLAIN, SandboxLevel.CONTAINER)
     if image:
         if most < SandboxLevel.CONTAINER:
@@ -359,7 +375,7 @@ def _build_sandbox(given: Mapping[str, Any]) -> Sandbox:
         least = SandboxLevel.CONTAINER
     elif least is SandboxLevel.CONTAINER:
         raise UsageError("a container needs an image", hint="name one with `image`: docker.io/library/debian:12")
-    return Sandbox(least, most, given.get("network", False), image, tuple(given.get("mounts", ())))
+    return Sandbox(least, most, network=given.get("network", False), image=image, mounts=tuple(given.get("mounts", ())))
 
 
 def _is_image_name(text: str) -> bool:
@@ -389,6 +405,7 @@ def _check_input_names(inputs: tuple[Input, ...]) -> None:
         paths.append(path)
         taken.add(path)
 
+    # The loop above has found inputs inside earlier ones. This one finds them inside later ones.
     for path in paths:
         if any(path in other.parents for other in paths):
             raise UsageError(f"the input `{clean(str(path), 60)}` would contain another input")
@@ -397,20 +414,21 @@ def _check_input_names(inputs: tuple[Input, ...]) -> None:
 def _check_inputs_exist(inputs: tuple[Input, ...]) -> None:
     for job_input in inputs:
         if not os.path.exists(job_input.path):
-            whole = f"{job_input.path}:{job_input.name}"  # the user may have meant this as one path
+            # An input is written as PATH:NAME, but the user may have meant one path with a colon.
+            whole = f"{job_input.path}:{job_input.name}"
             hint = f"for a `:` in the path itself write {clean(whole, 100)}:NAME" if os.path.lexists(whole) else ""
             raise UsageError(f"the input {clean(job_input.path, 200)} does not exist", hint=hint)
 
 
 def decode_items(content: bytes, source: str) -> tuple[str, ...]:
-    """Decode and split the file of `--each`. Raises UsageError."""
-    encoding = script.detect_wide_encoding(content)
+    """Decode and split the file of `--each`. `source` is its name in errors. Raises UsageError."""
+    wrong_encoding = script.detect_wide_encoding(content)  # "UTF-16", "UTF-32" or ""
     try:
-        text = "" if encoding else content.decode("utf-8-sig")
+        text = "" if wrong_encoding else content.decode("utf-8-sig")
     except UnicodeDecodeError:
-        encoding = "not UTF-8"
-    if encoding:
-        raise UsageError(f"the items in {source} are {encoding}", hint="save them as UTF-8")
+        wrong_encoding = "not UTF-8"
+    if wrong_encoding:
+        raise UsageError(f"the items in {source} are {wrong_encoding}", hint="save them as UTF-8")
     return _split_items(text)
 
 
@@ -423,7 +441,7 @@ def check_licences(requested: Iterable[str], known: Collection[str]) -> None:
     """Raise UsageError for a licence that the settings do not define."""
     for name in requested:
         if name not in known:
-            near = difflib.get_close_matches(name, known, 1)
+            near = difflib.get_close_matches(name, known, n=1)
             hint = "write `NAME = UNITS` under [jobs.licences] in the settings"
             if near:
                 hint = f"did you mean `{near[0]}`?"

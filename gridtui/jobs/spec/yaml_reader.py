@@ -34,10 +34,13 @@ class InvalidYamlNode(Exception):
 
 
 def compose(text: str, source: str) -> Any:
-    """Parse YAML text and return its root node, or None for an empty document. Raises SpecError."""
+    """Parse YAML text and return its root node, or None for an empty document.
+
+    Raises SpecError, in which `source` is the file's name.
+    """
     import yaml
 
-    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+    loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the faster one exists only if PyYAML has libyaml
     try:
         return yaml.compose(text, Loader=loader)
     except yaml.MarkedYAMLError as error:
@@ -73,11 +76,14 @@ class YamlNodeReader:
         self.problems: list[SpecError] = []
 
     def read_mapping(self, node: Any, what: str, depth: int = 0) -> dict[str, YamlEntry]:
-        """Return the entries of a mapping by key. Explicit keys override those merged with `<<`."""
+        """Return the entries of a mapping by key. Explicit keys override those merged with `<<`.
+
+        `depth` counts the merges that have led to this mapping.
+        """
         if node.id != "mapping":
             self.fail(node, f"{what} must be a mapping, not {_describe_node(node)}", "write `key: value`")
         if depth > _MAX_MERGE_DEPTH:
-            self.fail(node, "merge keys are nested too deeply", "")
+            self.fail(node, "merge keys are nested too deeply", hint="")
         merged: dict[str, YamlEntry] = {}
         explicit: dict[str, YamlEntry] = {}
         for key_node, value in node.value:
@@ -88,7 +94,7 @@ class YamlNodeReader:
                 continue
             key = self.read_text(key_node, "a key")
             if key in explicit:
-                self.add_error(key_node, f"duplicate key `{clean(key, 60)}`", "")
+                self.add_error(key_node, f"duplicate key `{clean(key, 60)}`", hint="")
             explicit[key] = YamlEntry(key_node, value)
         return {**merged, **explicit}
 
@@ -99,16 +105,16 @@ class YamlNodeReader:
     def read_text(self, node: Any, what: str) -> str:
         """Return the literal text of a scalar."""
         if node.id != "scalar":
-            self.fail(node, f"`{clean(what, 60)}` must be text, not {_describe_node(node)}", "")
+            self.fail(node, f"`{clean(what, 60)}` must be text, not {_describe_node(node)}", hint="")
         if not node.tag.startswith(_CORE_TAG):
-            self.fail(node, f"unsupported tag `{clean(node.tag, 60)}`", "")
+            self.fail(node, f"unsupported tag `{clean(node.tag, 60)}`", hint="")
         if node.tag == f"{_CORE_TAG}binary":  # `yaml_writer` uses it for text that is not UTF-8
             try:
                 return base64.b64decode(node.value).decode("utf-8", "surrogateescape")
             except ValueError:
-                self.fail(node, f"`{clean(what, 60)}` is not base64", "")
+                self.fail(node, f"`{clean(what, 60)}` is not base64", hint="")
         if self.is_null(node):
-            self.fail(node, f"`{clean(what, 60)}` has no value", "")
+            self.fail(node, f"`{clean(what, 60)}` has no value", hint="")
         return str(node.value)
 
     def read_flag(self, node: Any, what: str) -> bool:
@@ -122,7 +128,7 @@ class YamlNodeReader:
 
     def suggest(self, key: str, known: Sequence[str]) -> str:
         """Return a hint for an unknown key: a similar one, or all `known` ones if they are few, or else ""."""
-        matches = difflib.get_close_matches(key, known, 1)
+        matches = difflib.get_close_matches(key, known, n=1)
         if matches:
             return f"did you mean `{matches[0]}`?"
         if len(known) > _MAX_LISTED_CHOICES:

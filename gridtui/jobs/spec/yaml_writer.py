@@ -38,6 +38,7 @@ def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = 
 
     readable = dump(unicode=True)
     # YAML treats bidirectional overrides and the like as printable. If there are any, escape all non-ASCII text.
+    # `clean` replaces such characters. It would replace tabs too, which do no harm.
     lines = readable.replace("\t", "").split("\n")
     is_harmless = all(clean(line, len(line)) == line for line in lines)
     return readable if is_harmless else dump(unicode=False)
@@ -54,6 +55,8 @@ def _represent_text(dumper: Any, value: str) -> Any:
 
 def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after: Sequence[After]) -> Mapping[str, Any]:
     """Return the fields of the job file, in their order.
+
+    `array` has the indices of an array, and `each` its items. The items of a grid are turned back into its parameters.
 
     Here and in the functions below, a field with its default gets an empty value. Such fields are then left out.
     """
@@ -106,7 +109,11 @@ def _format_resources(spec: Spec) -> Mapping[str, Any]:
 
 
 def _format_files(spec: Spec) -> Mapping[str, Any]:
-    """Return the fields for a job's files, without the input and the outputs that a project implies."""
+    """Return the fields for a job's files.
+
+    A job with a `project` has got that folder as an input, and perhaps a default pattern for outputs. These are left
+    out, because the field `project` implies them.
+    """
     inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
     has_implied_outputs = spec.project and spec.outputs == PROJECT_OUTPUTS
     return {
@@ -135,11 +142,12 @@ def _format_verification(rule: Verification | None) -> Mapping[str, Any]:
 
 def _format_output_limit(spec: Spec) -> str:
     """Return the limit of the job's log, or "" if it is the default."""
-    default = PROJECT_OUTPUT_LIMIT if spec.project else Spec("true").output_limit
+    default = PROJECT_OUTPUT_LIMIT if spec.project else Spec(command="true").output_limit
     return "" if spec.output_limit == default else amounts.format_exact_size(spec.output_limit)
 
 
 def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
+    """Return the fields for a job's sandbox. The level is left out if any will do, or an image implies a container."""
     level = parsers.format_sandbox(sandbox.least, sandbox.most)
     allows_any_level = (sandbox.least, sandbox.most) == (SandboxLevel.PLAIN, SandboxLevel.CONTAINER)
     is_implied = allows_any_level or bool(sandbox.image)

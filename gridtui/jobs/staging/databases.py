@@ -33,7 +33,10 @@ def list_journals(path: Path) -> list[Path]:
 
 
 def list_database(folder: Path, name: str) -> list[str]:
-    """If `name` is a part of an SQLite database, return the parts that hold data."""
+    """If `name` in `folder` is an SQLite database or one of its journals, return the names that may hold its data.
+
+    These files need not exist. `-shm` is not among them, because it is only an index.
+    """
     base = strip_journal_suffix(name)
     return [base, f"{base}-wal", f"{base}-journal"] if _is_database(folder / base) else []
 

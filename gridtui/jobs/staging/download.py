@@ -2,6 +2,9 @@
 
 The node is untrusted: names are matched again, links are not followed, pipes and devices are skipped, and received
 files are checked before they are moved into place.
+
+`link` is the SSH connection to the node. Files arrive below `incoming`, a temporary directory in their destination
+`into`. The `troubles` of a result are messages about the files that were skipped.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ async def fetch(
         fetched = await fetch_names(link, folder, names, into, limits)
 
     troubles = (*listing_errors, *fetched.troubles)
-    if not fetched.ok:  # then the reason comes first
+    if not fetched.ok:  # then the reason of the failure comes first
         troubles = (*fetched.troubles, *listing_errors)
     return replace(fetched, troubles=troubles[:MAX_ERRORS])
 
@@ -82,7 +85,7 @@ async def fetch_names(
     origin = f"{link.node.name}\0{folder}".encode("utf-8", "replace")
     incoming = into / (_TEMP_PREFIX + hashlib.sha256(origin).hexdigest()[:16])
     try:
-        await asyncio.to_thread(incoming.mkdir, 0o700, parents=True, exist_ok=True)
+        await asyncio.to_thread(incoming.mkdir, mode=0o700, parents=True, exist_ok=True)
         _make_private(incoming)
         transfer = await _run_rsync(link, folder, names, incoming, limits, basis)
         if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
@@ -121,9 +124,9 @@ async def _list_outputs(
         reason = reply.error or f"exit status {reply.code}"
         raise StagingError(f"{link.node.name}: cannot list outputs: {reason}")
 
-    # Usually an unreadable directory.
+    # The script has succeeded, but may have printed an error, usually about an unreadable directory.
     errors = [reply.error] if reply.error else []
-    # Limit the split: a hostile node could send only NULs.
+    # Each name ends with NUL, so the split has one more item. Limit it, because a hostile node could send only NULs.
     listing = reply.output.split(b"\0", max_names)
     if len(listing) > max_names:
         errors.append(f"more than {limits.files} files match: the rest was left on {link.node.name}")
@@ -147,7 +150,7 @@ def _filter_names(listing: Sequence[bytes], patterns: Sequence[OutputPattern], e
             continue  # a real find never prints these
         if not any(pattern.matches(os.fsdecode(name)) for pattern in patterns):
             continue
-        if kind in (b"f", b"d", b"l"):
+        if kind in (b"f", b"d", b"l"):  # a file, a directory or a link
             names.append(name)
         elif len(errors) < MAX_ERRORS:
             errors.append(f"{clean(name, 300)}: not a file, directory or link")
@@ -162,11 +165,15 @@ async def _run_rsync(
     limits: OutputLimits,
     basis: Path | None,
 ) -> TransferResult:
-    """Copy the named files to a directory below `incoming`. Stops if they exceed the limit on bytes."""
+    """Copy the named files to a directory below `incoming`. Stops if they exceed the limit on bytes.
+
+    `folder` is on the node. `basis` is as for `fetch_names`.
+    """
     listed = incoming / "names"
     # Prefix ./ because a line that starts with # or ; is a comment (rsync(1), --files-from).
     await asyncio.to_thread(listed.write_bytes, b"".join(b"./" + name + b"\0" for name in names))
 
+    # Of the node's permissions and owners, keep only whether a file is executable. `--no-D` skips devices and pipes.
     options = ["--no-perms", "--no-owner", "--no-group", "--no-D", "--executability", "--omit-dir-times"]
     options.append(f"--max-size={limits.bytes}")
     if basis:
@@ -179,7 +186,7 @@ async def _run_rsync(
             rsync.interrupt(TransferStatus.FAILED, f"the outputs exceed {size(limits.bytes)}")
 
     rsync = Rsync(plan, link, on_progress=on_progress)
-    await asyncio.to_thread(_locate_received(incoming, link).mkdir, 0o700, parents=True, exist_ok=True)
+    await asyncio.to_thread(_locate_received(incoming, link).mkdir, mode=0o700, parents=True, exist_ok=True)
     try:
         return await rsync.finish()
     except RsyncMissingError as missing:
@@ -193,8 +200,8 @@ def _build_plan(folder: str, incoming: Path, options: TransferOptions) -> Transf
 
 
 def _locate_received(incoming: Path, link: MasterConnection) -> Path:
-    """Return the directory that rsync writes to."""
-    plan = _build_plan("work", incoming, TransferOptions())  # the source does not matter
+    """Return the directory that rsync writes to. It is `incoming/files/NODE`, because a pull has one for each node."""
+    plan = _build_plan(folder="work", incoming=incoming, options=TransferOptions())  # any source folder would do
     return Path(rsync_command.pull_directory(plan, link.node.name))
 
 

@@ -35,6 +35,7 @@ _Patterns = tuple[tuple[str, "GitIgnoreSpec"], ...]
 _HOOK_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")
 """Set for git's hooks, and wrong in any other folder."""
 _VARIABLES = {"LC_ALL": "C", "GIT_OPTIONAL_LOCKS": "0", "GIT_ALLOW_PROTOCOL": "", "GIT_NO_LAZY_FETCH": "1"}
+"""With these, git has English messages, takes no optional locks, and fetches nothing."""
 _QUERIES = ("check-ignore", "config", "show-ref", "symbolic-ref")
 """The commands that exit with 1 if they find nothing."""
 
@@ -73,7 +74,8 @@ def walk_project(
     tracked = None
     top = find_repository(Path(root))
     if top:
-        tracked = list_tracked(root)
+        tracked = list_tracked(root)  # None if git cannot judge this folder; then we read its ignore files ourselves
+        # The project may be a part of the repository. Collect the rules of the folders above it, from the top down.
         for parent in reversed(Path(root).parents):
             if parent.is_relative_to(top):
                 rules = rules.extend(str(parent), reads_gitignore=tracked is None)
@@ -93,7 +95,8 @@ def _walk(
 ) -> Iterator[os.DirEntry[str]]:
     """Yield the entries below `root` that go to nodes. `tracked` has git's paths, and is None outside a repository.
 
-    This goes down level by level, so that one call of git judges many folders.
+    This goes down level by level, so that one call of git judges many folders. The module's docstring has the rules.
+    `rules` are those of the parents of `root`. `on_ignored` and `withheld` are as for `walk_project`.
     """
     folders = [(root, rules, False)]  # each with the rules that it inherits, and whether it is ignored
     while folders:
@@ -111,6 +114,7 @@ def _walk(
 
             is_directory = entry.is_dir(follow_symlinks=False)
             path = f"{entry.path}/" if is_directory else entry.path  # as patterns expect it
+            # What `.gridtuiignore` says: True to ignore the entry, False to send it, and None for nothing.
             own_verdict = _match(rules.own, path) if rules.own else None
             if own_verdict is not None:
                 is_ignored = own_verdict
@@ -119,17 +123,19 @@ def _walk(
                 git_ignores = bool(_match(rules.git, path)) if tracked is None else entry.path in ignored_by_git
                 is_ignored = is_in_ignored or git_ignores or is_local_only(entry)
                 is_kept_by_git = tracked is not None and entry.path in tracked
+            # An ignored directory is entered all the same if `.gridtuiignore` asks for a file in it.
             leads_to_exception = is_directory and entry.path in rules.exceptions
 
             if is_ignored and not is_kept_by_git and not leads_to_exception:
-                if own_verdict is None and not is_local_only(entry):
+                is_ignored_only_by_git = own_verdict is None and not is_local_only(entry)
+                if is_ignored_only_by_git:
                     on_ignored(entry.path)
             elif is_directory:
                 yield entry
                 nested_tracked = None if is_ignored else _list_nested_repository(entry.path)
                 if nested_tracked is None:
                     folders.append((entry.path, rules, is_ignored))
-                else:
+                else:  # a repository of its own, such as a submodule, so git must be asked in there
                     yield from _walk(entry.path, rules, nested_tracked, on_ignored, withheld)
             elif entry.is_symlink() or entry.is_file():
                 yield entry
@@ -140,7 +146,8 @@ def _list_children(
 ) -> list[tuple[os.DirEntry[str], _Rules, bool]]:
     """Return the entries of several folders, each with the rules that apply to it, and whether its folder is ignored.
 
-    Each folder is given as its path, the rules that it inherits, and whether it is ignored.
+    Each folder is given as its path, the rules that it inherits, and whether it is ignored. The paths in
+    `withheld` are left out, and so are the files that gridtui has set aside for the user, such as `.gridtui/`.
     """
     children = []
     for folder, inherited, is_ignored in folders:
@@ -178,10 +185,12 @@ def list_tracked(folder: str) -> set[str] | None:
     names = _list_names(folder, ["ls-files", "-z"])
     if names is None:
         return None
+    # A folder without tracked files, inside a repository that ignores it, is no part of that repository.
     if not names and not os.path.exists(f"{folder}/.git") and _find_ignored(os.path.dirname(folder), [folder]):
         return None
 
     paths = {f"{folder}/{name}".rstrip("/") for name in names}  # a sparse index has directories
+    # Add all directories between `folder` and these paths.
     for parent in {path.rpartition("/")[0] for path in paths}:
         while len(parent) > len(folder) and parent not in paths:
             paths.add(parent)
@@ -193,14 +202,17 @@ def _find_ignored(folder: str, paths: Sequence[str]) -> set[str]:
     """Return those of the paths below `folder` that git ignores."""
     if not paths:
         return set()
-    # Without ./, a leading colon would be a pathspec's magic.
+    # Without ./, git would give a special meaning to a name that begins with a colon.
     paths_by_name = {"./" + path[len(folder) :].lstrip("/"): path for path in paths}
-    ignored = _list_names(folder, ["check-ignore", "-z", "--stdin", "--no-index"], paths_by_name)
+    ignored = _list_names(folder, ["check-ignore", "-z", "--stdin", "--no-index"], names=paths_by_name)
     return {paths_by_name[name] for name in ignored or ()}
 
 
 def _list_names(folder: str, arguments: Sequence[str], names: Iterable[str] = ()) -> list[str] | None:
-    """Run a git command that reads and prints names, each with a NUL. Returns None outside a repository."""
+    """Run git in `folder` with `names` as its input, and return the names that it prints, or None outside a repository.
+
+    In both directions, each name ends with a NUL.
+    """
     output = run_git(folder, arguments, b"".join(os.fsencode(name) + b"\0" for name in names))
     return None if output is None else os.fsdecode(output).split("\0")[:-1]
 
@@ -209,7 +221,7 @@ def run_git(folder: str, arguments: Sequence[str], content: bytes = b"") -> byte
     """Run git with `content` as its input, and return its output, or None outside a repository. Raises InputError."""
     variables = {name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES}
     done = subprocess.run(
-        # A repository from a node must start no program here.
+        # A repository may have come from a node, so turn off the settings with which it could start programs here.
         ["git", "-c", "core.fsmonitor=", "-c", f"core.hooksPath={os.devnull}", *arguments],
         cwd=folder,
         env=variables | _VARIABLES,
@@ -237,22 +249,31 @@ class _Rules:
     """The folders on the way to a file that `.gridtuiignore` asks for, as in `!data/small.csv`."""
 
     def extend(self, folder: str, reads_gitignore: bool) -> _Rules:
-        """Return these rules together with those in the files of a folder."""
+        """Return these rules together with those in the ignore files of a folder, which take precedence.
+
+        `reads_gitignore` says whether git's files are read too, which is needed where we cannot ask git.
+        """
         own = _read_lines(folder, ".gridtuiignore")
         git = _read_lines(folder, ".git/info/exclude", ".gitignore") if reads_gitignore else []
 
         exceptions: set[str] = set()
         for line in own:
-            if line.startswith("!"):
+            if line.startswith("!"):  # `!data/small.csv` asks for that file, so `data` must be entered
                 unescaped = re.sub(r"\\(.)", r"\1", line[1:].lstrip("/"))
                 exceptions.update(str(folder / parent) for parent in Path(unescaped).parents)
-        return _Rules(_parse(folder, own) + self.own, _parse(folder, git) + self.git, self.exceptions | exceptions)
+        return _Rules(
+            own=_parse(folder, own) + self.own,
+            git=_parse(folder, git) + self.git,
+            exceptions=self.exceptions | exceptions,
+        )
 
 
 def _match(rules: _Patterns, path: str) -> bool | None:
     """Return True if the patterns ignore a path, False if one with `!` asks for it, and None if none applies."""
     for folder, patterns in rules:
-        verdict = patterns.check_file(path[len(folder) :].lstrip("/")).include
+        relative_path = path[len(folder) :].lstrip("/")
+        # For the library pathspec, a file is "included" if a pattern without `!` matches it. For us, it is ignored.
+        verdict = patterns.check_file(relative_path).include
         if verdict is not None:
             return verdict
     return None

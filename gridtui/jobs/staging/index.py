@@ -37,7 +37,7 @@ def read_node_script(name: str) -> str:
 
 
 def read_layout_script(name: str) -> str:
-    """Return place.sh or data.sh, the two scripts that unpack an index, after the function that both need."""
+    """Return place.sh or data.sh, the two scripts that unpack an index. times.sh, which both need, is put first."""
     set_times = read_script(_FOLDER / "times.sh")  # the Python in it needs its indentation
     return set_times + read_node_script(name)
 
@@ -48,6 +48,7 @@ def build_staging_script(index: str, compressed: bool) -> str:
     The keeper, the process that watches the job on its node, runs it in the attempt directory.
     """
     tar_option = "z" if compressed else ""
+    # `set --` makes these two words the arguments of place.sh.
     return f"set -- {quote(index, tar_option)}\n" + read_layout_script("place.sh")
 
 
@@ -63,8 +64,8 @@ def build_manifest(entries: Iterable[InputEntry], sources: Mapping[str, str]) ->
     index = pack_index(listed)
     index_digest = hashlib.sha256(index).hexdigest()
     sizes = {entry.digest: entry.size for entry in listed if isinstance(entry, InputFile)}
-    sizes[index_digest] = len(index)
-    script = build_staging_script(index_digest, index.startswith(_GZIP_MAGIC))
+    sizes[index_digest] = len(index)  # the index goes to the node's cache like any other object
+    script = build_staging_script(index_digest, compressed=index.startswith(_GZIP_MAGIC))
     return Manifest(entries=listed, sources=dict(sources), digests=sizes, id=index_digest, index=index, text=script)
 
 
@@ -87,12 +88,13 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
 
     if len(content) <= _COMPRESS_ABOVE:
         return content
-    return gzip.compress(content, 6, mtime=0)  # the 512-byte headers are mostly zeros
+    return gzip.compress(content, compresslevel=6, mtime=0)  # the 512-byte headers are mostly zeros
 
 
 def _add_lists(archive: tarfile.TarFile, files: Sequence[InputFile]) -> None:
     """Add the members `need`, `twins`, `times` and `modes/`, which the module's docstring describes."""
     digests = dict.fromkeys(file.digest for file in files)
+    # sha256sum reads lines `DIGEST  NAME`, and the name of an object is its digest.
     _add_file(archive, "need", "".join(f"{digest}  {digest}\n" for digest in digests).encode())
     if len(files) > len(digests):
         _add_file(archive, "twins", b"")
@@ -114,6 +116,7 @@ def _add_lists(archive: tarfile.TarFile, files: Sequence[InputFile]) -> None:
 
 
 def _make_tree_member(entry: InputEntry) -> tarfile.TarInfo:
+    """Return the member for a file, a directory or a symbolic link. A file becomes a hard link to its cached object."""
     name = f"tree/{entry.name}"
     if isinstance(entry, InputFile):
         return _make_link(name, tarfile.LNKTYPE, f"o/{entry.digest}")

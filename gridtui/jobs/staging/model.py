@@ -111,7 +111,7 @@ def link_stays_inside(name: str, target: str) -> bool:
         return False
 
     components = [part for part in name.split("/") if part not in ("", ".")]
-    depth = len(components) - 1
+    depth = len(components) - 1  # how many directories the link may climb
     has_descended = False
     for part in target.split("/"):
         if part == "..":

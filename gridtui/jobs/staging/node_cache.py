@@ -6,6 +6,9 @@ needs. Files arrive in `incoming/` and are renamed to `objects/<digest>` once th
 Concurrent requests share one rsync, a batch; later ones share the next. A lane is a queue of such batches. Large inputs
 use a separate lane, so that a script does not wait for a disk image. Two controllers with the same login wait for each
 other (flock) and may send the same object twice.
+
+One of a manifest's objects is its index, the archive that lays out the others as files. Its digest is `manifest.id`.
+`link` is the SSH connection to the node.
 """
 
 from __future__ import annotations
@@ -86,7 +89,10 @@ def _make_link_directory(sources: Mapping[str, str | bytes]) -> Iterator[Path]:
 
 
 def _remove_stale_directories() -> None:
-    """Remove directories left by killed processes."""
+    """Remove the directories of `_make_link_directory` that this user's killed processes have left.
+
+    Their names have the id of the process: `gridtui-stage-PID-RANDOM`.
+    """
     for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*-*"):
         pid = path.name.removeprefix(_PREFIX).split("-")[0]
         with suppress(OSError):
@@ -136,8 +142,8 @@ class _UploadLane:
 class NodeCache:
     """The input cache of one login on one node.
 
-    `enter(large)` opens a session on the node. `limit` is the cache's size in bytes, and `path` is where it is,
-    relative to the login's state directory.
+    `enter(is_large)` opens a session on the node, for the large lane or the small one. `limit` is the cache's size in
+    bytes, and `path` is where it is, relative to the login's state directory.
     """
 
     def __init__(self, enter: OpenSession, limit: int, path: str = CACHE) -> None:
@@ -167,6 +173,7 @@ class NodeCache:
             return
 
         is_large = sum(manifest.digests[digest] for digest in missing) >= LARGE
+        # If the large lane is sending one of the objects, wait there, so that it is not sent twice.
         waits_for_large = not missing.isdisjoint(self._large.in_flight)
         lane = self._large if is_large or waits_for_large else self._small
 
@@ -189,7 +196,7 @@ class NodeCache:
             while lane.waiting:
                 lane.active = [request for request in lane.waiting if not request.done.done()]
                 lane.waiting = []
-                failed: Failures | GridtuiError
+                failed: Failures | GridtuiError  # the errors of single objects, or one error for the whole batch
                 try:
                     failed = await self._send_batch(lane)
                 except GridtuiError as error:
@@ -199,6 +206,7 @@ class NodeCache:
                 for request in lane.active:
                     _resolve(request.manifest, request.done, failed)
         finally:
+            # After a cancellation or an unexpected error, no caller may be left waiting. Finished requests stay so.
             lane.batch = None
             lane.in_flight = frozenset()
             for request in (*lane.active, *lane.waiting):
@@ -208,7 +216,8 @@ class NodeCache:
 
     async def _send_batch(self, lane: _UploadLane) -> Failures:
         """Send what the lane's active requests need and the node lacks. Returns the errors by digest."""
-        async with self._enter(lane is self._large) as link:
+        is_large = lane is self._large
+        async with self._enter(is_large) as link:
             if self._known is None:
                 self._known = await self._list_objects(link)
             missing, lane.size = _collect_missing(lane.active, self._known)
@@ -234,8 +243,9 @@ class NodeCache:
     async def _send_and_verify(
         self, link: MasterConnection, lane: _UploadLane, source_dir: str
     ) -> tuple[set[str], set[str], TransferResult]:
-        """Send and verify. Return the stored digests, the mismatched digests and rsync's result.
+        """Send the objects in `source_dir`, and have the node check their hashes.
 
+        Return the digests that were stored, those whose content had another hash, and rsync's last result.
         Retry once if space was freed on a full disk, or if another controller interfered.
         """
         stored: set[str] = set()
@@ -244,7 +254,8 @@ class NodeCache:
             lane.report(f"copying inputs: {size(lane.size)}")
             transfer = await self._run_rsync(link, lane, source_dir)
             if _shows_rate(transfer):
-                await asyncio.to_thread(_record_rate, link.node, transfer.literal / max(transfer.seconds, 0.01))
+                sent_bytes = transfer.literal
+                await asyncio.to_thread(_record_rate, link.node, sent_bytes / max(transfer.seconds, 0.01))
             if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
                 raise ConnectionLost(f"{link.node.name}: {transfer.error}")
 
@@ -266,6 +277,7 @@ class NodeCache:
         reply = await sessions.run_script(
             link, read_node_script("ask.sh"), self._path, limit=_MAX_REPLY_BYTES, timeout=_LIST_TIMEOUT
         )
+        # The output has the cache's absolute path, and then one digest per line.
         directory, _, names = reply.output.partition(b"\n")
         if reply.code or not directory.startswith(b"/"):
             reason = reply.error or "unexpected reply"
@@ -276,7 +288,7 @@ class NodeCache:
     async def _run_rsync(self, link: MasterConnection, lane: _UploadLane, source_dir: str) -> TransferResult:
         """Copy the files that the links in `source_dir` lead to into the lane's incoming directory."""
         options = TransferOptions(
-            chmod="F600",
+            chmod="F600",  # F means files
             sparse=True,
             timeout=STALL_TIMEOUT,
             wait=_LOCK_TIMEOUT,
@@ -300,6 +312,7 @@ class NodeCache:
         If the node's disk is `full`, this evicts as much as possible.
         """
         incoming = f"{self._directory}/incoming/{lane.name}"
+        # settle.sh takes the directory, the size to which it shrinks the cache, and whether the disk is full.
         arguments = [incoming, "0", "full"] if full else [incoming, str(self._limit), ""]
         reply = await sessions.run_script(
             link, read_node_script("settle.sh"), *arguments, limit=_MAX_REPLY_BYTES, timeout=_VERIFY_TIMEOUT
@@ -332,11 +345,12 @@ def _collect_missing(requests: Iterable[_UploadRequest], known: frozenset[str]) 
 def _shows_rate(transfer: TransferResult) -> bool:
     """Whether a transfer has succeeded, and was large enough to tell how fast the link is."""
     min_bytes = _RATE_BYTES_IF_SHORT if transfer.seconds < _RATE_SECONDS else _RATE_BYTES_IF_LONG
-    return transfer.ok and transfer.literal >= min_bytes
+    sent_bytes = transfer.literal  # without what the node already had
+    return transfer.ok and sent_bytes >= min_bytes
 
 
 def _record_rate(node: Node, rate: float) -> None:
-    """Store the mean of this rate and the node's previous one, in bytes per second."""
+    """Remember how fast the link to a node is: the mean of `rate` and the stored rate, in bytes per second."""
     machines = MachineStore().refresh()
     previous = machines.get(node).rate or rate
     machines.update([(node, {"rate": round((rate + previous) / 2)})])
@@ -359,7 +373,10 @@ def _resolve(manifest: Manifest, done: asyncio.Future[None], failed: Failures | 
 def _explain_failure(
     link: MasterConnection, source: str | bytes, mismatched: bool, transfer: TransferResult
 ) -> GridtuiError:
-    """Return the error for an object that the node has not stored. `mismatched` means that its hash was wrong."""
+    """Return the error for an object that the node has not stored. `mismatched` means that its hash was wrong.
+
+    `source` is the object's local path, or the content itself for an index.
+    """
     if isinstance(source, str):
         if mismatched:
             return InputChangedError(f"input {clean(source, 300)} changed while it was sent")

@@ -2,6 +2,9 @@
 
 Files arrive in a temporary directory and are renamed, so readers never see a partial file. They are untrusted: links
 must stay inside the directory and are never traversed, and special mode bits are dropped.
+
+`into` is the local directory for a job's outputs. As the user writes it, it may have placeholders: `out/{index}`. A
+`name` is the path of an output, relative to that directory. `renames` has new names for some files or directories.
 """
 
 from __future__ import annotations
@@ -44,7 +47,10 @@ def check_placeholders(into: str) -> None:
 
 
 def expand_placeholders(into: str, id: JobId, name: str) -> Path:
-    """Expand placeholders for a job. `{index}` is empty outside an array. Raises UsageError."""
+    """Fill in the placeholders of `into` for the job with this id and name. Raises UsageError.
+
+    `{index}` is empty outside an array. For a job without a name, `{name}` is its number.
+    """
     check_placeholders(into)
     values = {
         "id": str(id),
@@ -62,7 +68,7 @@ def is_shared_path(path: str) -> bool:
 
 def _escape_name(name: str) -> str:
     """Make a job name safe as one path component."""
-    text = clean(name, 100).replace("/", "∕")
+    text = clean(name, 100).replace("/", "∕")  # U+2215, which only looks like a slash
     return f"_{text}" if text in (".", "..") else text
 
 
@@ -71,7 +77,8 @@ def resolve_conflicts(
 ) -> dict[bytes, bytes]:
     """Return new names for the outputs whose names are taken: `out-12.4.txt` for `out.txt`, if `tag` is `12.4`.
 
-    A directory that matches a pattern is renamed as a whole.
+    A directory that matches one of the job's output `patterns` is renamed as a whole. `taken` tells which destinations
+    belong to other jobs. If a new name is taken too, it gets the tag again.
     """
     renames: dict[bytes, bytes] = {}
     files = frozenset(names)
@@ -84,13 +91,16 @@ def resolve_conflicts(
         for original in {_find_matched_parent(name, patterns) for name in conflicts}:
             stem = renames.get(original, original)
             extension = b""
-            if original in files:
+            if original in files:  # a directory has no extension
                 stem, extension = os.path.splitext(stem)
             renames[original] = stem + f"-{tag}".encode() + extension
 
 
 def _find_conflicts(destinations: Mapping[bytes, bytes], taken: ConflictCheck) -> set[bytes]:
-    """Return the files whose destination belongs to another job, or to another file of this job."""
+    """Return the files whose destination belongs to another job, or to another file of this job.
+
+    `destinations` has the name that each file would get, by its original name.
+    """
     owners = {destination: name for name, destination in destinations.items()}
     # Within one job, the file that originally had the name keeps it.
     owners |= {name: name for name, destination in destinations.items() if destination == name}
@@ -143,7 +153,8 @@ def place_outputs(
 ) -> PlacedOutputs:
     """Move `names` from `arrived` to `into`, applying `renames`. Partial and unrequested files are ignored.
 
-    Links may lead `depth` directories above `into`. Raises OSError if `into` cannot be created. Blocks.
+    `make_room` is called before each move, and can save a file that would be replaced. Links may lead `depth`
+    directories above `into`. Raises OSError if `into` cannot be created. Blocks.
     """
     mover = _OutputMover(os.fsencode(arrived), os.fsencode(into), renames or {}, make_room, depth)
     into.mkdir(parents=True, exist_ok=True)
@@ -222,6 +233,7 @@ class _OutputMover:
                 return
             self._retarget_link(name, source, target)
         elif stat.S_ISREG(result.st_mode):
+            # Drop special bits such as setuid, and let the user read and write the file.
             os.chmod(source, stat.S_IMODE(result.st_mode) & 0o777 | 0o600)
             self.size += result.st_size
         else:
@@ -231,6 +243,7 @@ class _OutputMover:
         if os.path.isdir(destination) and not os.path.islink(destination):
             self._fail(name, "a directory with this name exists")
             return
+        # The callback returns True if the move is no longer necessary.
         is_done = self._make_room and self._make_room(Path(os.fsdecode(source)), Path(os.fsdecode(destination)))
         if not is_done:
             os.replace(source, destination)
@@ -241,7 +254,7 @@ class _OutputMover:
         return os.path.join(self._into, apply_renames(name, self._renames))
 
     def _retarget_link(self, name: bytes, source: bytes, target: bytes) -> None:
-        """Update a link whose target was renamed."""
+        """If the target of the link `name` gets a new name, make the link point there. `source` is the link's path."""
         resolved = os.path.normpath(os.path.join(os.path.dirname(name), target))
         new = apply_renames(resolved, self._renames)
         if new != resolved:

@@ -58,6 +58,7 @@ class OutputPattern:
 
 
 def _match_component(part: str, component: str) -> bool:
+    """Whether a part of a pattern matches one name of a path. As in a shell, no wildcard matches a leading dot."""
     if component.startswith(".") and part[0] in "*?[":
         return False
     return _compile(part).match(component) is not None
@@ -84,7 +85,10 @@ def is_single_file(text: str) -> bool:
 
 
 def find_unmatched(texts: Sequence[str], names: Sequence[str]) -> list[str]:
-    """Return the patterns that match no name. Names of empty directories end with a slash."""
+    """Return those of the patterns `texts` that match none of the fetched `names`.
+
+    Names of empty directories end with a slash.
+    """
     paths = [name.rstrip("/") for name in names]
     return [text for text in texts if not any(map(_parse(text).matches, paths))]
 
@@ -101,13 +105,16 @@ def _parse(text: str) -> OutputPattern:
         if "**" in part and part != "**":
             raise UsageError(f"invalid output pattern {text!r}: ** must stand alone between slashes")
 
-    if parts[-1] == "**":
+    if parts[-1] == "**":  # it stands only for directories, so `out/**` means `out/**/*`
         parts.append("*")
     return OutputPattern(tuple(parts))
 
 
 def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
-    """Return arguments for `find .` that print a superset of the matches (`-print0`) and prune other directories."""
+    """Return arguments for `find .` that print a superset of the matches (`-print0`) and prune other directories.
+
+    For `out/*.csv`, find enters `./out`, prints `./out/*.csv` and all that is below such a name, and skips the rest.
+    """
     # Both are lists of tests for find: for the directories on the way to a match, and for what it prints.
     on_the_way: list[list[str]] = []
     wanted: list[list[str]] = []
@@ -126,6 +133,7 @@ def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
             else:
                 wanted += [exactly, ["-path", f"{path}/*"]]
 
+    # Prune all that is neither the start directory, nor on the way, nor wanted. Of the rest, print what is wanted.
     prune_others = ["!", "-name", ".", "!", *_join_with_or(on_the_way + wanted), "-prune"]
     return [*prune_others, "-o", *_join_with_or(wanted), "-print0"]
 
@@ -141,7 +149,10 @@ def _join_with_or(terms: Sequence[list[str]]) -> list[str]:
 
 
 def _widen(part: str) -> str:
-    """Widen a component to literals and stars, which work with any find and locale (fnmatch(3))."""
+    """Return a pattern that matches at least what `part` does, but has no wildcard except `*`.
+
+    Only that works with any find and locale (fnmatch(3)). For example, `a?b[0-9].csv` becomes `a*b*`.
+    """
     widened = ""
     for letter in part:
         if letter == "[":

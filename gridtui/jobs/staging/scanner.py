@@ -5,6 +5,13 @@ links would mean something else on the node and are rejected, like pipes, socket
 
 A digest is the SHA-256 of a file. It is cached while the file's fingerprint is unchanged: its device, inode, size,
 mtime and ctime (stat(2)). Digests of large files are also stored on disk.
+
+An input has a local `path`, and a `name` in the job's directory. The name `PROJECT_INPUT` marks a project: a folder
+whose files become the job's directory itself, except those that are ignored. An *entry* describes one file, directory
+or link of the job's directory. A *snapshot* is the stored state of all inputs of a job.
+
+A scan of a folder leaves out the files that were once given to `--secret-file` (`SecretFiles`), and those that gridtui
+has set aside for the user, such as `.gridtui/`.
 """
 
 from __future__ import annotations
@@ -106,7 +113,8 @@ def make_size_error() -> InputError:
 
 
 def scan_input(job_input: Input, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
-    """Yield each entry with its path, parents first. Raises InputError."""
+    """Yield each entry of one input with its local path, parents first. Raises InputError."""
+    # A name such as `a/b/data.csv` needs the directories `a` and `a/b`, which have no local path.
     parts = job_input.name.split("/")
     for length in range(1, len(parts)):
         yield InputDirectory("/".join(parts[:length]), 0o755), ""
@@ -126,12 +134,11 @@ def _scan_directory(
     path: str, name: str, result: os.stat_result, describe: FileDescriber
 ) -> Iterator[tuple[InputEntry, str]]:
     """Yield the entries of a directory that a job gets as `name`, each with its path. `result` is its status."""
-    # Directories get u+rwx, or the job's user could never remove them from the node.
     stack = [(path, name, result.st_mode)]
     secrets = SecretFiles()
     while stack:
         folder, relative, mode = stack.pop()
-        yield InputDirectory(relative, stat.S_IMODE(mode) & 0o777 | 0o700), folder
+        yield InputDirectory(relative, _choose_directory_mode(mode)), folder
         if relative.count("/") > MAX_DEPTH:
             raise InputError(f"directories are nested too deeply: {clean(folder, 300)}")
         with os.scandir(folder) as scan:
@@ -141,11 +148,16 @@ def _scan_directory(
                 continue
             inside = f"{relative}/{child.name}"
             if child.is_symlink():
-                yield _scan_link(child.path, inside, path, describe), child.path
+                yield _scan_link(child.path, name=inside, root=path, describe=describe), child.path
             elif child.is_dir(follow_symlinks=False):
                 stack.append((child.path, inside, child.stat(follow_symlinks=False).st_mode))
             else:
                 yield describe(child.path, inside), child.path
+
+
+def _choose_directory_mode(local_mode: int) -> int:
+    """Return a directory's mode on the node. It gets u+rwx, or the job's user could never remove it."""
+    return stat.S_IMODE(local_mode) & 0o777 | 0o700
 
 
 def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
@@ -160,15 +172,16 @@ def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEnt
         if link:
             yield link, entry.path
         elif entry.is_dir():
-            yield InputDirectory(name, stat.S_IMODE(entry.stat().st_mode) & 0o777 | 0o700), entry.path
-        else:
-            with contextlib.suppress(FileNotFoundError):  # an editor's temporary file
+            yield InputDirectory(name, _choose_directory_mode(entry.stat().st_mode)), entry.path
+        else:  # a file, or a link that is sent as the file that it leads to
+            with contextlib.suppress(FileNotFoundError):  # it has vanished, as an editor's temporary file does
                 yield describe(entry.path, name), entry.path
 
 
 def describe_link(root: str, name: str) -> InputSymlink | None:
-    """Return the entry for a project's link, or None if it goes along as the outside file that it leads to.
+    """Return the entry for the link `name` in the project `root`.
 
+    Returns None for a link to a file outside the project, because that file is sent in its place.
     A link to an outside directory stays a link: it usually leads to data that the node has at the same path.
     Raises OSError.
     """
@@ -180,7 +193,7 @@ def describe_link(root: str, name: str) -> InputSymlink | None:
     # An absolute or roundabout target may still be in the project.
     folder = os.path.dirname(path)
     absolute_target = os.path.join(folder, target)
-    resolved = os.path.normpath(resolve_folders(absolute_target))
+    resolved = os.path.normpath(resolve_folders(absolute_target))  # follows all links but the last name
     if f"{resolved}/".startswith(f"{root}/"):
         return InputSymlink(name, os.path.relpath(resolved, folder))
 
@@ -208,7 +221,7 @@ def describe_with(digest: DigestFunction) -> FileDescriber:
     def describe(path: str, name: str) -> InputFile:
         checksum, status = digest(path)
         mode = stat.S_IMODE(status.st_mode) & 0o777 | 0o400  # its owner can always read it
-        return InputFile(name, mode, checksum, status.st_size, max(0, status.st_mtime_ns))
+        return InputFile(name, mode, digest=checksum, size=status.st_size, mtime=max(0, status.st_mtime_ns))
 
     return describe
 
@@ -225,7 +238,7 @@ def read_start(stream: BinaryIO, size: int) -> Iterator[bytes]:
 
 
 def read_stable(path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read, os.stat_result]:
-    """Apply `how` to the content of a regular file, and return the result and the file's status.
+    """Call `how` with the pieces of a regular file, and return its result and the file's status.
 
     This tries again if the file changes meanwhile. A file that only grows, such as a log, is taken as it was at the
     start. Raises InputError or OSError.
@@ -239,6 +252,7 @@ def read_stable(path: str, how: Callable[[Iterator[bytes]], Read]) -> tuple[Read
             after = os.fstat(stream.fileno())
             if _fingerprint(before) == _fingerprint(after):
                 return result, before
+            # If the file has grown, read its old part again to see whether that is unchanged.
             if after.st_size > before.st_size and how(read_start(stream, before.st_size)) == result:
                 return result, before
     raise make_unstable_error(path)
@@ -275,7 +289,9 @@ class DigestCache:
         """Those that `save` has to store."""
         self._database: Database | None = None
         self._opened = False
+        """Whether we have tried to open the database. After a failure, we do without it."""
         self._version = -1
+        """The database's version at the last `load`. It changes whenever another connection has written."""
         self._newest = 0
         """Timestamp of the newest digest loaded from disk."""
         self._stop = threading.Event()
@@ -300,7 +316,7 @@ class DigestCache:
                     self._newest = max(self._newest, seen)
 
     def save(self) -> None:
-        """Store new digests."""
+        """Store the new digests of large files, and delete expired ones. Errors are ignored."""
         with self._lock:
             new = self._new
             self._new = {}
@@ -338,7 +354,7 @@ class DigestCache:
             self._database = None
 
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
-        """Return a file's digest and status. Raises InputError or OSError."""
+        """Return a file's digest and status, from the cache if possible. Raises InputError or OSError."""
         status = os.stat(path)
         with self._lock:
             known = self._known.get(path)

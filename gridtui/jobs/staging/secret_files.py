@@ -62,6 +62,7 @@ class SecretFiles:
         """Whether a path is one of them, or a link to one."""
         if not self._inodes:
             return False
+        # First test the path itself, and then what it leads to if it is a link.
         return self._is_known(resolve_folders(path)) or self._is_known(os.path.realpath(path))
 
     def has_entry(self, entry: os.DirEntry[str]) -> bool:
@@ -91,10 +92,11 @@ class SecretFiles:
         # Find the remembered files that this one may come from: those with its name or its inode.
         name = os.path.basename(path)
         originals = [known for known in self._inodes if os.path.basename(known) == name]
-        same_inode = self._paths_by_inode.get(inode)
-        is_certain = path in originals or same_inode in originals
-        if same_inode:
-            originals.append(same_inode)
+        path_of_inode = self._paths_by_inode.get(inode)
+        # The same path is proof enough, and so are the name and the inode together. Otherwise the content decides.
+        is_certain = path in originals or path_of_inode in originals
+        if path_of_inode:
+            originals.append(path_of_inode)
 
         variables: set[str] = set()
         for original in originals:
@@ -114,7 +116,7 @@ class SecretFiles:
 def _sets_any(path: str, variables: set[str]) -> bool:
     """Whether a file has a line `NAME=...` for one of these variables."""
     try:
-        text = script.decode_text(script.read_option_file(Path(path), _MAX_BYTES, "the file"))
+        text = script.decode_text(script.read_option_file(Path(path), _MAX_BYTES, what="the file"))
     except UsageError:  # it could not be given to --secret-file either
         return False
     return not variables.isdisjoint(_VARIABLE.findall(text))
@@ -123,8 +125,11 @@ def _sets_any(path: str, variables: set[str]) -> bool:
 def list_withheld(spec: Spec) -> list[str]:
     """Return the remembered files that a job lacks, although they are in its folders. Raises InputError."""
     inputs = [item.path for item in spec.inputs]
+    # The directory that is copied to the node may be a parent of the project.
     project = get_checkout(spec).root or spec.project
+    # `spec.data` has the job's data sets. `is_sent` is false for the home directory and its parents.
     folders = [os.path.realpath(path) for path in (project, *inputs, *spec.data) if path and is_sent(path)]
+    # A file that the user has named for this job is not withheld.
     named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
     if not folders:
         return []
@@ -138,7 +143,7 @@ def list_withheld(spec: Spec) -> list[str]:
 
 
 def describe_withheld(spec: Spec) -> str:
-    """Return the warning about `list_withheld` for Python and the dashboard, or "". Raises InputError."""
+    """Return the warning that the Python API and the dashboard show for `list_withheld`, or "". Raises InputError."""
     paths = list_withheld(spec)
     if not paths:
         return ""
@@ -188,7 +193,7 @@ def _edit() -> Iterator[dict[str, Any]]:
     """Yield the stored document under a lock, and write it back afterwards."""
     files.ensure_state_dir()
     path = _get_path()
-    with files.translate_errors(path.parent, "be made"):
+    with files.translate_errors(path.parent, verb="be made"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
     with files.lock("secret-files", path.parent, _LOCK_TIMEOUT):
         document = _read()
@@ -202,13 +207,14 @@ def _read() -> dict[str, Any]:
     A damaged file stays in place, unlike in `files.read_json`: without it, the next job would get the secrets.
     """
     path = _get_path()
-    with files.translate_errors(path, "be read"):
+    with files.translate_errors(path, verb="be read"):
         try:
             content = path.read_bytes()
         except FileNotFoundError:
             return {"schema": 1, "files": {}}
     try:
-        document = files.migrate(path, files.parse_json(content), ())
+        # There is nothing to migrate, but this refuses the format of a newer gridtui.
+        document = files.migrate(path, files.parse_json(content), migrations=())
     except ValueError:
         document = None
     if not isinstance(document, dict) or not isinstance(document.get("files"), dict):

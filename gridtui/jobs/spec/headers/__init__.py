@@ -2,6 +2,8 @@
 
 An option without an equivalent causes a warning, or an error if ignoring it would change the meaning of the job. For
 options of sbatch, `Submission.for_engine` decides that once the engine is known.
+
+A translator is created with the script's name and a `TranslatedOptions`, to which its method `read` adds.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ def parse_headers(text: str, file: str) -> TranslatedOptions:
     """Translate the headers of a script. `file` is its name in messages. Raises SpecError."""
     result = TranslatedOptions()
     slurm_lines = _split_headers(text, "#SBATCH", file)
-    if slurm_lines:  # if a script has both kinds of header, they are equivalent
+    if slurm_lines:  # if a script has both kinds of header, we assume that they say the same, and read only these
         SlurmTranslator(file, result).read(slurm_lines)
         if result.tasks > 1:
             _warn_of_srun(text, file, result)
@@ -58,6 +60,7 @@ def _warn_of_srun(text: str, file: str, result: TranslatedOptions) -> None:
     if match := re.search(r"^[ \t]*srun\b", text, re.MULTILINE):
         line = text.count("\n", 0, match.start()) + 1
         warning = f"{file}:{line}: without Slurm, srun can start only one task; write `srun -n 1`"
+        # An option without a name passes nothing to Slurm. Other engines show its text `otherwise`.
         result.sbatch.append(SbatchOption(name="", value="", line=line, otherwise=warning))
 
 
@@ -78,13 +81,16 @@ def read_memory_per_cpu(text: str) -> int:
 
 
 def parse_arguments(args: Sequence[str]) -> TranslatedOptions:
-    """Translate command-line options. Raises UsageError, also for an option that no engine honours."""
+    """Translate options of sbatch, or the option `-l` of PBS, from the command line.
+
+    Raises UsageError, also for an option that no engine honours.
+    """
     result = TranslatedOptions()
     lines = [(0, args)]  # the line number 0 stands for the command line
     if args[:1] == ["-l"]:
-        PbsTranslator("", result).read(lines)
+        PbsTranslator(file="", result=result).read(lines)
     else:
-        SlurmTranslator("", result).read(lines)
+        SlurmTranslator(file="", result=result).read(lines)
     return result
 
 

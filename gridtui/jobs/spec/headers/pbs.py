@@ -15,7 +15,12 @@ _TIME_PART = re.compile(r"[0-9]{1,8}(\.[0-9]+)?", re.ASCII)
 
 
 class PbsTranslator(OptionTranslator):
-    """Translates `#PBS` lines into job fields."""
+    """Translates `#PBS` lines into job fields.
+
+    `add_field` adds a job field at once. Options that depend on each other are collected in inherited attributes, such
+    as `cpus` and `log`, from which `finish` makes fields. `mark_line` notes the current line for messages about such a
+    field; the field for nodes is `where`. `ignore` reports an option without effect, and `fail` raises SpecError.
+    """
 
     def read(self, lines: Iterable[tuple[int, Sequence[str]]]) -> None:
         """Translate all options, given as (line number, words). Raises SpecError."""
@@ -23,11 +28,11 @@ class PbsTranslator(OptionTranslator):
         for line, args in lines:
             self.line = line
             for letter, value in self.iter_options(args):
-                if letter == "j" and value != "n":
+                if letter == "j" and value != "n":  # such as `-j oe`, which joins standard output and error
                     joins_streams = True
                 self.translate(letter, value)
         if joins_streams:
-            self.log = self.log or self.error
+            self.log = self.log or self.error  # these are the files of `-o` and `-e`
             self.error = ""
         self.finish()
 
@@ -65,23 +70,23 @@ class PbsTranslator(OptionTranslator):
             case "W" if value.startswith("depend="):
                 self.add_dependencies(value.removeprefix("depend="), _DEPENDENCY_SUFFIXES, _translate_id)
             case "v":
-                self.add_variables(value, "-v")
+                self.add_variables(value, option="-v")
             case "V":
-                self.add_variables("ALL", "-V")
+                self.add_variables("ALL", option="-V")
             case "h":
                 self.add_field("hold")
             case "p":
                 self.add_field("priority", _translate_priority(value))
-            case "d" | "w":
+            case "d" | "w":  # the working directory
                 self.folder = value
                 self.warn(f"-{letter}: the job runs in its own directory; --input sends files there")
             case "j" | "S" | "k":
                 pass  # stdout and stderr are always joined, and the `#!` line names the shell
-            case "r":
+            case "r":  # whether the job may run again; with gridtui it always may
                 if value == "n":
-                    self.ignore("-r n", "no-requeue")
+                    self.ignore("-r n", name="no-requeue")  # `name` selects the hint in the warning
             case "q":
-                self.ignore("-q", "queue")
+                self.ignore("-q", name="queue")
             case _:
                 self.ignore(f"-{letter}")
 
@@ -97,7 +102,7 @@ class PbsTranslator(OptionTranslator):
     def add_node_request(self, option: str, value: str) -> None:
         """Translate a request such as `1:ncpus=4:mem=8gb`: a number of nodes or a host name, and then resources."""
         if "+" in value:  # it joins requests for different nodes
-            self.require_one_node("several", option)
+            self.require_one_node(count="several", option=option)  # fails for any count but "1"
 
         first, *resources = value.split(":")
         if "=" in first:  # `select=ncpus=4` leaves out the number 1
@@ -119,9 +124,9 @@ class PbsTranslator(OptionTranslator):
                 self.cpus = self.parse_count(value, f"-l {name}")
                 self.mark_line("cpus")
             case "ngpus" | "gpus":
-                self.gpus = self.parse_count(value.partition(":")[0], f"-l {name}", 0)
+                self.gpus = self.parse_count(value.partition(":")[0], f"-l {name}", least=0)
                 self.mark_line("gpus")
-            case "mem" | "vmem":
+            case "mem" | "vmem":  # the first of them counts
                 self.memory = self.memory or self.parse_size(value)
                 self.mark_line("memory")
             case "pmem" | "pvmem":
@@ -143,7 +148,8 @@ class PbsTranslator(OptionTranslator):
         """Translate a wall time: seconds, MM:SS or HH:MM:SS. Fractions are dropped."""
         parts = value.split(":")
         if len(parts) > 3 or not all(_TIME_PART.fullmatch(part) for part in parts):
-            self.add_wall_time(value, 1, "PBS reads seconds, MM:SS and HH:MM:SS")
+            # It may be in gridtui's own format, such as `2h`.
+            self.add_wall_time(value, bare=1, forms="PBS reads seconds, MM:SS and HH:MM:SS")
             return
         seconds = 0
         for part in parts:
@@ -156,7 +162,7 @@ class PbsTranslator(OptionTranslator):
         for names, placeholder in (("ARRAY_INDEX|ARRAYID", "{index}"), ("JOBID", "{id}"), ("JOBNAME", "{name}")):
             variable = rf"\$(?:PBS_(?:{names})\b|\{{PBS_(?:{names})\}})"  # $PBS_NAME or ${PBS_NAME}
             path = re.sub(variable, placeholder, path)
-        path = path.replace("^array_index^", "{index}")
+        path = path.replace("^array_index^", "{index}")  # PBS's own placeholder
         if path.endswith("/"):
             path += "{name}.o{id}"  # the name that PBS uses in a directory
         return path

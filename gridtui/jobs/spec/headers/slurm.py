@@ -70,7 +70,10 @@ _PLACEHOLDERS = {
 
 
 def takes_value(option: str) -> bool | None:
-    """Return whether a Slurm option, or `-l` of PBS, takes a value; None for other options."""
+    """Return whether an option of sbatch, such as `-c` or `--mem`, takes a value. Return None for an unknown option.
+
+    `-l` of PBS is known too, because the command line accepts it.
+    """
     letter = option[1:]
     long_name = option[2:]
     is_short_with_value = option.startswith("-") and letter in _SHORT_WITH_VALUE
@@ -82,7 +85,14 @@ def takes_value(option: str) -> bool | None:
 
 
 class SlurmTranslator(OptionTranslator):
-    """Translates `#SBATCH` lines, or the same options on the command line, into job fields."""
+    """Translates `#SBATCH` lines, or the same options on the command line, into job fields.
+
+    `add_field` adds a job field at once. Options that depend on each other are collected in inherited attributes, such
+    as `cpus` and `log`, from which `finish` makes fields. `mark_line` notes the current line for messages about such a
+    field; the field for nodes is `where`. `ignore` reports an option without effect, and `fail` raises SpecError.
+
+    `line` is the number of the current line, or 0 for the command line. `locate` puts it before a message.
+    """
 
     def read(self, lines: Sequence[tuple[int, Sequence[str]]]) -> None:
         """Translate all options, given as (line number, words). Raises SpecError."""
@@ -94,7 +104,7 @@ class SlurmTranslator(OptionTranslator):
                 self.given[name] = value
                 self.translate(option, name, value)
         self.pass_on_resources()
-        if self.memory_per_cpu and not self.memory:
+        if self.memory_per_cpu and not self.memory:  # `--mem` overrides `--mem-per-cpu`; both are in bytes here
             self.result.memory_per_cpu = self.memory_per_cpu
             self.pass_on("mem-per-cpu", f"{self.memory_per_cpu >> 20}M")
         self.finish()
@@ -136,7 +146,10 @@ class SlurmTranslator(OptionTranslator):
                 self.fail(f"invalid Slurm option `{clean(word, 60)}`")
 
     def read_long_option(self, word: str, rest: list[str]) -> tuple[str, str, str]:
-        """Return (option as written, long name, value). Without `=`, the value may be taken from the words `rest`."""
+        """Return (option as written, long name, value) for a word such as `--mem=4G`.
+
+        Without `=`, the value may be the next word, which is then removed from `rest`.
+        """
         option, equals, value = word.partition("=")
         name = _ALIASES.get(option[2:], option[2:])
         if equals:
@@ -166,7 +179,7 @@ class SlurmTranslator(OptionTranslator):
             case "time":
                 self.add_time(value)
             case "tmp":
-                self.add_field("disk", str(self.parse_size(value, "M")))
+                self.add_field("disk", str(self.parse_size(value, unit="M")))
             case "cpus-per-task":
                 self.cpus = self.parse_count(value, option)
                 self.mark_line("cpus")
@@ -200,16 +213,16 @@ class SlurmTranslator(OptionTranslator):
                 self.warn(f"{option}: the job runs in its own directory; --input sends files there")
             case "export":
                 self.add_variables(value, option)
-            case "dependency":
+            case "dependency":  # Slurm writes an array element as `12_7`, and gridtui as `12.7`
                 self.add_dependencies(value, DEPENDENCY_SUFFIXES, lambda id: id.replace("_", "."))
             case _ if name in _NOT_PASSED:
                 self.ignore(option, name)
             case _:
-                self.pass_on(name, value, self.describe_unsupported(option, name))
+                self.pass_on(name, value, otherwise=self.describe_unsupported(option, name))
 
     def set_memory(self, name: str, value: str) -> None:
         """Translate `--mem`, `--mem-per-cpu` or `--mem-per-gpu`. A bare number means megabytes."""
-        size = self.parse_size(value, "M")
+        size = self.parse_size(value, unit="M")
         self.mark_line("memory")
         if name == "mem-per-cpu":
             self.memory_per_cpu = size
@@ -217,9 +230,9 @@ class SlurmTranslator(OptionTranslator):
             self.memory_per_gpu = size
         else:
             self.memory = size
-            if size == 0:
+            if size == 0:  # in Slurm, this asks for all memory of the node
                 text = "--mem=0 is ignored: a job cannot reserve a whole node; --memory SIZE reserves memory"
-                self.pass_on(name, "0", self.locate(text))
+                self.pass_on(name, "0", otherwise=self.locate(text))
 
     def add_licences(self, value: str) -> None:
         """Translate a list of `NAME[@SERVER][:COUNT]`."""
@@ -238,8 +251,9 @@ class SlurmTranslator(OptionTranslator):
         minimum = value.partition("-")[0]
         try:
             self.require_one_node(minimum, option)
-        except SpecError as error:  # such a script runs once, and expects srun, so it works only under Slurm
-            self.pass_on("nodes", value, error)
+        except SpecError as error:
+            # A script for several nodes runs on the first, and uses srun to reach the others. So it needs Slurm.
+            self.pass_on("nodes", value, otherwise=error)
 
     def set_node(self, value: str, option: str) -> None:
         """Translate `--nodelist`, which must name a single node."""
@@ -265,8 +279,8 @@ class SlurmTranslator(OptionTranslator):
             count = "1"
         if kind:
             text = f"the GPU type is ignored; use --where 'gpu.name~{clean(kind, 40)}'"
-            self.pass_on("gres", f"gpu:{kind}", self.locate(text))
-        return self.parse_count(count, option, 0)
+            self.pass_on("gres", f"gpu:{kind}", otherwise=self.locate(text))
+        return self.parse_count(count, option, least=0)
 
     def add_gres(self, value: str, option: str) -> None:
         """Translate a list of generic resources such as `gpu:a100:2`. Kinds other than `gpu` are passed on."""
@@ -277,17 +291,18 @@ class SlurmTranslator(OptionTranslator):
             if kind == "gpu":
                 self.gpus = self.parse_gpus(rest or "1", option)
             elif part != "none":
-                self.pass_on("gres", part, self.describe_unsupported(f"{option}={part}"))
+                self.pass_on("gres", part, otherwise=self.describe_unsupported(f"{option}={part}"))
 
     def add_time(self, value: str) -> None:
         """Translate minutes, M:S, H:M:S, D-H, D-H:M or D-H:M:S. 0 means unlimited."""
         if value.lower() in ("unlimited", "infinite"):
             return
         match = _TIME.fullmatch(value)
-        if not match:
-            self.add_wall_time(value, 60, "Slurm reads minutes, MM:SS, HH:MM:SS and D-HH:MM:SS")
+        if not match:  # it may be in gridtui's own format, such as `2h`
+            self.add_wall_time(value, bare=60, forms="Slurm reads minutes, MM:SS, HH:MM:SS and D-HH:MM:SS")
             return
 
+        # The three numbers after the days are hours, minutes and seconds, or else only minutes and seconds.
         days, first, second, third = (int(group or 0) for group in match.groups())
         starts_with_hours = "-" in value or value.count(":") == 2
         if starts_with_hours:
@@ -307,7 +322,7 @@ class SlurmTranslator(OptionTranslator):
     def translate_placeholder(self, match: re.Match[str]) -> str:
         """Return the replacement for a placeholder such as `%4j`. Warn if it has a width, or an unknown letter."""
         width, letter = match.groups()
-        is_known = letter in _PLACEHOLDERS or letter == "u"
+        is_known = letter in _PLACEHOLDERS or letter == "u"  # `%u` is the user's name
         if width or not is_known:
             replacement = _PLACEHOLDERS.get(letter, "an empty string")
             self.warn(f"`{match[0]}` in the file name is replaced with {replacement}")

@@ -85,7 +85,9 @@ class OptionTranslator:
         self.error = ""
         """The file for standard error."""
         self.nodes = ""
+        """The name of the node on which the job must run."""
         self.excluded = ""
+        """The names of the nodes on which it must not run, with commas between them."""
         self.lines: dict[str, int] = {}
         """The line that last set each field."""
 
@@ -149,6 +151,7 @@ class OptionTranslator:
             self.fail(error.message, f"{error.hint}; {forms}")
 
     def require_one_node(self, count: str, option: str) -> None:
+        """Raise SpecError unless `count`, the number of nodes that `option` asks for, is "1"."""
         if count != "1":
             self.fail(
                 f"{option} asks for {clean(count, 40)} nodes, but a batch script runs on one",
@@ -156,10 +159,13 @@ class OptionTranslator:
             )
 
     def add_dependencies(self, text: str, kinds: Mapping[str, str], translate_id: Callable[[str], str]) -> None:
-        """Translate dependencies such as `afterok:12:13,afterany:14`. `kinds` is like `DEPENDENCY_SUFFIXES`."""
+        """Translate dependencies such as `afterok:12:13,afterany:14`.
+
+        `kinds` is like `DEPENDENCY_SUFFIXES`. `translate_id` turns the scheduler's form of a job id into gridtui's.
+        """
         for part in text.split(","):
             kind, *ids = part.split(":")
-            if kind not in kinds or not ids or "?" in part:
+            if kind not in kinds or not ids or "?" in part:  # in Slurm, `?` means "or", which gridtui lacks
                 self.fail(f"unknown dependency `{clean(part, 60)}`", f"use {', '.join(kinds)}, each with :ID")
             for id in ids:
                 self.add_field("after", translate_id(id) + kinds[kind])
@@ -168,7 +174,7 @@ class OptionTranslator:
         """Translate a list of variables to export, such as `A=1,B` or `ALL`."""
         # A value may contain commas, so split only where a variable's name follows.
         for part in re.split(r",(?=[A-Za-z_]\w*(?:[=,]|$))", text):
-            if part in ("NONE", "NIL"):
+            if part in ("NONE", "NIL"):  # Slurm's words for exporting nothing, which is what gridtui does anyway
                 continue
             if part == "ALL":
                 self.warn(f"{option}: local variables are not exported; use --env NAME")
@@ -201,7 +207,7 @@ class OptionTranslator:
     def _add_log(self) -> None:
         """Add the job's one log file: that for standard output, or else that for standard error."""
         if self.error and self.error != self.log:
-            self.line = self.lines["error"]
+            self.line = self.lines["error"]  # the warning points to the line that has set that file
             self.warn("standard output and standard error go to one file")
 
         paths = [path for path in (self.log, self.error) if path not in ("", "/dev/null", "none")]
@@ -214,7 +220,10 @@ class OptionTranslator:
 
 
 def build_selection(nodes: str, excluded: str) -> str:
-    """Return gridtui's selection for `nodes`, or all nodes if that is empty, without the nodes `excluded`."""
+    """Return gridtui's selection for `nodes`, or all nodes if that is empty, without the nodes `excluded`.
+
+    In a selection, `@*` means all nodes, and `!` means "except": `@* ! (node1,node2)`.
+    """
     included = nodes or "@*"
     if not excluded:
         return included
