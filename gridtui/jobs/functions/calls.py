@@ -4,6 +4,9 @@ A bundle is several calls that one job makes, one after the other. A submission 
 a number. The payload is the set of files that its jobs get (payload.py). The dispatcher is the loop that starts the
 queue's jobs and collects their results; only one process at a time runs it.
 
+A job's `spec` is its specification, and `spec.where` selects its nodes. Its project is a local folder that is copied to
+the node, so that the job runs in it. A scheduler is a system such as Slurm, which chooses the nodes by itself.
+
 Jobs continue if the caller dies. `find` recovers their results from the queue.
 """
 
@@ -88,6 +91,8 @@ _ITEMS = "GRIDTUI_ITEMS"
 _BUNDLE = "GRIDTUI_BUNDLE"
 """The job variable that stores the number of calls per job, for `find`."""
 
+_MAX_JOBS_PER_CPU = 8
+
 NUMBERS_FILE = "numbers"
 """The file in a payload directory that lists its submissions."""
 
@@ -159,32 +164,42 @@ class FunctionCalls:
     async def submit(
         self, function: Any, wanted: Sequence[payload.Call], *, bundle: int = 1, trust: bool = False, **options: Any
     ) -> list[JobFuture[Any]]:
-        """Submit `bundle` calls per job and return a future for each call. Raises like `Jobs.submit`."""
+        """Submit `bundle` calls per job and return a future for each call. Raises like `Jobs.submit`.
+
+        `wanted` has the arguments of each call. With `trust`, results may contain any class, and so could run code on
+        this machine. `options` are the fields of a job file.
+        """
         if bundle < 1:
             raise UsageError(f"invalid bundle {bundle}: must be at least 1")
         if not wanted:
             return []
 
-        def jobs() -> Iterable[payload.PackedCalls]:
+        def pack_bundles() -> Iterable[payload.PackedCalls]:
             for start in range(0, len(wanted), bundle):
                 yield payload.pack_calls(wanted[start : start + bundle], first=start + 1)
 
-        return await self.submit_calls(function, jobs, trust=trust, **options)
+        return await self.submit_calls(function, pack_bundles, trust=trust, **options)
 
     async def submit_bundled(
         self, function: Any, wanted: Sequence[payload.Call], **options: Any
     ) -> AsyncIterator[list[JobFuture[Any]]]:
-        """Like `submit`, in bundles that suit the time that the first calls take. Yields the futures in order."""
+        """Like `submit`, but choose the size of the bundles, so that each runs for about `BUNDLE_SECONDS`.
+
+        The first calls run alone and are timed. Their futures are yielded first, and then those of all other calls.
+        A few calls are not worth this, and are yielded as one list.
+        """
         # Pickle the function only once, so that all calls see the same values.
         function = await asyncio.to_thread(payload.pack_function, function)
+        # These options apply to a whole job, but the user means them for each call. `wall` is the time limit.
         has_option_per_call = any(name in options for name in ("wall", "outputs", "log"))
         if len(wanted) <= 2 * TIMED_CALLS or has_option_per_call:
             yield await self.submit(function, wanted, bundle=1, **options)
             return
 
         # Run the first calls alone, and measure them. Their time includes copying the arguments, as in a bundle.
-        at_once = int(options.get("at_once") or 0)
+        at_once = int(options.get("at_once") or 0)  # the most jobs that may run together; 0 for no limit
         env = options.get("env") or {}
+        # SEPARATE makes the node give each call its own copy of the arguments. TIMED makes it log the calls' duration.
         options["env"] = {**env, SEPARATE: "1"}
         timed_options: dict[str, Any] = {**options, "env": {**options["env"], TIMED: "1"}}
         timed_count = min(TIMED_CALLS, at_once) if at_once else TIMED_CALLS
@@ -224,14 +239,15 @@ class FunctionCalls:
 
     async def count_slots(self, options: Mapping[str, Any]) -> int:
         """Return how many jobs with these options the nodes could run at once."""
-        options = {key: value for key, value in options.items() if key not in ("trust", "requirements")}
-        spec = _parse_options(options, "", self._jobs, self._probed).spec
+        job_options = {key: value for key, value in options.items() if key not in ("trust", "requirements")}
+        spec = _parse_options(job_options, name="", jobs=self._jobs, probed=self._probed).spec
         engine = self._jobs.engine_for(spec)
         if engine in SCHEDULERS:
             node_cpus = [node.cpus or 0 for node in await self._jobs.engine_nodes(engine)]
         else:
-            node_cpus = [offer.cpus for offer in await self._jobs.offers(contact=False)]
-        cpus_per_job = max(spec.needs.cpus, 0.125)  # count at most eight jobs per CPU
+            own_nodes = await self._jobs.offers(contact=False)  # those on which gridtui itself places jobs
+            node_cpus = [node.cpus for node in own_nodes]
+        cpus_per_job = max(spec.needs.cpus, 1 / _MAX_JOBS_PER_CPU)
         slots = sum(int(cpus / cpus_per_job) for cpus in node_cpus)
         return max(1, slots)
 
@@ -243,11 +259,12 @@ class FunctionCalls:
         trust: bool,
         **options: Any,
     ) -> list[JobFuture[Any]]:
-        """Like `submit`, for pickled calls. If `function` is None, each call includes its own.
+        """Write the payload, submit its jobs, and return a future for each call. Warn of what the jobs will not get.
 
-        `jobs` is called in a thread, and returns the calls of each job.
+        `jobs` is called in a thread, and returns the pickled calls of each job. If `function` is None, each call
+        includes its own function. `trust` and `options` are as in `submit`.
         """
-        options = resolve_paths(options)  # before other tasks run
+        options = resolve_paths(options)  # before the first await, after which the working directory may differ
         requirements = options.pop("requirements", ())
         function = await asyncio.to_thread(payload.pack_function, function)
         submission = _parse_options(options, function.name, self._jobs, self._probed)
@@ -258,7 +275,7 @@ class FunctionCalls:
 
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:
-            parts, withheld = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
+            parts, withheld_variables = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
             secrets = await asyncio.to_thread(_find_sent_secrets, directory)
             self._warnings.warn_of_secrets(secrets)
             numbers = await self._jobs.submit_all([part for part, _ in parts])
@@ -267,13 +284,14 @@ class FunctionCalls:
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
 
-        self._warnings.warn_of_variables(withheld, submission.spec)
-        for warning in take_warnings():
-            self._warnings.warn_once(warning, warning)
+        self._warnings.warn_of_variables(withheld_variables, submission.spec)
+        for warning in take_warnings():  # those that were noted during pickling
+            self._warnings.warn_once(topic=warning, message=warning)
 
         futures = []
         for number, (part, call_counts) in zip(numbers, parts, strict=True):
-            ids = [JobId(number, index) for index in part.array] or [JobId(number)]
+            array_ids = [JobId(number, index) for index in part.array]
+            ids = array_ids or [JobId(number)]  # a single job has no index
             calls_per_job = dict(zip(ids, call_counts, strict=True))
             futures += self._track(number, part.spec, trust, calls_per_job, self._schedule_cancel)
         return futures
@@ -282,7 +300,7 @@ class FunctionCalls:
         """Warn of the local files that the jobs do not get, or find under other relative paths."""
         warning = await asyncio.to_thread(describe_withheld, spec)
         if warning:
-            self._warnings.warn_once("secret files", warning)
+            self._warnings.warn_once(topic="secret files", message=warning)
         await self._warnings.warn_of_ignored_files(spec)
         self._warnings.warn_of_subfolder(spec)
 
@@ -335,7 +353,8 @@ class FunctionCalls:
         Cancelling these futures does not cancel jobs.
         """
         jobs = self._jobs.list(numbers=[number])
-        spec = self._jobs.show(jobs[0].id if jobs else JobId(number)).spec
+        first_id = jobs[0].id if jobs else JobId(number)  # without jobs, `show` raises the error for an unknown job
+        spec = self._jobs.show(first_id).spec
         if _ITEMS not in spec.env:
             raise UsageError(f"job {number} is not a function call")
         calls_left = int(spec.env[_ITEMS])
@@ -344,7 +363,7 @@ class FunctionCalls:
         for job in jobs:
             counts[job.id] = min(bundle, calls_left)
             calls_left -= bundle
-        return self._track(number, spec, trust, counts, lambda future: None)
+        return self._track(number, spec, trust, counts, on_cancel=lambda future: None)
 
     def _track(
         self,
@@ -412,14 +431,15 @@ class FunctionCalls:
 
     async def _dispatch(self, stop: Stop) -> None:
         """Run the dispatcher until `stop` is requested. While another process runs it, keep trying to take over."""
-        while not stop.count:
+        while not stop.count:  # the number of requests to stop
             try:
                 await self._jobs.dispatch(stop)
             except LockedError:
                 await asyncio.sleep(POLL_INTERVAL)
 
     async def _poll(self) -> None:
-        """Resolve the futures of jobs that ended since the last poll."""
+        """Resolve the futures of jobs that ended since the last poll, and log why submissions still wait."""
+        # A number can have several entries, because `find` may follow a submission that is followed already.
         pending: dict[int, list[_PendingCalls]] = defaultdict(list)
         for submission in self._pending:
             pending[submission.number].append(submission)
@@ -432,7 +452,8 @@ class FunctionCalls:
                     if ended != submission.ended:
                         submission.ended = ended
                         changed.append(submission)
-                if progress.group is SubmissionStage.WAITING and not ended:
+                has_no_job_on_node = progress.group is SubmissionStage.WAITING
+                if has_no_job_on_node and not ended:
                     self._log_waiting(pending[progress.number][0], progress.why, numbers)
             if changed:
                 await self._collect_results(changed)
@@ -443,7 +464,8 @@ class FunctionCalls:
             return
         if time.monotonic() - submission.began <= QUIET_WAIT:
             return
-        if self._jobs.list(numbers=pending_numbers[:BATCH], states=PLACED, limit=1):
+        jobs_on_nodes = self._jobs.list(numbers=pending_numbers[:BATCH], states=PLACED, limit=1)
+        if jobs_on_nodes:
             return
         self._why = reason
         _log.warning("job %s is waiting: %s", submission.number, reason)
@@ -459,9 +481,10 @@ class FunctionCalls:
 
             self._warnings.warn_of_unfetched_files(ended, submission.spec)
             self._warnings.warn_of_delivery(ended, submission.spec)
+            # A warning about the jobs that were interrupted, and so may have run twice.
             repeats = get_system(self._jobs).waiter.describe_repeats(ended)
             if repeats:
-                self._warnings.warn_sparingly("repeated calls", repeats)
+                self._warnings.warn_sparingly(kind="repeated calls", message=repeats)
 
             for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):
                 self._warnings.warn_of_differences(job, submission.spec, differences)
@@ -510,8 +533,8 @@ class FunctionCalls:
         until = time.monotonic() + CANCEL_TIMEOUT
         while ids := self._list_cancelled():
             if time.monotonic() > until:
-                warning = describe_unconfirmed_cancel(format_ids(ids, 200))
-                self._warnings.warn_once(warning, warning)
+                warning = describe_unconfirmed_cancel(format_ids(ids, width=200))
+                self._warnings.warn_once(topic=warning, message=warning)
                 return
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -565,18 +588,22 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
         if option in options:
             raise UsageError(f"unknown option {option}: each call is a job")
     default_name = suggest_name(name.strip("<>")) or "function"  # the brackets are those of `<lambda>`
-    submission = parse_keywords(payload.COMMAND.format(""), {"name": default_name}, options)
+    command = payload.COMMAND.format("")  # the placeholder is for the Python of an environment, and there is none yet
+    submission = parse_keywords(command, defaults={"name": default_name}, keywords=options)
     spec = submission.spec
 
     where = spec.where
     # A scheduler's nodes need not be in the inventory, and its jobs may get Python from an image.
     if probed and jobs.engine_for(spec) not in SCHEDULERS:
-        where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
+        nodes_with_python = payload.WHERE
+        where = f"({where}) & {nodes_with_python}" if where else nodes_with_python
 
-    # The payload never changes, so it needs no snapshot.
+    # Late inputs are read when a job starts, and not saved at submission. That suits the payload, which never changes.
     late_inputs = spec.late_inputs or not spec.inputs
+
+    # `FUNCTION_OUTPUTS` is the folder of the results. A project without chosen outputs fetches all files instead.
+    # But a function with ranks (on several nodes, or under MPI) must be refused later, and is known by that folder.
     outputs = (*spec.outputs, *FUNCTION_OUTPUTS)
-    # With ranks, the submission is refused, and its outputs show that it is a function.
     if spec.project and not spec.outputs and not spec.has_ranks:
         outputs = PROJECT_OUTPUTS  # they include the results
     return replace(submission, spec=replace(spec, where=where, outputs=outputs, late_inputs=late_inputs))
@@ -585,8 +612,8 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
 def _find_sent_secrets(directory: Path) -> set[str]:
     """Return the names of the secret variables whose values are in the payload in `directory`. Blocks."""
     paths = [directory / "function", *directory.glob("arguments-*")]
-    secret_files = SecretFiles()
-    in_files: list[tuple[str, str]] = []
+    secret_files = SecretFiles()  # the files that were given to earlier jobs with --secret-file
+    in_files: list[tuple[str, str]] = []  # the name and value of each variable in them
     for path in secret_files:
         in_files += read_quietly(path).items()
     return find_embedded_secrets(paths, secret_files.list_variables(), in_files)
@@ -603,21 +630,23 @@ def _write_payload(
     Returns these submissions, each with the number of calls in each of its jobs. Also returns the names of the
     environment variables that the function reads, but that are not sent.
     """
-    # `at_once` applies per submission, so such a one is never split.
-    limit = math.inf if submission.spec.at_once else payload.BLOCK
+    # `at_once` limits the running jobs of one submission. After a split, each part could run that many.
+    max_file_bytes = math.inf if submission.spec.at_once else payload.BLOCK
     (directory / "run").write_bytes(payload.build_program())
     sent = dict(function.variables.sent)
     withheld = set(function.variables.withheld)
 
     def note_variables(calls: payload.PackedCalls) -> payload.PackedCalls:
+        """Add the environment variables of one job's calls to `sent` and `withheld`, and pass the calls on."""
         for name, value in calls.variables.sent:
             sent.setdefault(name, value)
         withheld.update(calls.variables.withheld)
         return calls
 
     parts = []
-    with send_own_code():  # once for all jobs
-        blocks = payload.pack_arguments(map(note_variables, jobs()), limit)
+    # The context finds the modules of the calling program. That is slow, so it is entered once for all jobs.
+    with send_own_code():
+        blocks = payload.pack_arguments(map(note_variables, jobs()), max_file_bytes)
         for number, (call_counts, data) in enumerate(blocks):
             arguments_file = directory / f"arguments-{number}"
             arguments_file.write_bytes(data)
@@ -654,8 +683,11 @@ def _attach_payload(
 
 
 def _list_project_paths(spec: Spec) -> list[str]:
-    """Return the paths by which the caller may know the folder of which jobs get a copy."""
-    if not spec.project or not is_sent(spec.project):
+    """Return the project's real path and its path as given, so that nodes can translate both to their copy.
+
+    The list is empty if there is no copy.
+    """
+    if not spec.project or not is_sent(spec.project):  # the home directory and its parents are never sent
         return []
     return [os.path.realpath(spec.project), spec.project]
 
@@ -694,7 +726,10 @@ def _add_hints(outcomes: Sequence[Any], spec: Spec) -> None:
 
 
 def _fill_missing_outcomes(outcomes: list[Any], call_count: int, job: Job, log: Path) -> list[Any]:
-    """Return exactly `call_count` outcomes. The calls for which the job has left none get a failure."""
+    """Return exactly `call_count` outcomes. The calls for which the job has left none get a failure.
+
+    If the last outcome is a failure of `all` calls, such as a function that cannot be loaded, they get that one.
+    """
     failure = CallFailure(_explain_missing_result(job, log))
     last = outcomes[-1] if outcomes else None
     if isinstance(last, CallFailure) and last.all:

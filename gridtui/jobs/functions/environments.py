@@ -1,7 +1,8 @@
 """Python environments on nodes, created once per node and list of requirements.
 
 The login user creates them before submission, because jobs have no network and can write only their own directory. Jobs
-mount them read-only. `where` is always a selection of nodes, and `fold` turns a list of nodes into one.
+mount them read-only. `where` is always a selection of nodes, and `fold` turns a list of node names into such a
+selection.
 """
 
 from __future__ import annotations
@@ -58,9 +59,10 @@ class Environment:
             text = f"#!/bin/sh\n{text}"
         first_line, _, body = text.partition("\n")
         interpreter = first_line.removeprefix("#!").strip()
+        # The environment has a script `run`, which sets PATH and then starts the job's own interpreter.
         return replace(
             spec,
-            command=f"#!{self.mount.path}/run {interpreter}\n{body}",  # `run` sets PATH, and starts the interpreter
+            command=f"#!{self.mount.path}/run {interpreter}\n{body}",
             where=f"({spec.where}) & ({self.where})" if spec.where else self.where,
             sandbox=replace(spec.sandbox, mounts=(*spec.sandbox.mounts, self.mount)),
         )
@@ -71,9 +73,11 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
 
     Raises SelectionError, or UsageError if all nodes fail.
     """
-    # Include the queue id, so that different users get different directories.
+    # `queue` is the id of the job queue, so different users get different directories. `VERSION` is that of Python.
     name = hashlib.sha256(f"{queue}\n{VERSION}\n{text}".encode()).hexdigest()[:24]
-    for suffix in ("", "-2", "-3", "-4"):  # jobs of a previous job login may still use its directory
+    # If the login for jobs has changed, the previous login owns the directory, and its jobs may still use it.
+    # So try other names, until no node reports another owner.
+    for suffix in ("", "-2", "-3", "-4"):
         mount = Mount(f"/var/tmp/gridtui-python-{name}{suffix}")  # noqa: S108 # the script checks the owner
         outcomes = await _install(run, text, where, mount.path)
         if all(outcome.exit != _OTHER_OWNER for outcome in outcomes.values()):
@@ -91,12 +95,13 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
 
 async def _install(run: RunOnNodes, requirements: str, where: str, directory: str) -> dict[str, ExecResult]:
     """Run environment.sh on the nodes, and return the result of each. Those that ask for uv get it, and try again."""
+    # `portable` builds a command that runs a script with these arguments from any login shell.
     command = portable(read_stripped_script(_CREATE_SCRIPT), directory, f"python{VERSION}")
     task = Task(f"exec {command}", stdin=requirements.encode(), timeout=INSTALL_TIMEOUT)
     outcomes = dict(await run(task, where))
-    supplied = await _supply_uv(run, outcomes)
-    if supplied:
-        outcomes |= await run(task, fold(supplied))
+    nodes_given_uv = await _supply_uv(run, outcomes)
+    if nodes_given_uv:
+        outcomes |= await run(task, fold(nodes_given_uv))
     return outcomes
 
 
@@ -109,7 +114,7 @@ def _describe_failures(outcomes: Mapping[str, ExecResult]) -> list[str]:
         lines = outcome.stderr.strip().splitlines() or [b""]
         pip_errors = [line for line in lines if line.startswith(b"ERROR: ")]  # pip may print more after the error
         last_error = pip_errors[-1] if pip_errors else lines[-1]
-        reason = outcome.error or clean(last_error, 300) or "installation failed"
+        reason = outcome.error or clean(last_error, limit=300) or "installation failed"
         nodes_by_reason.setdefault(reason, []).append(node)
     return [f"{fold(nodes)}: {reason}" for reason, nodes in nodes_by_reason.items()]
 
@@ -121,7 +126,7 @@ async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> lis
     by_machine = dict[str, list[str]]()
     for node, outcome in outcomes.items():
         if outcome.exit == _NEEDS_UV:
-            machine = clean(outcome.stdout.strip(), 30)  # the output of `uname -m`, such as x86_64
+            machine = clean(outcome.stdout.strip(), limit=30)  # the output of `uname -m`, such as x86_64
             by_machine.setdefault(machine, []).append(node)
 
     supplied = list[str]()
@@ -131,7 +136,8 @@ async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> lis
         except GridtuiError as error:
             _log.warning("%s", error)
             continue
-        command = portable(read_stripped_script(_STORE_UV_SCRIPT), str(len(program)))
+        expected_size = str(len(program))  # the script's only argument
+        command = portable(read_stripped_script(_STORE_UV_SCRIPT), expected_size)
         task = Task(f"exec {command}", stdin=program, timeout=INSTALL_TIMEOUT)
         stored = await run(task, fold(nodes))
         supplied += (node for node, outcome in stored.items() if outcome.ok)

@@ -61,6 +61,7 @@ SHARED_MARK = b"gridtui-shared:"
 NUMBER_BYTES = 8
 """The size of a length or offset in our files, which have the format `<Q`."""
 MAX_MARKS = 50
+"""The most lines that the log gets for each mark."""
 MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
 """The largest result that goes into the log. In base64 and with its mark, it fits in one atomic pipe write (4096)."""
@@ -89,11 +90,16 @@ MODULE_MACHINERY = frozenset(
 script_globals: Dict[str, Any] = {"__name__": "__main__"}  # noqa: UP006
 """The caller's `__main__`."""
 sent_modules: Dict[str, ModuleType] = {}  # noqa: UP006
+"""The `SentModule`s that pickles fill, by name."""
 imported_again: List[str] = []  # noqa: UP006
+"""The names of those whose source had to run after all, because an attribute was not sent."""
 sentinels: Dict[int, object] = {}  # noqa: UP006
+"""The stand-ins for the caller's instances of plain `object`, by their address in the caller."""
 initialised: List[bool] = []  # noqa: UP006
+"""Empty until `call_initialised` has run the initialiser."""
 subclasses: List[type] = []  # noqa: UP006
 """Keeps the subclasses that were sent alive: a class refers to its subclasses only weakly."""
+# These lists collect what `write_marks` reports to the caller.
 missing_paths: List[str] = []  # noqa: UP006
 lost_settings: List[str] = []  # noqa: UP006
 unset_variables: List[str] = []  # noqa: UP006
@@ -130,6 +136,7 @@ class ProjectPaths:
         self.copy = ""
         """The directory in which the job has started."""
         self._translated: Dict[str, str] = {}  # noqa: UP006
+        """The caller's path for each result of `to_node`, so that it returns in its original spelling."""
 
     def to_node(self, path: str) -> str:
         """Return the path in the job's copy for a path in the caller's project. Other paths stay as they are."""
@@ -171,8 +178,10 @@ class WatchedLookup:
         return self.__name__
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        lists_job = self.__name__ in ("listdir", "scandir") and is_job_directory(*arguments, **keywords)
-        if lists_job and is_own_lookup(sys._getframe(1)):
+        """Call the original function, and note a path that the caller's code does not find or may not read."""
+        # Listing the directory of a job without a project succeeds, but shows none of the caller's files.
+        lists_job_directory = self.__name__ in ("listdir", "scandir") and is_job_directory(*arguments, **keywords)
+        if lists_job_directory and is_own_lookup(sys._getframe(1)):
             note_missing(".")
         try:
             return self.__wrapped__(*arguments, **keywords)
@@ -197,6 +206,7 @@ def is_own_lookup(frame: Any) -> bool:
 
     Libraries try many paths, which need not be the same on all machines.
     """
+    # Go up the stack to the first frame outside `LOOKUP_MODULES`. That is the code that wants the answer.
     while frame.f_back:
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package not in LOOKUP_MODULES:
@@ -270,19 +280,21 @@ class SentModule(ModuleType):
     """One of the caller's modules. Its source runs only if an attribute is needed that was not sent."""
 
     def __getattr__(self, name: str) -> Any:
+        """Get an attribute that the caller's module has, but that was not sent. The source runs at most once."""
         is_unsent = name in loaded_names.get(self.__name__, ()) and name not in MODULE_MACHINERY
         if not is_unsent or self.__name__ in imported_again:
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
-        return import_attribute(None, self.__name__, name)
+        return import_attribute(_assignments=None, module_name=self.__name__, name=name)
 
 
 class SentModuleFinder:
     """Imports the caller's own modules. It is both an `importlib.abc.MetaPathFinder` and a `Loader`."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        """Take over the import of one of the caller's modules. None leaves the import to Python's other finders."""
         if name not in modules:
             return None
-        if name not in loaded_names:
+        if name not in loaded_names:  # the caller has not imported it, so it has no state that pickles would set
             folders = [os.getcwd()] if path is None else path
             if PathFinder.find_spec(name, folders):
                 return None  # prefer the project's copy, which has the right `__file__`
@@ -351,11 +363,11 @@ def take_last(*values: Any) -> Any:
 
 
 def keep_subclasses(classes: Any) -> None:
-    """Make `__subclasses__()` list these classes in this order, in whichever order they were loaded."""
+    """Keep sibling classes alive, and make their base's `__subclasses__()` list them in the order of `classes`."""
     subclasses.extend(classes)
     for kind in classes:
         with contextlib.suppress(TypeError, AttributeError):
-            kind.__bases__ = kind.__bases__  # this moves it to the end
+            kind.__bases__ = kind.__bases__  # this moves it to the end of the subclasses of its bases
 
 
 def repeat_setting(setting: PackageSetting) -> None:
@@ -374,7 +386,8 @@ def repeat_setting(setting: PackageSetting) -> None:
 def create_class(hooks: Any, create: Any, *arguments: Any) -> Any:
     """Create a class with `create(*arguments)`, without running `hooks` such as `__init_subclass__`.
 
-    Each hook is a (class, method name). They have run for the original class, and their effects are sent.
+    Each hook is a (class, method name). They have run for the original class, and their effects are sent. So they are
+    removed from their classes while `create` runs, and put back afterwards.
     """
     hidden = [(owner, name, vars(owner)[name]) for owner, name in hooks if name in vars(owner)]
     for owner, name, _ in hidden:
@@ -411,9 +424,11 @@ class PayloadUnpickler(pickle.Unpickler):
     """Loads the caller's pickles. It translates the project's paths, and finds the functions of this file."""
 
     def persistent_load(self, path: bytes) -> str:
+        """Load a string that the caller has marked as a possible absolute path."""
         return project.to_node(path.decode("utf-8", "surrogatepass"))
 
     def find_class(self, module: str, name: str) -> Any:
+        """Return the class or function that a pickle names. Neither gridtui nor numpy 2 need be installed here."""
         if module == MODULE_NAME:
             return globals()[name]
         try:
@@ -427,11 +442,12 @@ class PayloadUnpickler(pickle.Unpickler):
 def restore_code(version: str, data: bytes, file: str, name: str, line: int, known: bool) -> CodeType:
     """Restore the code of the function `name` at `line` of `file`, from the bytecode `data` of the Python `version`.
 
-    Bytecode from another version is unsafe to run, so then the source is compiled again. `known` says that it was sent.
+    Bytecode from another version is unsafe to run, so then the source is compiled again. `known` says whether the
+    caller has sent the source of `file`. Raises ValueError if that source is needed and lacks the function.
     """
     if version == VERSION:
         return marshal.loads(data)  # type: ignore[no-any-return]  # noqa: S302
-    file = project.to_caller(file)
+    file = project.to_caller(file)  # the unpickler has translated the path, but `sources` has the caller's paths
     candidates = find_code(sources[file], file, name, line) if known else []
     if len(candidates) != 1:
         raise ValueError(f"no source of `{name}` in {file}")
@@ -457,12 +473,12 @@ class ResultPickler(pickle.Pickler):
         """Return how to pickle a value, like `__reduce__`, or NotImplemented for the usual way."""
         kind = type(value)
         if kind is PosixPath:
-            return kind, (str(value),)  # in one piece, for `persistent_id`
+            return kind, (str(value),)  # as one string and not in parts, so that `persistent_id` can translate it
         numpy = sys.modules.get("numpy")
         if numpy and (kind is numpy.ndarray or isinstance(value, numpy.generic)):
             return reduce_array(value, numpy)
         if isinstance(value, type) or kind.__module__ == "builtins":
-            return NotImplemented
+            return NotImplemented  # a class itself, or a value such as a list or a function
         if kind.__module__ not in modules and is_importable(kind):
             return NotImplemented  # the class of an installed package
         return reduce_instance(value)
@@ -480,13 +496,17 @@ def reduce_array(value: Any, numpy: Any) -> Any:
 def reduce_instance(value: Any) -> Any:
     """Reduce an instance of one of the caller's classes to a call of `restore_instance`.
 
+    To "reduce" is to describe for pickle how a value is rebuilt: (function, its arguments, perhaps a state and more).
     Returns NotImplemented if the class wants to be restored by a function of its own.
     """
     kind = type(value)
     if isinstance(value, Enum):  # Python 3.11.2 would reduce it to a call of getattr, which the caller rejects
-        return restore_instance, (kind.__module__, kind.__qualname__, False, (value.value,))
+        by_new = False  # calling the class with a value returns its member
+        return restore_instance, (kind.__module__, kind.__qualname__, by_new, (value.value,))
 
-    factory, arguments, *rest = value.__reduce_ex__(4)  # the rest begins with the state, if there is one
+    # Begin with the usual reduction, for pickle's protocol 4. The rest begins with the state, if there is one.
+    factory, arguments, *rest = value.__reduce_ex__(4)
+    # `copyreg.__newobj__` is the default factory. It calls only `__new__`, and not `__init__`.
     by_new = getattr(factory, "__name__", "") == "__newobj__"
     if by_new:
         arguments = arguments[1:]  # the first is the class
@@ -494,6 +514,7 @@ def reduce_instance(value: Any) -> Any:
         return NotImplemented
 
     state = rest[0] if rest else None
+    # By default, the state of an instance with `__slots__` is a pair of dictionaries: (`__dict__`, slots).
     has_slots = isinstance(state, tuple) and len(state) == 2 and not hasattr(kind, "__setstate__")
     if has_slots:
         rest[0] = separate_slots(state)
@@ -515,6 +536,7 @@ class ProjectResultPickler(ResultPickler):
     """A `ResultPickler` that also turns paths in the job's copy of the project into those of the caller."""
 
     def persistent_id(self, value: Any) -> Any:
+        """Return the translated bytes that replace a string in the pickle, or None to pickle the value as usual."""
         if type(value) is str and project.copy in value:
             return project.to_caller(value).encode("utf-8", "surrogatepass")
         return None
@@ -522,7 +544,7 @@ class ProjectResultPickler(ResultPickler):
 
 def dump_result(value: Any, stream: BinaryIO) -> None:
     pickler = ProjectResultPickler if project.originals else ResultPickler
-    pickler(stream, 5).dump(value)
+    pickler(stream, protocol=5).dump(value)
 
 
 def is_importable(kind: Any) -> bool:
@@ -582,7 +604,7 @@ def call_initialised(initialiser: Any, function: Any, /, *arguments: Any, **keyw
 
 
 def write_record(stream: BinaryIO, outcome: Any) -> None:
-    """Append a whole record, or append nothing and raise."""
+    """Append a record, which is a length and then `outcome` as a pickle. If that fails, append nothing and raise."""
     begin = stream.tell()
     try:
         stream.write(bytes(NUMBER_BYTES))  # room for the length
@@ -609,9 +631,9 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
     try:
         dump_result(error, pickled)
     except Exception:
-        pickled = io.BytesIO()
+        pickled = io.BytesIO()  # discard what was written; the caller then uses the summary
 
-    scope = "all" if all_calls else "failed"
+    scope = "all" if all_calls else "failed"  # the record's first field, which is "result" after a success
     heading = "job {GRIDTUI_JOB} on {GRIDTUI_NODE}:\n".format(**os.environ)
     write_record(stream, (scope, pickled.getvalue(), summary[:5000], heading + text[-50000:]))
 
@@ -619,7 +641,8 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
 def load_calls(directory: str) -> Any:
     """Load the payload, and yield three values: the caller's version of Python, the function, and this job's calls.
 
-    The version comes first, so that it is known even if loading the rest fails.
+    The version comes first, so that it is known even if loading the rest fails. On the way, this sets up `project`,
+    makes the caller's modules importable, and repeats the caller's `PackageSetting`s.
     """
     with open(f"{directory}/function", "rb") as file:
         header = PayloadUnpickler(file).load()
@@ -630,12 +653,12 @@ def load_calls(directory: str) -> Any:
         yield PayloadUnpickler(file).load()
 
     with open(f"{directory}/arguments", "rb") as file:
-        # The file begins with the offset of each job's calls.
+        # The jobs of an array share this file. It begins with the offset of each job's calls. Jobs count from 1.
         index = int(os.environ.get("GRIDTUI_INDEX", "1"))
         file.seek(NUMBER_BYTES * (index - 1))
         (offset,) = struct.unpack("<Q", file.read(NUMBER_BYTES))
         file.seek(offset)
-        # The arguments may bring copies of the function's global variables.
+        # The arguments may bring copies of the function's global variables, which must not replace the originals.
         with keep_globals():
             calls = PayloadUnpickler(file).load()
 
@@ -646,19 +669,23 @@ def load_calls(directory: str) -> Any:
 
 
 def install_modules(caller_modules: Any, caller_names: Any, caller_sources: Any) -> None:
-    """Make the caller's modules importable. The arguments fill `modules`, `loaded_names` and `sources`."""
+    """Make the caller's modules known to imports, `multiprocessing` and tracebacks.
+
+    The arguments fill `modules`, `loaded_names` and `sources`.
+    """
     modules.update(caller_modules)
     loaded_names.update(caller_names)
     sources.update(caller_sources)
     sys.meta_path.insert(0, SentModuleFinder())
     ForkingPickler.reducer_override = reduce_sent  # type: ignore[method-assign]
-    for name, text in sources.items():  # for tracebacks
-        linecache.cache[name] = len(text), None, text.splitlines(True), name
+    for file, text in sources.items():
+        # An entry is (size, modification time, lines, path). Without a time, linecache does not look for the file.
+        linecache.cache[file] = len(text), None, text.splitlines(keepends=True), file
 
 
 @contextlib.contextmanager
 def keep_globals() -> Any:
-    """Give the caller's global variables their present values again afterwards."""
+    """Undo each assignment to an existing global variable of the caller within this context. New variables stay."""
     namespaces = [script_globals, *map(vars, sent_modules.values())]
     originals = [namespace.copy() for namespace in namespaces]
     yield
@@ -671,6 +698,7 @@ def copy_call(function: Any, call: Any) -> Any:
 
     If they cannot be copied, note the reason and return the originals.
     """
+    # This is the memo of `deepcopy`. An object in it counts as its own copy, and so keeps its identity.
     uncopied = {id(sentinel): sentinel for sentinel in sentinels.values()}
     if isinstance(function, partial) and function.func is call_initialised:
         initialiser = function.args[0]  # it runs only once, and its arguments may be large
@@ -684,7 +712,11 @@ def copy_call(function: Any, call: Any) -> Any:
 
 
 def run(stream: BinaryIO) -> int:
-    """Run this job's calls and return the exit status."""
+    """Run this job's calls, write a record for each to `stream`, and return the exit status.
+
+    If the payload cannot be loaded, one record stands for all calls. If the likely cause is another version of Python,
+    the process exits with a message instead.
+    """
     version = VERSION
     payload = load_calls(PAYLOAD_DIR)
     try:
@@ -751,13 +783,14 @@ def write_marks(log: int) -> None:
 
 def main() -> int:
     """Run the calls, leave their results in a file or in the log, and return the job's exit status."""
+    # Imports look in the zip file of this program, and then in the job's directory.
     sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # absolute, because the function may change directory
     sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)  # `multiprocessing` runs this in new processes
     os.makedirs(RESULTS, exist_ok=True)  # a project may have it from an earlier call
     job = os.environ["GRIDTUI_JOB"]
     attempt = os.environ["GRIDTUI_ATTEMPT"]
     path = os.path.abspath(f"{RESULTS}/{job}.{attempt}")
-    log = os.dup(1)  # the function may redirect its output
+    log = os.dup(1)  # standard output is the job's log; keep a copy, because the function may redirect it
 
     with open(path, "w+b") as stream:
         status = run(stream)
@@ -776,5 +809,5 @@ def main() -> int:
 
 if __name__ == "__main__":
     sys.exit(main())
-elif __name__ == "__mp_main__":
+elif __name__ == "__mp_main__":  # in a process that `multiprocessing` has spawned
     loaded = list(load_calls(os.path.dirname(os.path.dirname(__file__))))  # for `find_sent`

@@ -17,7 +17,8 @@ def resolve_paths(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options with absolute paths. Raises UsageError."""
     resolved = dict(options)
     if options.get("outputs") and not options.get("into") and not options.get("project"):
-        resolved["into"] = "job-{number}/{index}"  # the default is relative too
+        # `into` is the local folder for the outputs. Its default is relative too, so it has to be resolved here.
+        resolved["into"] = "job-{number}/{index}"
     for key, value in resolved.items():
         option = key.replace("-", "_")
         is_collection = isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping)
@@ -35,7 +36,7 @@ def _resolve_path(option: str, value: Any) -> Any:
     text = os.fspath(value)
     if not text.strip() or os.path.isabs(text):
         return value
-    if option == "inputs":
+    if option == "inputs":  # `PATH` or `PATH:NAME`, where NAME is what the job calls the file
         job_input = parse_input(text, Path.cwd())
         return f"{job_input.path}:{job_input.name}"
     return str(make_absolute(text, Path.cwd()))

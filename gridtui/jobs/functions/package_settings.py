@@ -3,6 +3,9 @@
 Nodes do not run the top level of these modules, and have their own packages. So they repeat such a statement, or the
 user is told. The statements of the script (`__main__`) are never repeated: it may not have reached them yet, and its
 seed would give every job the same numbers.
+
+The "caller" is the program that submits function calls to nodes. A "setter" is a statement that is known to change only
+the state of its own process.
 """
 
 from __future__ import annotations
@@ -57,19 +60,21 @@ class _Effect(NamedTuple):
 def list_package_settings() -> list[tuple[Any, ...]]:
     """Return the settings of all the caller's modules, in the order of their imports. Needs `send_own_code`.
 
-    Each is a plain tuple with the fields of a `PackageSetting`.
+    Each is a plain tuple with the fields of a `PackageSetting`. If it `is_needed`, the node always repeats it, and
+    otherwise only if it has imported the package anyway. A setting without code is only there to be reported as lost.
     """
     own_modules, sources, imported_by_functions = describe_program()
     own_packages = {name.partition(".")[0] for name in own_modules}
+    # `sources` is by module name. `imported_by_functions` has the packages that the sent functions import.
     called = _list_called(sources.get("__main__", ""))
     settings = []
     for name, source in sources.items():
         module = own_modules[name]
-        imports, effects = _analyse(source, name == "__main__", called)
+        imports, effects = _analyse(source, is_script=name == "__main__", called=called)
         installed = {alias: item for alias, item in imports.items() if item.package not in own_packages}
         for effect in effects:
             if effect.package in own_packages or effect.package not in sys.modules:
-                continue
+                continue  # it is no installed package, or was never imported, so that the statement cannot have run
             setting = PackageSetting(
                 place=f"{module.__file__}:{effect.line}",
                 package=effect.package,
@@ -92,7 +97,7 @@ def _add_code(
     """
     names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
     attributes = {node.attr for node in ast.walk(statement) if isinstance(node, ast.Attribute)}
-    variables = {}
+    variables = {}  # the module's global variables that the statement uses, apart from the imported packages
     for name in sorted((names & vars(module).keys()) - installed.keys()):
         value = vars(module)[name]
         if isinstance(value, ModuleType):  # `config.SEED` does not need all of `config`
@@ -101,7 +106,7 @@ def _add_code(
         variables[name] = value
     lines = [installed[name].code for name in sorted(names & installed.keys())]
     lines.append(ast.unparse(statement))
-    return setting._replace(code="\n".join(lines), variables=pickle_value(variables, setting.place).data)
+    return setting._replace(code="\n".join(lines), variables=pickle_value(variables, what=setting.place).data)
 
 
 @lru_cache(maxsize=4)
@@ -133,7 +138,7 @@ def _analyse(source: str, is_script: bool, called: frozenset[str]) -> tuple[dict
     effects = list(find_effects(tree, is_script))
     if not is_script:
         for name in sorted(called):
-            if name in functions:
+            if name in functions:  # `_walk_statements` removes those that it has visited already
                 effects += find_effects(functions.pop(name), is_run_by_script=True)
     return imports, effects
 
@@ -148,15 +153,17 @@ def _list_effects(
             continue
         package = imported.package
         if not is_setter and (is_run_by_script or package in sys.stdlib_module_names):
-            continue  # it acts on files and the like
+            continue  # such a call probably does work, as on files, and configures nothing
         if package == "sys" and not isinstance(statement, ast.Expr):
             continue  # its streams and paths belong to this machine
 
         # Within a condition or function, we know neither whether it ran, nor with which values.
         is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
         is_repeatable = is_setter and is_unconditional and not is_run_by_script
+        # The filter "error" turns warnings into exceptions. `unparse` writes that string with single quotes.
         is_optional = package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
-        yield _Effect(statement.lineno, package, statement if is_repeatable else None, is_optional)
+        repeatable = statement if is_repeatable else None
+        yield _Effect(statement.lineno, package, repeatable, is_optional)
 
 
 def _parse(source: str) -> ast.Module:
@@ -197,8 +204,9 @@ def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef], is_
         if isinstance(node, ast.stmt):
             yield node
         match node:
-            case ast.Expr(ast.Call(ast.Name(name))) if name in functions:
+            case ast.Expr(ast.Call(ast.Name(name))) if name in functions:  # a statement such as `configure()`
                 yield from _walk_statements(functions.pop(name), functions, is_script)
+        # Enter blocks such as `if` and `with`. Definitions are skipped, and expressions contain no statements.
         if not isinstance(node, (*_DEFINITIONS, ast.expr)):
             yield from _walk_statements(node, functions, is_script)
 
@@ -206,7 +214,7 @@ def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef], is_
 def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:
     """Return the expressions that a statement calls or changes for the sake of its effect.
 
-    Each comes with whether this is known to be a setting, as opposed to any other call.
+    Each comes with a flag: True if the statement is a setter, and False for a call with an unknown effect.
     """
     match statement:
         # numpy.random.seed(0)

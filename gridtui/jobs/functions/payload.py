@@ -1,6 +1,7 @@
 """Build the files that a call sends to nodes: the function, its arguments, and `on_node.py` with cloudpickle.
 
-`pickling.py` decides what the first two contain.
+`pickling.py` decides what the first two contain. Within its context `send_own_code`, pickles include the code of the
+calling program. `Variables` are the environment variables that matter to the code in a pickle.
 """
 
 from __future__ import annotations
@@ -80,8 +81,8 @@ def pack_function(function: Any) -> PackedFunction:
         return PackedFunction("function", pickle.dumps(None), Variables())
     name = getattr(function, "__name__", "function")
     with send_own_code():
-        shown = getattr(function, "__name__", function)
-        pickled = pickle_value(function, f"the function {shown}")
+        name_in_errors = getattr(function, "__name__", function)
+        pickled = pickle_value(function, what=f"the function {name_in_errors}")
     return PackedFunction(name, pickled.data, pickled.variables)
 
 
@@ -141,14 +142,15 @@ def build_program() -> bytes:
     package = Path(cloudpickle.__path__[0])
     sources = {"__main__": Path(__file__).with_name("on_node.py")}
     sources |= {f"cloudpickle/{path.stem}": path for path in sorted(package.glob("*.py"))}
-    sources[WORKER_MODULE] = sources["__main__"]
+    sources[WORKER_MODULE] = sources["__main__"]  # a second copy, for the processes that `multiprocessing` spawns
 
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, path in sources.items():
             source = path.read_bytes()
             code = marshal.dumps(compile(source, f"{name}.py", "exec", dont_inherit=True))
-            # flags=1: unchecked hash-based pyc (PEP 552)
+            # The header of a .pyc file (PEP 552): the magic number, the flags, and 8 bytes for a hash of the source.
+            # The flags are 1, which means that the hash is not checked. So it can be zero.
             compiled = importlib.util.MAGIC_NUMBER + struct.pack("<I8x", 1) + code
             archive.writestr(zipfile.ZipInfo(f"{name}.py", _ZIP_TIME), source)
             archive.writestr(zipfile.ZipInfo(f"{name}.pyc", _ZIP_TIME), compiled)

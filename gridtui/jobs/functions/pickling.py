@@ -8,6 +8,11 @@ The "script" is the caller's `__main__`. The "home" of a function is the module 
 "reduction" is what `__reduce__` returns: a function that recreates the value, its arguments, and perhaps a state. A
 `reducer_override` returns one, or NotImplemented for the usual pickling. The functions of `on_node` in a reduction run
 on the node, while it loads the pickle.
+
+The "caller" is the program that submits the calls. A function or class is sent "by value" if the pickle has its code,
+and "by name" if the node imports it. `References` has what some code mentions: `names` (global variables and
+attributes), `globals` (only the former, with built-in functions), `strings`, `imports`, `values` (names that are used
+without an attribute after them) and `iterated` (global variables whose items are taken in order).
 """
 
 from __future__ import annotations
@@ -42,8 +47,10 @@ from .references import References, find_references
 from .variables import Variables, choose_variables
 
 _INSTALLED = tuple({sysconfig.get_path(name) + "/" for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+"""The folders of the standard library and of installed packages."""
 _READS_ANY_GLOBAL = frozenset(("globals", "eval", "exec"))
 _IMPORTS_BY_TEXT = frozenset(("import_module", "__import__", "modules"))
+"""Names with which code gets a module from a string. The last is that of `sys.modules`."""
 _READS_COMMAND_LINE = frozenset(("argv", "parse_args", "parse_known_args"))
 _PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", "_rand"))
 """Objects of which each process has its own, as (module, attribute). They are not sent.
@@ -53,8 +60,10 @@ With a copy, `from random import random` would give all jobs the same numbers.
 _GENERATORS = frozenset(("random.Random", "itertools.count", "numpy.Generator", "numpy.RandomState", "torch.Generator"))
 """Types whose state has to advance from call to call, by top-level package and name."""
 _SOURCES_OF_ENTROPY = ("getpid", "time", "time_ns", "urandom")
+"""Functions from which a seed differs in each job."""
 _LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 _CACHED_FUNCTION = type(cache(len))
+"""The class of a function that is decorated with `cache` or `lru_cache`."""
 _MAX_PATH = 4096
 _FULL_REDUCTION_LENGTH = 6
 """The length of cloudpickle's reduction of a function or class that it sends by value."""
@@ -119,6 +128,7 @@ def _find_all_parents(names: Iterable[str]) -> set[str]:
 
 def _find_own_modules() -> dict[str, ModuleType]:
     """Return the caller's modules that are loaded, with the folders without `__init__.py` that contain them."""
+    # Leave out the entries of `sys.modules` that are only a second name for a module.
     loaded = {name: module for name, module in sys.modules.copy().items() if getattr(module, "__name__", "") == name}
     own = {name: module for name, module in loaded.items() if is_own(module)}
     for name in _find_all_parents(own):
@@ -131,7 +141,8 @@ def _find_own_modules() -> dict[str, ModuleType]:
 def send_own_code() -> Iterator[None]:
     """Pickle the caller's own modules by value within this context. It can be nested."""
     with _pickling:
-        if _own_modules:
+        is_nested = bool(_own_modules)  # only the outermost context fills and clears it
+        if is_nested:
             yield
             return
         modules = _find_own_modules()
@@ -246,7 +257,11 @@ def _locate_unloaded(name: str) -> tuple[str, bool] | None:
 
 @cache
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
-    """Reduce a code object to its bytecode and its source location, which other Python versions need."""
+    """Reduce a code object to its bytecode and its source location.
+
+    A node with another version of Python has to compile the source. So the file is added to `_sources`, if it still
+    compiles to exactly this code.
+    """
     file = code.co_filename
     has_source = False
     with contextlib.suppress(SyntaxError, ValueError):
@@ -293,7 +308,7 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
         The node then creates locks anew, and gets other such global variables by running their module's source.
         """
-        super().__init__(file, 5)
+        super().__init__(file, protocol=5)
         self._is_lenient = is_lenient
         self._per_process: dict[int, tuple[ModuleType, str]] = {}
         """The module and attribute of each object of `_PER_PROCESS`, by the object's id."""
@@ -307,10 +322,10 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Return the reduction of a value. What has no special case here is left to cloudpickle."""
         kind = type(value)
         if id(value) in self._per_process:
-            return getattr, self._per_process[id(value)]
+            return getattr, self._per_process[id(value)]  # the node takes its own from the module
         if kind is PosixPath:
-            return kind, (str(value),)  # in one piece, for `persistent_id`
-        if kind is object:
+            return kind, (str(value),)  # as one string and not in parts, so that `persistent_id` sees the path
+        if kind is object:  # as in `MISSING = object()`; it must stay one object on the node, even across pickles
             return on_node.get_sentinel, (id(value),)
         if kind is _CACHED_FUNCTION and value.__module__ in _own_modules:
             if value.cache_info().currsize:
@@ -367,7 +382,7 @@ def _inspects_script(references: References, home: ModuleType, used_globals: dic
     script = sys.modules["__main__"]
     is_in_script = home is script
     if "__main__" in references.imports or any(value is script for value in used_globals.values()):
-        return True
+        return True  # it has the script as a module object
     if is_in_script and not references.globals.isdisjoint(("eval", "exec")):
         return True
     if "modules" in references.names:  # sys.modules["__main__"] or sys.modules[__name__]
@@ -442,6 +457,7 @@ def _add_steps(creation: tuple[Any, tuple[Any, ...]], *steps: Any) -> tuple[Any,
     The steps are pickled as the object's state, so they can refer to it. The node discards that state.
     """
     create, arguments = creation
+    # The parts are: function, arguments, state, items of a list, items of a dictionary, function that sets the state.
     return create, arguments, steps, None, None, on_node.ignore
 
 
@@ -451,7 +467,7 @@ class _TrialPickler(_CodePickler):
     def reducer_override(self, value: Any) -> Any:
         if _is_own_module(value):
             return str, ()  # an empty string in its place
-        if _find_home(value):
+        if _find_home(value):  # it is one of the caller's functions
             reduced = super().reducer_override(value)
             _get_globals(reduced).clear()
             return reduced
@@ -462,6 +478,7 @@ class _DataPickler(_CodePickler):
     """Finds out whether a value can be pickled, apart from all code."""
 
     def reducer_override(self, value: Any) -> Any:
+        # The class `str` is exempt because the replacement refers to it, and would be replaced again without end.
         if isinstance(value, FunctionType | ModuleType | type) and value is not str:
             return str, ()  # an empty string in its place
         return super().reducer_override(value)
@@ -469,8 +486,8 @@ class _DataPickler(_CodePickler):
 
 def _get_globals(reduced_function: tuple[Any, ...]) -> dict[str, Any]:
     """Return the global variables in cloudpickle's reduction of a function."""
-    state = reduced_function[2]
-    _, slots = state
+    state = reduced_function[2]  # a reduction is (function, arguments, state, ...)
+    _, slots = state  # the function's `__dict__`, and its special attributes
     return slots["__globals__"]  # type: ignore[no-any-return]
 
 
@@ -513,19 +530,21 @@ class _StatePickler(_CodePickler):
 
     def reducer_override(self, value: Any) -> Any:
         """Return the reduction of a value. For the caller's code, it also has the variables that this code needs."""
-        if _is_own_module(value):  # not in a global variable, so its uses cannot be followed
+        # `_prepare_attribute` replaces a module that is in a global variable. One that arrives here is held elsewhere,
+        # as in an argument. The code's name for it is unknown, so all its attributes are sent.
+        if _is_own_module(value):
             self._reach_whole(value)
             return _add_steps((on_node.get_module, (value.__name__,)), _Step(self._assign_variables))
         if not isinstance(value, FunctionType | type):
             return super().reducer_override(value)
 
         module = _find_exporting_module(value)
-        if module and module.__name__ != "__main__":
+        if module and module.__name__ != "__main__":  # the node could get the value by running this module's source
             is_class = isinstance(value, type)
             needs_source = is_class and module.__name__ in self._from_source
             if needs_source or not self._can_send(value):
                 return self._import_on_node(module, value.__qualname__).__reduce__()
-            if is_class and (dataclasses.is_dataclass(value) or hasattr(value, "_fields")):
+            if is_class and (dataclasses.is_dataclass(value) or hasattr(value, "_fields")):  # or a named tuple
                 self.unportable.add(module.__name__)
 
         reduced = super().reducer_override(value)
@@ -539,9 +558,11 @@ class _StatePickler(_CodePickler):
         `module` is the caller's module that has the value as an attribute, if any.
         """
         create, arguments, state, _, _, set_state = reduced
+        # `_add_steps` uses the reduction's state for the steps, so setting the real state becomes the first of them.
         steps: list[Any] = [_NodeCall(set_state, value, state)]
         home = _find_home(value)
         if isinstance(value, type):
+            # `create_class` calls the original `create`, but keeps the hooks from running a second time.
             arguments = (_list_creation_hooks(value), create, *arguments)
             create = on_node.create_class
             steps = [_Step(self._open_class), *steps, _Step(self._close_class)]
@@ -563,7 +584,10 @@ class _StatePickler(_CodePickler):
         self._open_classes -= 1
 
     def _assign_variables(self) -> list[_NodeCall]:
-        """Return the calls that set all variables which are due on the node. While a class is open, none is due."""
+        """Return the calls with which the node sets the variables that the code so far needs, and that it still lacks.
+
+        Returns none while the attributes of a class are being pickled: a variable may hold an instance of that class.
+        """
         if self._open_classes:
             return []
         waiting = dict.fromkeys(self._waiting)  # without duplicates
@@ -598,7 +622,7 @@ class _StatePickler(_CodePickler):
         elif may_read_any_global:
             self._reach_whole(home)
 
-        if self._open_classes:
+        if self._open_classes:  # `_assign_variables` sends them when the classes are complete
             self._waiting += [(home, name) for name in used_globals]
             used_globals.clear()
         for name in used_globals:
@@ -622,7 +646,11 @@ class _StatePickler(_CodePickler):
         self._reach(module.__name__)
 
     def _reach(self, module_name: str) -> None:
-        """Note that the code may import a module, and so also the packages above it."""
+        """Note that the code may import a module, and so also the packages above it.
+
+        A loaded module of the caller is added to `_aliases`, so that `_take_assignments` sends the attributes that the
+        code mentions. For one that the caller has not imported, the source is sent.
+        """
         for name in (*_list_parents(module_name), module_name):
             if name in _own_modules and name != "__main__":
                 short_name = name.rpartition(".")[2]
@@ -649,7 +677,10 @@ class _StatePickler(_CodePickler):
             self._follow(_find_source_references(source), package)
 
     def _take_assignments(self) -> list[_NodeCall]:
-        """Return calls that set the attributes which have become reachable."""
+        """Return calls that set the module attributes which the code may read, and mark these as sent.
+
+        They include `sys.argv`, once, if the code may read the command line.
+        """
         assignments = []
         if self.references.names & _READS_COMMAND_LINE and not self._sent[sys]:
             self._sent[sys].add("argv")
@@ -674,7 +705,7 @@ class _StatePickler(_CodePickler):
         if module in self._whole or is_used_by_itself:
             # Leave out a package's other modules, which may need what the node lacks.
             names |= {name for name, value in attributes.items() if not self._is_submodule(value, module)}
-        if "__getattr__" in attributes:
+        if "__getattr__" in attributes:  # Python calls it for missing attributes, although no code mentions it
             names.add("__getattr__")
         return sorted(names - self._sent[module] - on_node.MODULE_MACHINERY)
 
@@ -687,7 +718,11 @@ class _StatePickler(_CodePickler):
         return _NodeCall(on_node.set_global, module.__name__, name, self._prepare_attribute(module, name))
 
     def _prepare_attribute(self, module: ModuleType, name: str) -> Any:
-        """Return what to pickle for a global variable: its value, or a call with which the node gets it."""
+        """Return what to pickle for a global variable: its value, or a call with which the node gets it.
+
+        A call stands for one of the caller's modules, or for a value that cannot be pickled. A random generator is sent
+        with a warning.
+        """
         value = vars(module)[name]
         if _is_own_module(value):
             self._aliases[value].add(name)
@@ -743,7 +778,7 @@ def pickle_value(value: Any, what: str) -> PickledValue:
             _DataPickler(io.BytesIO(), is_lenient=False).dump(value)
             return _pickle(value, is_lenient=True)
     except Exception as error:
-        reason = clean(str(error), 300) or type(error).__name__
+        reason = clean(str(error), limit=300) or type(error).__name__
         raise UsageError(
             f"cannot send {what} to nodes: {reason}",
             hint="open files, locks and connections within the function",
@@ -751,7 +786,11 @@ def pickle_value(value: Any, what: str) -> PickledValue:
 
 
 def _pickle(value: Any, is_lenient: bool) -> PickledValue:
-    """Make one attempt to pickle a value. If other versions of Python could not load it, add a form for them."""
+    """Make one attempt to pickle a value. `is_lenient` allows the substitutes that `_CodePickler` describes.
+
+    If other versions of Python could not load the pickle, the result also has a second one, in which the node gets the
+    classes concerned from their source. The node chooses between the two.
+    """
     value = _add_decimal_context(value)
     stream = io.BytesIO()
     pickler = _StatePickler(stream, is_lenient)

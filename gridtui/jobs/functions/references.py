@@ -52,6 +52,7 @@ def find_references(code: CodeType) -> References:
         items = constant if isinstance(constant, tuple | frozenset) else (constant,)
         references.strings.update(item for item in items if isinstance(item, str))
 
+    # EXTENDED_ARG only widens the argument of the next instruction, and would separate the pairs that matter here.
     instructions = [item for item in dis.get_instructions(code) if item.opname != "EXTENDED_ARG"]
     for position, (instruction, following) in enumerate(pairwise(instructions)):
         references.values.update(_list_used_values(instruction, following))
@@ -72,12 +73,16 @@ def find_references(code: CodeType) -> References:
 def _list_imported_names(name: str, level: int, members: Sequence[str]) -> list[str]:
     """Return the possible modules of an import: `..a` and `..a.b` for `from ..a import b`, whose `level` is 2."""
     module = "." * level + name
-    prefix = f"{module}." if name else module
+    prefix = f"{module}." if name else module  # `from . import b` has no name, and gives `.b`
     return [module, *(prefix + member for member in members)]
 
 
 def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) -> list[str]:
-    """Return the names that an instruction loads for another purpose than to reach an attribute."""
+    """Return the names that an instruction loads or imports, and that the code then uses as a whole.
+
+    Loading `config` gives ["config"] in `vars(config)`, and [] in `config.rate`. The `following` instruction tells the
+    two apart.
+    """
     is_import = instruction.opname.startswith("IMPORT_")
     is_load = "LOAD_" in instruction.opname and instruction.opname != "LOAD_CONST"
     if not (is_import or is_load):
@@ -89,6 +94,9 @@ def _list_used_values(instruction: dis.Instruction, following: dis.Instruction) 
         return names[:-1]  # the last one only leads to the attribute
     if is_import and names:
         # After `import a as b`, the uses of the module cannot be followed by its name. So it counts as used by itself.
-        keeps_its_name = following.argval == names[0].partition(".")[0]
-        return [] if keeps_its_name else [names[0].rpartition(".")[2]]
+        imported = names[0]  # such as `a.b.c`
+        top_package = imported.partition(".")[0]
+        last_part = imported.rpartition(".")[2]
+        keeps_its_name = following.argval == top_package  # the next instruction stores it in a variable
+        return [] if keeps_its_name else [last_part]
     return names

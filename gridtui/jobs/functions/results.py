@@ -5,6 +5,8 @@ standard types, numeric arrays, exceptions and classes from the caller's own mod
 
 `on_node.py` writes one record per call: a length, then a pickle. Short results are "inline", on a line of the job's
 log. Longer ones are in a file. Lines of the log that begin with a mark, such as `MISSING_MARK`, carry further reports.
+
+The "caller" is this program, which has submitted the calls. `clean(text, limit)` makes a node's text safe to show.
 """
 
 from __future__ import annotations
@@ -81,7 +83,7 @@ def _restore_array(dtype: str, shape: tuple[int, ...], is_array: bool, data: byt
     if not _PLAIN_DTYPE.fullmatch(dtype):
         raise JobError("the result is damaged: an array of an unknown type")
     array = numpy.ndarray(shape, numpy.dtype(dtype), data)
-    return array if is_array else array[()]
+    return array if is_array else array[()]  # the empty index takes the scalar out of an array without dimensions
 
 
 def _restore_instance(module: str, name: str, by_new: bool, arguments: tuple[Any, ...]) -> Any:
@@ -90,6 +92,7 @@ def _restore_instance(module: str, name: str, by_new: bool, arguments: tuple[Any
     With `by_new`, only `__new__` is called. The pickle then sets the attributes.
     """
     owner = sys.modules.get(module)
+    # Follow a name such as `Outer.Inner` from the module. `is_own` is false for installed and standard modules.
     kind: Any = owner if owner and is_own(owner) else None
     for part in name.split("."):
         kind = getattr(kind, part, None)
@@ -107,7 +110,10 @@ _CONSTRUCTORS = {
     ("pathlib", "PosixPath"): lambda *parts: Path(*parts),
     ("pathlib._local", "PosixPath"): lambda *parts: Path(*parts),
 }
-"""Functions that replace classes which a pickle could modify."""
+"""What the unpickler gets for a (module, name), even with trust.
+
+On a node, `__main__` is `on_node.py`. The other functions replace classes whose attributes a pickle could modify.
+"""
 
 
 class _RestrictedUnpickler(pickle.Unpickler):
@@ -151,7 +157,10 @@ class CallFailure:
 
 
 def read(log: Path, file: Path, trust: bool) -> list[Any]:
-    """Return a value or a `CallFailure` for each completed call of a job. Raises JobError, OSError."""
+    """Return a value or a `CallFailure` for each completed call of a job. Raises JobError, OSError.
+
+    The records are in the job's `log` if they are short, and otherwise in `file`. `trust` allows any class in them.
+    """
     stream = _open_records(log, file)
     if stream is None:
         return []
@@ -190,6 +199,7 @@ def read_last_line(log: Path) -> str:
 
 def read_seconds(log: Path) -> float | None:
     """Return how long the calls of a timed job took, or None if its log does not say."""
+    # The line looks like `gridtui-seconds:0.012345`.
     matches = re.findall(rb"\n%s([0-9]{1,9}\.[0-9]{6})\n" % SECONDS_MARK, _read_tail(log, _TAIL_BYTES))
     return float(matches[-1]) if matches else None
 
@@ -216,6 +226,7 @@ def read_differences(log: Path) -> Differences:
     tail = _read_tail(log, _TAIL_BYTES)
 
     def read_marked(mark: bytes) -> list[str]:
+        """Return the rest of each complete line that begins with `mark`."""
         matches = re.findall(rb"\n%s([^\n]+)(?=\n)" % mark, tail)
         return [clean(text, 500) for text in matches[:MAX_MARKS]]
 
@@ -240,8 +251,8 @@ def locate_file(logs: JobLogStore, key: AttemptKey, spec: Spec) -> Path:
     Usually it is among the job's outputs. That of a job with a project is stored beside the log instead, unless an
     earlier release has fetched it.
     """
-    stored = logs.log(key).with_suffix("") / result_file(key)
-    return stored if stored.exists() else logs.outputs(key, spec) / result_file(key)
+    beside_log = logs.log(key).with_suffix("") / result_file(key)  # in a folder that is named like the log
+    return beside_log if beside_log.exists() else logs.outputs(key, spec) / result_file(key)
 
 
 def read_inline(log: Path) -> bytes | None:
@@ -250,7 +261,7 @@ def read_inline(log: Path) -> bytes | None:
     if not mark:
         return None
     line = after_mark.partition(b"\n")[0]
-    return line[: 2 * MAX_INLINE_BYTES]
+    return line[: 2 * MAX_INLINE_BYTES]  # enough for any valid result, which base64 makes a third longer
 
 
 def _open_records(log: Path, file: Path) -> BinaryIO | None:
@@ -272,7 +283,11 @@ def _open_records(log: Path, file: Path) -> BinaryIO | None:
 
 
 def _read_outcome(stream: BinaryIO, trust: bool) -> Any:
-    """Read the pickle of one record, and return the call's value or a `CallFailure`."""
+    """Read the pickle of one record, and return the call's value or a `CallFailure`.
+
+    A record is `("result", value)`, or `(scope, pickled exception, summary, traceback)` for a failure. The scope is
+    "all" if no call of the job could start. An exception that cannot be used here becomes a JobError with the summary.
+    """
     try:
         match _load(stream, trust):
             case str("result"), value:

@@ -38,7 +38,9 @@ class Variables(NamedTuple):
 def choose_variables(references: References, sources: Collection[str]) -> Variables:
     """Decide which of this process's environment variables a function gets, and which it will miss.
 
-    `references` has what the function's code mentions, and `sources` has the source code of the calling program.
+    `references` has the names and strings in the function's code, and `sources` the source code of the calling program.
+    A variable is sent if that program has set it itself, and it is no secret. Any other is reported as withheld if the
+    function seems to read it.
     """
     inherited = _read_inherited()
     reads_variables = not references.names.isdisjoint(("environ", "getenv"))
@@ -48,9 +50,9 @@ def choose_variables(references: References, sources: Collection[str]) -> Variab
         if _OF_THE_NODE.fullmatch(name) or not VARIABLE_NAME.fullmatch(name):
             continue
         is_changed = inherited is not None and inherited.get(name) != value
-        # Libraries set variables too, and do that again on the node.
-        is_ours = is_changed and _is_mentioned(name, (*references.strings, *sources))
-        if is_ours and not _looks_secret(name, value):
+        # Libraries set variables too, and do that again on the node. So the program itself must mention the name.
+        is_set_by_program = is_changed and _is_mentioned(name, (*references.strings, *sources))
+        if is_set_by_program and not _looks_secret(name, value):
             sent.append((name, value))
         elif reads_variables and name in references.strings:
             withheld.add(name)
@@ -67,9 +69,9 @@ def find_embedded_secrets(
 ) -> set[str]:
     """Return the names of the secrets whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks.
 
-    The candidates are the environment variables, and the (name, value) pairs `in_files`. These come from files of
-    secrets, which a program may have read by itself. A candidate is a secret if it is in `secret_names`, or looks like
-    one.
+    `paths` are the files to search. The candidates are the environment variables, and the (name, value) pairs
+    `in_files`. Those pairs come from the user's files of secrets, which a program may have read by itself. A candidate
+    is a secret if it is in `secret_names`, or looks like one.
     """
     secrets = []
     for name, value in (*os.environ.items(), *in_files):
