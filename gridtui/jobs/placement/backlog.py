@@ -2,7 +2,8 @@
 
 A node's *backlog* is the list of jobs that it starts without a dispatcher. Each node gets jobs in proportion to its
 *lanes*. A lane is the room for one such job, so a node with four lanes runs four at once. An *offer* says what a node
-has free.
+has free. A *dispatcher* is the local process that otherwise starts each job. A *submission* is one job or an array of
+jobs. An *idle job* (`spec.idle`) may only run while nobody uses the node.
 """
 
 from __future__ import annotations
@@ -34,8 +35,10 @@ def plan_backlog(
 ) -> tuple[list[Placement], dict[int, str | None]]:
     """Choose a node's backlog for each ready job. `waiting` has the jobs that are in backlogs already.
 
-    Returns the placements in the order of their start, and by submission number why jobs remain. That reason is None
-    if none of the nodes can run the jobs alone.
+    `match` returns the names of the nodes that a job's selection, `spec.where`, includes.
+
+    Returns the placements in the order of their start. Also returns, for the number of each submission that has jobs
+    left over, the reason for that. The reason is None if no node has a lane for these jobs.
     """
     backlogs = _Backlogs(offers, waiting)
     reasons: dict[int, str | None] = {}
@@ -48,6 +51,7 @@ def plan_backlog(
             reasons[number] = f"the nodes cannot apply {option} by themselves"
             continue
 
+        # Jobs that agree in these fields have the same lanes, so those are computed only once.
         kind = (spec.needs, spec.sandbox, spec.where, spec.idle is None)
         if kind not in lanes_by_kind:
             names = match(spec.where)
@@ -55,7 +59,7 @@ def plan_backlog(
         lanes_by_node = {name: lanes for name, lanes in lanes_by_kind[kind].items() if lanes}
 
         indices = submission.ready
-        allowance = array_allowance(submission)  # -1 means no limit
+        allowance = array_allowance(submission)  # how many more jobs --at-once lets start; -1 means no limit
         if 0 <= allowance < len(indices):
             reasons[number] = "the nodes cannot apply --at-once by themselves"
             indices = indices[:allowance]
@@ -84,7 +88,10 @@ class _Backlogs:
                 self._work[request.node] += max(part_of_cpus, part_of_gpus)
 
     def add(self, submission: ReadyJobs, indices: Sequence[int | None], lanes_by_node: dict[str, _Lanes]) -> bool:
-        """Give each job to the node that then has the least work. Returns whether there was room for all."""
+        """Add a placement for each job, on the node that then has the least work. Returns whether all found room.
+
+        `indices` has the jobs' indices in the submission's array, or only None for a single job.
+        """
         sandbox = submission.spec.sandbox
         counts = self._counts
         work = self._work
@@ -100,8 +107,8 @@ class _Backlogs:
             offer = self._offers[name]
             lanes = lanes_by_node[name]
             level = choose_level(sandbox, offer.levels)
-            assert level is not None
-            gpus = lanes[counts[name] % len(lanes)]
+            assert level is not None  # a node has lanes only if one of its sandbox levels suits the job
+            gpus = lanes[counts[name] % len(lanes)]  # a node's jobs take its lanes in turn
             limits = offer.limits.for_sandbox(sandbox) if offer.limits else None
             self.placements.append(Placement(JobId(submission.number, index), name, level, gpus, limits))
 
@@ -138,6 +145,7 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> _Lanes:
         return []
 
     offer = _assume_empty(offer)
+    # Ignore whether the node is idle now, and count a share of a GPU as a whole card.
     spec = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0))
     lanes: _Lanes = []
     while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, matches=True, now=now):
@@ -147,9 +155,13 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> _Lanes:
 
 
 def _assume_empty(offer: NodeOffer) -> NodeOffer:
-    """Return the offer without any jobs, load or closing hours. The node itself waits until these are over."""
-    allowed_memory = offer.policy.memory if offer.policy else 0
+    """Return the offer as if the node had no jobs and no load, and were within the hours that its owner allows.
+
+    These obstacles pass, and the node waits for that by itself before it starts a job of its backlog.
+    """
+    allowed_memory = offer.policy.memory if offer.policy else 0  # the owner's limit for all jobs; 0 means none
     memory_limits = [limit for limit in (offer.memory, allowed_memory) if limit]
+    # A card is `taken` by our own jobs. `reserved` is what the jobs of other queues hold.
     gpus = tuple(replace(gpu, free=gpu.memory) if gpu.taken else gpu for gpu in offer.gpus)
     offer = without_own_jobs(replace(offer, gpus=gpus))
     offer = replace(offer, load=0.0, reserved=(), memory_free=min(memory_limits, default=None))

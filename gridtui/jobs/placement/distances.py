@@ -1,4 +1,9 @@
-"""Distances on the network: the time to send inputs to a node, and the latency between the nodes of one job."""
+"""Distances on the network: the time to send inputs to a node, and the latency between the nodes of one job.
+
+An *offer* describes one node. In its `network`, `rate` is the bytes per second at which it receives inputs, `rtt` the
+seconds of a round trip from this machine (the controller), and `latency` those to other nodes, by name. A node is
+*shunned* if jobs have recently failed there.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +60,7 @@ def _weigh_latency(first: NodeOffer, second: NodeOffer) -> float:
     seconds, _ = find_latency(first, second)
     if math.isinf(seconds):
         return math.inf
-    return int(seconds / NEAR / 2).bit_length()
+    return int(seconds / NEAR / 2).bit_length()  # below 2 ms it is 0, below 4 ms 1, below 8 ms 2
 
 
 class _GroupCost(NamedTuple):
@@ -63,7 +68,9 @@ class _GroupCost(NamedTuple):
 
     is_disconnected: bool
     unwanted_nodes: int
+    """How many are shunned, or avoided by this job."""
     slowest_latency: float
+    """A grade of `_weigh_latency`."""
 
 
 def choose_close(
@@ -72,6 +79,7 @@ def choose_close(
     """Choose `count` nodes that are close to each other. Returns their offers, and whether they can reach each other.
 
     `offers` is ordered by preference. Each in turn is the *seed* of a group, which its nearest nodes complete.
+    `avoided` names the nodes on which the job has failed before. They are used only as a last resort.
     """
     seeds = offers[:_MAX_SEEDS] if len(offers) > _MANY_NODES else offers
     best_group: list[NodeOffer] = []
@@ -94,6 +102,7 @@ def _gather_around(
     """Return a group of `count` nodes: `seed`, and those that suit it best."""
 
     def weigh(offer: NodeOffer) -> tuple[bool, bool, float]:
+        """Prefer nodes that the seed can reach, then those without failures, then near ones."""
         distance = _weigh_latency(seed, offer)
         is_unwanted = offer.shunned or offer.node in avoided
         return math.isinf(distance), is_unwanted, distance

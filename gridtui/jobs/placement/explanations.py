@@ -3,6 +3,12 @@
 An *offer* says what a node has free; a *closed* node accepts no jobs. An *obstacle* is a text that says why a job
 cannot start on a node. A *submission* is one job or an array of jobs. The *voters* of a job with `--verify` are the
 owners whose nodes have computed its result already.
+
+`match` returns the names of the nodes that a job's selection, `spec.where`, includes. `submission.avoid` has the nodes
+on which each job has failed, and `submission.voters` its voters, both by the job's index in the array. `inputs` has the
+size of each input file by its digest, and `offer.holds` the digests that a node has cached. A node is *shunned* if jobs
+have recently failed there. `offer.slots` says that the inventory's `gridtui_slots` sets its CPUs. What is *placed* is
+held by the jobs of this queue, and `offer.reserved` is what those of other queues hold.
 """
 
 from __future__ import annotations
@@ -74,8 +80,8 @@ def explain(
     """Explain for each node whether it can run a job. The result is sorted by score, and then by name.
 
     `index` is the job's element of an array. `kept` has the reservations by node. `knows_caches` says whether the
-    offers list the cached inputs. Read-only mode contacts no runner, so it judges the nodes by their samples alone,
-    and says so.
+    offers list the cached inputs. Read-only mode does not ask nodes what they allow, so it judges them by their
+    measurements alone, and says so.
     """
     spec = submission.spec
     offers = list(offers)
@@ -97,17 +103,18 @@ def explain(
             obstacles = _add_reservation(obstacles, kept[offer.node], submission, offer, now)
 
         if obstacles:
-            explanation = NodeExplanation(offer.node, "no", 0.0, "; ".join(obstacles), is_selected=is_selected)
+            reason = "; ".join(obstacles)
+            explanation = NodeExplanation(offer.node, answer="no", score=0.0, reason=reason, is_selected=is_selected)
         else:
             explanation = _explain_fit(submission, offer, inputs, knows_caches, is_read_only)
-        if offer.policy:
+        if offer.policy:  # the limits that the node's owner has set
             explanation = replace(explanation, reason=f"{explanation.reason}; policy: {offer.policy}")
         explanations.append(explanation)
 
     explanations.sort(key=lambda explanation: (-explanation.score, explanation.node))
     if spec.nodes > 1:
         return _explain_ranks(explanations, {offer.node: offer for offer in offers}, spec.nodes, failed_on)
-    if explanations and explanations[0].answer == "could":
+    if explanations and explanations[0].answer == "could":  # the best node gets the job
         explanations[0] = replace(explanations[0], answer="chosen")
     return explanations
 
@@ -120,7 +127,10 @@ def _has_alternative(
     voters: Collection[str],
     now: float,
 ) -> bool:
-    """Whether a job that has failed on some nodes could run on another. It then waits for that one, even if full."""
+    """Whether a job that has failed on the nodes `failed_on` could run on another, once our jobs there have ended.
+
+    If so, the job waits for that node. A job on several nodes never waits for this reason.
+    """
     if not failed_on or spec.nodes != 1:
         return False
     others = (offer for offer in offers if offer.node not in failed_on and offer.owned_by not in voters)
@@ -130,7 +140,11 @@ def _has_alternative(
 def _add_reservation(
     obstacles: list[str], reservation: NodeReservation, submission: ReadyJobs, offer: NodeOffer, now: float
 ) -> list[str]:
-    """Return the obstacles of a reserved node. They mention the reservation if it matters to this submission."""
+    """Return the `obstacles` of a node that has a reservation, with a note on that reservation if it matters.
+
+    The submission's own reservation is mentioned while the job does not fit yet. That of another submission is an
+    obstacle if nothing else keeps the job out, and the rest of the node is too small for it.
+    """
     if reservation.number == submission.number:
         return ["reserved for this job", *obstacles] if obstacles else []
     if obstacles:
@@ -151,13 +165,17 @@ def _explain_fit(
         description += f"; {UNSEEN_IF_READ_ONLY}"
     else:
         description = _describe_fit(submission, offer, inputs, knows_caches)
-    return NodeExplanation(offer.node, "could", _score(submission, offer, inputs), description)
+    return NodeExplanation(offer.node, answer="could", score=_score(submission, offer, inputs), reason=description)
 
 
 def _explain_ranks(
     explanations: Sequence[NodeExplanation], offers: Mapping[str, NodeOffer], count: int, avoided: frozenset[str]
 ) -> list[NodeExplanation]:
-    """Adapt the explanations of single nodes to a job that needs `count` nodes. The chosen nodes come first."""
+    """Adapt the explanations of single nodes to a job that needs `count` nodes. The chosen nodes come first.
+
+    If enough nodes fit, a group of close ones is chosen, if possible without the `avoided` ones. Otherwise every answer
+    becomes "no".
+    """
     fitting = [offers[explanation.node] for explanation in explanations if explanation.answer != "no"]
     chosen: list[NodeOffer] = []
     if len(fitting) >= count:
@@ -229,10 +247,11 @@ def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: Node
         offers = [offer for offer in offers if offer.node in selected]
         if not offers:
             return f"no node matches `{spec.where}`"
-    if spec.idle is not None:
+    if spec.idle is not None:  # the job runs only on unused nodes, and perhaps only at certain hours
         reason = hours_obstacle(spec.idle, now)
         if reason:
             return reason
+    # A node that is too small is never contacted for this job, so it must not be reported as "being checked".
     offers = [_assume_open(offer) if is_too_small(spec.needs, offer) else offer for offer in offers]
     return _too_large(spec, offers) or _list_causes(submission, offers, now)
 
@@ -241,7 +260,7 @@ def _list_causes(submission: ReadyJobs, offers: Sequence[NodeOffer], now: float)
     """Describe the main causes that keep the jobs off these nodes, and end with a hint for the first cause."""
     wanted_nodes = submission.spec.nodes
     free_nodes = 0
-    groups: dict[tuple[bool, str], _NodesWithCause] = {}
+    groups: dict[tuple[bool, str], _NodesWithCause] = {}  # by (is closed, text of the cause for many nodes)
     for offer in offers:
         cause = _find_cause(submission, offer, now)
         if cause is not None:
@@ -264,7 +283,8 @@ def _list_causes(submission: ReadyJobs, offers: Sequence[NodeOffer], now: float)
     if len(ranked) > _MAX_CAUSES:
         parts.append(f"{len(ranked) - _MAX_CAUSES} other reasons")
     if ranked:
-        _, main_cause = ranked[0][0]
+        main_group = ranked[0]
+        _, main_cause = main_group[0]
         if main_cause.help:
             parts.append(main_cause.help)
     return "; ".join(parts)
@@ -295,6 +315,7 @@ def _too_large(spec: Spec, offers: Sequence[NodeOffer]) -> str:
     needs = spec.needs
     no_node_has = f"no node that matches `{spec.where}` has" if spec.where else "no node has"
 
+    # An offer has 0 CPUs while their number is unknown.
     cpus = _largest_if_too_small(needs.cpus, [offer.cpus or None for offer in offers])
     if cpus is not None:
         hint = f"; {_SLOTS_HINT}" if any(offer.slots for offer in offers) else ""
@@ -309,7 +330,7 @@ def _too_large(spec: Spec, offers: Sequence[NodeOffer]) -> str:
         return ""
     if needs.gpu_id:
         return f"{no_node_has} the GPU {needs.gpu_id}"
-    if gpus:
+    if gpus:  # the most that any node has
         return f"{no_node_has} {needs.gpus} GPUs; the largest has {gpus:.0f}"
     if any(offer.gpus for offer in offers):
         return f"{no_node_has} a GPU other than an integrated one, which needs --gpu-id"
@@ -342,19 +363,20 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
     obstacles = find_obstacles(spec, offer, matches=True, now=now)
     if not obstacles:
         if spec.nodes > 1:
-            return None
+            return None  # such a job also takes nodes on which it has failed, if there are no others
         if all(offer.node in submission.avoid.get(index, ()) for index in submission.ready):
             return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
         return None
 
-    if offer.is_pending:
+    if offer.is_pending:  # its first check is not complete, which is also how a node with 0 slots looks
         if offer.slots and not offer.cpus:
             return _WaitCause("gridtui_slots is 0 on {}", "gridtui_slots is 0 on {}")
         return _WaitCause("{} is being checked", "{} are being checked")
     if offer.closure in _CLOSED_HINTS:
         state, hint = _CLOSED_HINTS[offer.closure]
         detail = offer.closed.removeprefix(state).removeprefix(": ")  # say the state only once
-        return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, hint)
+        return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail=detail, help=hint)
+    # A closed node, a missing sandbox or a limit of the owner matters more than who uses the CPUs and the memory.
     if offer.closed or choose_level(spec.sandbox, offer.levels) is None or exceeded_limits(spec.needs, offer):
         return _generic_cause(obstacles[0])
     return (
@@ -366,8 +388,12 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
 
 def _find_cpu_cause(requested: float, offer: NodeOffer) -> _WaitCause | None:
     """Return who uses the CPUs that a job needs. Returns None if enough are free, or if the node is too small."""
-    if not offer.cpus_open + EPSILON < requested <= offer.cpus + EPSILON:
+    lacks_free_cpus = requested > offer.cpus_open + EPSILON
+    is_large_enough = requested <= offer.cpus + EPSILON
+    if not (lacks_free_cpus and is_large_enough):
         return None
+
+    # Blame this queue's jobs if they alone leave too few, then those of other queues, and else other programs.
     total = format_cpus(offer.cpus)
     unplaced = offer.cpus - offer.cpus_placed
     if requested > unplaced + EPSILON:
@@ -389,6 +415,8 @@ def _find_memory_cause(requested: int, offer: NodeOffer) -> _WaitCause | None:
     free = offer.memory_free
     if total is None or free is None or not free < requested <= total:
         return None
+
+    # Blame this queue's jobs if their end would free enough, then those of other queues, and else other programs.
     placed = offer.memory_placed
     if requested <= free + placed:
         return _WaitCause(f"jobs hold {size(placed)} of {size(total)} of memory on {{}}", "jobs hold the memory of {}")
@@ -406,7 +434,10 @@ def _find_memory_cause(requested: int, offer: NodeOffer) -> _WaitCause | None:
 
 
 def _generic_cause(obstacle: str) -> _WaitCause:
-    """Turn an obstacle into a cause. For many nodes it keeps only the first clause, without one node's numbers."""
+    """Turn an obstacle into a cause. For many nodes it keeps only the first clause, without one node's numbers.
+
+    `needs 2 GPUs, 1 free: 4 total` becomes `needs 2 GPUs, 1 free: 4 total (web1)`, or `needs 2 GPUs (3 nodes)`.
+    """
     first_clause = re.split(_END_OF_FIRST_CLAUSE, obstacle)[0]
     return _WaitCause(f"{obstacle} ({{}})", f"{first_clause} ({{}})")
 
@@ -423,7 +454,7 @@ def _summarise(group: _NodesWithCause) -> str:
     if not detail:
         return text
     if any(other.detail != cause.detail for _, other in group):
-        return f"{text}, {first_node}: {detail}"
+        return f"{text}, {first_node}: {detail}"  # the details differ, so name the node whose detail is shown
     return f"{text}: {detail}"
 
 
@@ -432,9 +463,11 @@ def _score(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes) -> float
     reliability = 0.0 if offer.shunned else 1.0
     nearness = 1.0
     if inputs:
+        # The distance is 0 if sending the missing inputs takes no noticeable time, and grows as that time doubles.
         distance = weigh_transfer(count_missing(inputs, offer), offer)
         nearness = 1.0 / (1 + distance)
     fullness = int(_fullness(offer) * STEPS) / STEPS  # rounded down to the planner's steps
+    # With `pack`, a job prefers full nodes, and otherwise empty ones.
     capacity = fullness if submission.spec.pack else 1.0 - fullness
     # Reliability, then inputs, then free capacity, as in `NodeIndex.choose_node`. Each outweighs the next.
     return round(0.5 * reliability + 0.4 * nearness + 0.1 * capacity, 4)
@@ -465,7 +498,8 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
     elif inputs:
         parts += _describe_inputs(offer, inputs, knows_caches)
 
-    if spec.idle is not None and offer.owner.idle is None:
+    is_user_activity_unknown = offer.owner.idle is None
+    if spec.idle is not None and is_user_activity_unknown:  # the job may only run while nobody uses the node
         parts.append("the node checks for user activity")
     level = choose_level(spec.sandbox, offer.levels)
     if level is not None:
@@ -476,7 +510,7 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
 
 
 def _describe_workspace(offer: NodeOffer, inputs: InputSizes) -> str:
-    """Say whether the node has a copy of the job's project.
+    """Say whether the node has a workspace: a copy of the job's project folder that stays there between runs.
 
     A project counts as two inputs. A node with an older workspace holds one of them, and one with the newest both.
     """
@@ -506,7 +540,7 @@ def _describe_inputs(offer: NodeOffer, inputs: InputSizes, knows_caches: bool) -
 
 
 def _shorten(error: str) -> str:
-    """Cut the description of an error, but not its fix."""
+    """Shorten an error of the form `DESCRIPTION; fix: FIX; MORE`. The fix stays whole, and MORE is dropped."""
     description, separator, rest = error.partition("; fix: ")
     fix, _, _ = rest.partition("; ")
     return description[:_MAX_DETAIL] + separator + fix

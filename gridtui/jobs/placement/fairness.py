@@ -6,6 +6,9 @@ other queues have reserved there.
 A queue that refills a node immediately would hold it forever. So a queue with waiting jobs reserves resources *ahead*
 on nodes where queues with a larger share have jobs. It gets these resources as those jobs end. This continues until the
 shares are equal. No job is terminated.
+
+A *submission* is one job or an array of jobs, and its `ready` has the indices of those that could start. A job's
+*weight* is what it adds to a share. `match` returns the names of the nodes that a selection, `spec.where`, includes.
 """
 
 from __future__ import annotations
@@ -66,7 +69,9 @@ def reserve_ahead(
     """Return, by node, what to reserve for the jobs that still wait after a round of placements.
 
     `placed` has the placements of that round. `served` is when this queue last placed a job. `before` has the nodes
-    on which it has reservations already.
+    on which it has reservations already. `licences` has the total and the used units of each licence.
+
+    Only one submission gets reservations: the first in rank that could run where a queue with a larger share has jobs.
     """
     shares = _queue_shares(offers)
     if not shares:
@@ -79,6 +84,7 @@ def reserve_ahead(
     # By node: the queues with a larger share that hold something there.
     rivals = {offer.node: _list_queues(offer) & larger_queues for offer in offers}
 
+    # A reservation would not help a submission that waits for a licence, or for its own limit on running jobs.
     waiting = [submission for submission in ready[:MAX_JOBS] if not limit_obstacle(submission, licences)]
     for submission in nsmallest(MAX_CANDIDATES, waiting, key=_rank_submission):
         candidates = _find_candidates(submission.spec, offers, rivals, match, now)
@@ -86,7 +92,7 @@ def reserve_ahead(
             continue
         _sort_candidates(candidates, submission, before)
         waited = max(0.0, now - max(submission.submitted, served))
-        count = _count_wanted(submission.spec, waiting, candidates[0].current, waited)
+        count = _count_wanted(submission.spec, waiting, best_offer=candidates[0].current, waited=waited)
         return _reserve_in_turn(submission.spec, count, candidates, rivals, shares, own_share, now)
     return {}
 
@@ -120,8 +126,13 @@ def _find_candidates(
 
 
 def _sort_candidates(candidates: list[_Candidate], submission: ReadyJobs, reserved_nodes: Container[str]) -> None:
-    """Put the best node for the submission's next job first."""
-    failed_on = submission.avoid.get(submission.ready[0], frozenset())
+    """Sort the candidates in place, the best for the submission's next job first.
+
+    Nodes on which it has failed come last. Otherwise the node that has most of its needs free wins, then one that is
+    among `reserved_nodes` already, then the one with the shortest expected wait.
+    """
+    next_index = submission.ready[0]
+    failed_on = submission.avoid.get(next_index, frozenset())
 
     def rank(candidate: _Candidate) -> tuple[bool, float, bool, float]:
         offer = candidate.current
@@ -136,11 +147,15 @@ def _sort_candidates(candidates: list[_Candidate], submission: ReadyJobs, reserv
 
 
 def _count_wanted(spec: Spec, waiting: Sequence[ReadyJobs], best_offer: NodeOffer, waited: float) -> int:
-    """Return for how many jobs like `spec` to reserve room. The number grows with the seconds that they `waited`."""
+    """Return for how many jobs like `spec` to reserve room. A job on several nodes counts once for each.
+
+    That is the number of such jobs that may start. If even `best_offer` has nothing free for them, it is unknown where
+    a job ends first. The number then grows with the seconds that they have `waited`, to cover more nodes.
+    """
     count = 0
     for submission in waiting:
         if submission.spec.needs == spec.needs and submission.spec.where == spec.where:
-            if submission.spec.at_once:
+            if submission.spec.at_once:  # a limit on its running jobs
                 count += min(len(submission.ready), array_allowance(submission))
             else:
                 count += len(submission.ready)
@@ -160,7 +175,9 @@ def _reserve_in_turn(
 ) -> dict[str, Reservation]:
     """Reserve room for up to `count` jobs, one on each node in turn, until this queue's share is no longer smaller.
 
-    Each job moves its weight from the largest of the node's `rivals` in `shares` to `own_share`.
+    `rivals` has, for each node, the queues with a larger share that hold something there. Each reservation is assumed
+    to displace the largest of them: the job's weight is subtracted from that queue in `shares`, and added to
+    `own_share`. Returns the reservations by node.
     """
     needs = spec.needs
     weight = job_weight(needs)
@@ -175,6 +192,7 @@ def _reserve_in_turn(
         own_share += weight
         shares[largest_rival] -= weight
 
+        # Only the amounts matter here, so the queue and the user stay empty.
         old = reservations.get(offer.node, Reservation(queue="", user=""))
         new_gpus = choose_gpus(needs, offer.gpus) or ()
         reservations[offer.node] = replace(
@@ -182,6 +200,7 @@ def _reserve_in_turn(
         )
 
         offer = after_reserving(offer, needs)
+        # The node gets another turn if one more job would fit. A job on several nodes needs different ones.
         if spec.nodes == 1 and not find_obstacles(spec, offer, matches=True, now=now):
             turns.append(offer)
     return reservations
@@ -190,8 +209,8 @@ def _reserve_in_turn(
 def _queue_shares(offers: Sequence[NodeOffer]) -> dict[str, float]:
     """Return the share of each other queue, in CPUs.
 
-    A queue's next waiting job counts too. Otherwise its share would drop between the end of one job and the start of
-    the next, and the order of the queues would change.
+    A queue's largest reservation ahead counts too, and stands for its next job. Otherwise its share would drop between
+    the end of one job and the start of the next, and the order of the queues would change.
     """
     shares = defaultdict[str, float](float)
     upcoming = defaultdict[str, float](float)
@@ -243,7 +262,11 @@ def _without_queues(offer: NodeOffer, queues: Collection[str]) -> NodeOffer:
 
 
 def _expected_wait(offer: NodeOffer) -> float:
-    """Rank the expected wait: shorter with many running jobs, longer with many reservations."""
+    """Return a sort key for how long a job would wait on a node. It is no time, and may be negative.
+
+    CPUs that other queues have reserved ahead raise it, because they are promised already. Those of their running jobs
+    lower it, because one of many jobs ends sooner.
+    """
     return sum(reservation.cpus if reservation.ahead else -reservation.cpus for reservation in offer.reserved)
 
 

@@ -6,6 +6,10 @@ that are not in `a`.
 
 A job's *profile* holds its requirements. The eligible nodes are computed once per profile, and the sets are updated as
 nodes fill. Placing a job therefore costs a few integer operations instead of a scan of all nodes.
+
+A *round* is one pass of the planner over the waiting jobs. A node is *open* unless it refuses all jobs, and *shunned*
+if jobs have recently failed there. A *card* is a GPU. It is `taken` if a job of this queue has it, and `busy` if anyone
+else has. Its `shared` is the sum of the fractions that jobs hold of it, or 0 if it is free or held as a whole.
 """
 
 from __future__ import annotations
@@ -48,6 +52,7 @@ class InputLocations:
     def by_distance(self, inputs: InputSizes) -> list[int]:
         """Group the nodes by the time to send them these inputs. Returns node sets, the fastest first."""
         total = sum(inputs.values())
+        # A node needs its own estimate if its transfer rate is known, or if it has cached some of the inputs.
         cached_bytes = dict.fromkeys(self._with_known_rate, 0)
         for digest, size in inputs.items():
             for node in self._nodes_by_digest.get(digest, ()):
@@ -56,7 +61,8 @@ class InputLocations:
         # The other nodes have nothing cached and no known rate, so an empty offer stands for all of them.
         all_nodes = (1 << len(self._offers)) - 1
         other_nodes = all_nodes - sum(1 << node for node in cached_bytes)
-        nodes_by_distance = {weigh_transfer(total, NodeOffer("")): other_nodes}
+        # A distance is a coarse grade for the time of a transfer, so many nodes have the same.
+        nodes_by_distance = {weigh_transfer(total, NodeOffer(node="")): other_nodes}
         for node, size in cached_bytes.items():
             distance = weigh_transfer(total - size, self._offers[node])
             nodes_by_distance[distance] = nodes_by_distance.get(distance, 0) | (1 << node)
@@ -78,10 +84,11 @@ class CapacityIndex:
     __slots__ = ("_amounts", "_last_set", "least", "left", "sets")
 
     def __init__(self, amounts: Iterable[float], left: Sequence[float]) -> None:
+        """`amounts` are those that the jobs of this round request. `left` has what each node has free."""
         requested = set(amounts)
         self._amounts = sorted(amount for amount in requested if amount > 0)
         self.least = 1 if requested and min(requested) > 0 else 0
-        """The position in `sets` of the smallest request."""
+        """The position in `sets` of the smallest request. It is 0 if some job needs none of this resource."""
         self.left = list(left)
         """What each node has left."""
         self._last_set = [bisect_right(self._amounts, free + EPSILON) for free in self.left]
@@ -108,8 +115,9 @@ class CapacityIndex:
         left = self.left[node] - amount
         self.left[node] = left
         position = self._last_set[node]
+        # `sets[position]` is for the amount `_amounts[position - 1]`, because `sets[0]` is for the amount 0.
         while position > 0 and self._amounts[position - 1] > left + EPSILON:
-            self.sets[position] ^= 1 << node
+            self.sets[position] ^= 1 << node  # the node is in the set, so this removes it
             position -= 1
             self._last_set[node] = position
 
@@ -121,13 +129,16 @@ class GpuIndex:
         needs_by_kind = {_gpu_kind(needs): needs for needs in requests if needs.gpus}
         self._index_by_kind = {kind: index for index, kind in enumerate(needs_by_kind)}
         self._requests = list(needs_by_kind.values())
+        """One example of each kind of request."""
         self._gpus = [offer.gpus for offer in offers]
         """The cards of each node. They change as jobs take them."""
         self._all_nodes = (1 << len(offers)) - 1
 
         gpu_nodes = [(node, gpus) for node, gpus in enumerate(self._gpus) if gpus]
         self._having: list[int] = []
+        """For each of `_requests`, the set of the nodes on which enough cards are free now."""
         self._owning: list[int] = []
+        """For each of `_requests`, the set of the nodes that have enough cards once this queue's jobs have ended."""
         for needs in self._requests:
             self._having.append(sum(1 << node for node, gpus in gpu_nodes if choose_gpus(needs, gpus) is not None))
             self._owning.append(sum(1 << node for node, gpus in gpu_nodes if _has_gpus(needs, gpus)))
@@ -168,17 +179,21 @@ class GpuIndex:
         return chosen
 
     def reserve(self, node: int, needs: Needs) -> None:
-        """Reserve as many of the requested GPUs as are free.
+        """Keep other jobs off the GPUs that a waiting job will need on a node.
 
-        If these are too few, shared cards are reserved too, so that new shares cannot keep the job out.
+        Free cards are reserved first. If these are too few, shared cards are reserved too, so that no further job gets
+        a part of them and they become free in the end.
         """
         candidates = find_candidates(needs, self._gpus[node])
         cards = [gpu for gpu in candidates if not gpu.busy and (gpu.shared or not gpu.taken)]
-        cards.sort(key=lambda gpu: gpu.shared)
+        cards.sort(key=lambda gpu: gpu.shared)  # free cards first, then the least shared
         self._mark_taken(node, [gpu.index for gpu in cards[: needs.gpus]], share=0.0)
 
     def _mark_taken(self, node: int, chosen: Collection[int], share: float) -> None:
-        """Take the chosen cards, and remove the node from the sets of the requests that no longer fit."""
+        """Take the chosen cards, and remove the node from the sets of the requests that no longer fit.
+
+        `share` is the fraction to take of each card. 0 takes the whole card.
+        """
         self._gpus[node] = take_gpus(self._gpus[node], chosen, share)
         bit = 1 << node
         for index, needs in enumerate(self._requests):
@@ -224,9 +239,9 @@ class JobProfile:
     memory: int
     disk: int
     gpus: int
-    """The result of `GpuIndex.index`."""
+    """The result of `GpuIndex.index`: -1 if the job needs no GPU."""
     cost: float
-    """See `job_weight`."""
+    """How much one such job adds to its user's usage, in CPUs."""
     preferred: Sequence[int] = ()
     """Node sets with cached inputs, best first."""
     last: int = 0
@@ -237,7 +252,7 @@ class JobProfile:
 
 @dataclass(slots=True)
 class _ProfileCache:
-    """Results that many profiles share."""
+    """Results that many profiles share. Each `int` is the node set that meets the requirement in the key."""
 
     where: dict[str, int] = field(default_factory=dict)
     sandbox: dict[Sandbox, tuple[int, list[SandboxLevel | None]]] = field(default_factory=dict)
@@ -257,6 +272,7 @@ class NodeIndex:
         now: float,
         inputs: Mapping[int, InputSizes] = MappingProxyType({}),
     ) -> None:
+        """Index the `offers` for the requests of the `ready` jobs. `inputs` has their inputs by submission number."""
         offers = sorted(offers, key=lambda offer: offer.node)
         self.offers = offers
         self._match = match
@@ -278,6 +294,7 @@ class NodeIndex:
         self._disk = CapacityIndex(disk_amounts, [_or_unknown(offer.disk_free) for offer in offers])
         self._gpus = GpuIndex(requests, offers)
         self._job_slots = [offer.job_slots for offer in offers]
+        """How many more jobs each node accepts."""
         self._wall_limits = [
             (node, offer.policy.wall) for node, offer in enumerate(offers) if offer.policy and offer.policy.wall
         ]
@@ -287,7 +304,7 @@ class NodeIndex:
         self._with_slots = self._to_set(node for node, offer in enumerate(offers) if offer.job_slots > 0)
         shunned = self._to_set(node for node, offer in enumerate(offers) if offer.shunned)
         self._reliable = ~shunned if shunned else 0
-        """The nodes without recent failures. It is 0 if that is true of all, which saves a step for each job."""
+        """The nodes without recent failures. If no node has any, it is 0, so that `choose_node` can skip this test."""
 
         self._steps_per_cpu = [STEPS / offer.cpus if offer.cpus else 0.0 for offer in offers]
         self._steps_per_byte = [STEPS / offer.memory if offer.memory else 0.0 for offer in offers]
@@ -300,6 +317,7 @@ class NodeIndex:
         """Return the profile for a specification. Jobs with the same requirements and no inputs share one."""
         needs = spec.needs
         sandbox = spec.sandbox
+        # The key has every requirement that a profile depends on. `wall` is the job's time limit.
         # With 100,000 specifications, plain values hash much faster than dataclasses.
         key = (
             needs.cpus,
@@ -336,11 +354,11 @@ class NodeIndex:
             spec.pack,
             nodes,
             levels,
-            self._cpus.index(needs.cpus),
-            self._memory.index(needs.memory),
-            self._disk.index(needs.disk),
-            self._gpus.index(needs),
-            job_weight(needs),
+            cpus=self._cpus.index(needs.cpus),
+            memory=self._memory.index(needs.memory),
+            disk=self._disk.index(needs.disk),
+            gpus=self._gpus.index(needs),
+            cost=job_weight(needs),
         )
 
     def is_full(self) -> bool:
@@ -372,7 +390,10 @@ class NodeIndex:
         )
 
     def choose_node(self, profile: JobProfile, fitting: int, among: int) -> int:
-        """Return the best node of `among`, which is a non-empty subset of `fitting`.
+        """Return the best node of `among`.
+
+        `fitting` has all nodes with room for the profile, and `among` those of them that this job may use. It must not
+        be empty.
 
         Reliable nodes come first, then those with a shared GPU that suits the job, then those with cached inputs.
         Fullness decides among the rest, and finally the name.
@@ -387,17 +408,20 @@ class NodeIndex:
                 nodes &= preferred
                 break
 
-        if profile.pack:
+        if profile.pack:  # stay on the previous node while it qualifies, and then take the fullest
             if not nodes & profile.last:
                 profile.last = self._find_fullest(nodes)
             return profile.last.bit_length() - 1  # the number of that bit
 
-        # Find the emptiest nodes. The profile remembers where the search for its next job can begin.
+        # Skip the steps of fullness in which no node fits. The profile remembers this for its next job, which may be
+        # allowed other nodes, and so the test uses all of `fitting`.
         by_fullness = self._nodes_by_fullness
         step = profile.fullness
         while not fitting & by_fullness[step]:
             step += 1
         profile.fullness = step
+
+        # From there, find the emptiest of the remaining nodes. The lowest number has the first name.
         emptiest = nodes & by_fullness[step]
         while not emptiest:
             step += 1
@@ -417,6 +441,8 @@ class NodeIndex:
         """Return the nodes for a job that needs `count` of them, or an empty list if it has to wait.
 
         The nodes should be close to each other. After that, cached inputs and fullness decide, as in `choose_node`.
+        The nodes named in `avoided` are a last resort. Nodes that cannot reach each other are chosen only if waiting
+        would not help.
         """
         fitting = self.fitting(profile)
         if fitting.bit_count() < count:
@@ -439,7 +465,7 @@ class NodeIndex:
             for distance, preferred in enumerate(profile.preferred):
                 if preferred & (1 << node):
                     return distance, fullness
-            return 0, fullness
+            return 0, fullness  # the job has no inputs, so all nodes are equally near
 
         return [self.offers[node] for node in sorted(members(nodes), key=rank)]
 
@@ -502,10 +528,11 @@ class NodeIndex:
             self._fullness_of[node] = new_step
 
     def _compute_fullness(self, node: int) -> int:
-        """Return the node's fullness in steps. CPUs or memory count, whichever is fuller."""
+        """Return the node's fullness, from 0 to `STEPS - 1`. CPUs or memory count, whichever is fuller."""
+        # The free part of each resource is scaled so that the node's total is `STEPS`.
         free_steps = self._cpus.left[node] * self._steps_per_cpu[node]
         steps_per_byte = self._steps_per_byte[node]
-        if steps_per_byte:
+        if steps_per_byte:  # it is 0 if the node's memory is unknown
             free_memory_steps = self._memory.left[node] * steps_per_byte
             if free_memory_steps < free_steps:  # faster than min(), and this runs for each job
                 free_steps = free_memory_steps
@@ -558,7 +585,7 @@ class NodeIndex:
 def members(nodes: int) -> Iterator[int]:
     """Yield the node numbers of a set in ascending order."""
     while nodes:
-        lowest_bit = nodes & -nodes
+        lowest_bit = nodes & -nodes  # in two's complement, a number and its negative share only that bit
         yield lowest_bit.bit_length() - 1
         nodes ^= lowest_bit
 

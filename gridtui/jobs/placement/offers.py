@@ -8,7 +8,8 @@ Each job must count once. A newly placed job is reserved but not yet measured. A
     used memory = max(reserved, measured + reserved but not yet visible)
     used CPUs   = reserved + max(0, load - load caused by jobs)
 
-Jobs of other queues count in the same way.
+Jobs of other queues count in the same way. What they hold on a node is a `Reservation`. One that is made *ahead* is for
+jobs that still wait. The *policy* has the limits that the node's owner has set for jobs; a limit of 0 means none.
 """
 
 from __future__ import annotations
@@ -59,13 +60,13 @@ class LoadTrace:
             return
         now = max(now, self._times[-1])
         if cpus == self._cpus[-1]:
-            return
+            return  # only changes are stored
         load = self.load(now)
-        if now == self._times[-1]:
+        if now == self._times[-1]:  # a second change at the same time replaces the first
             self._cpus[-1] = cpus
             return
         self._append(now, cpus, load)
-        if len(self._times) >= 2 * _TRACE_LENGTH:
+        if len(self._times) >= 2 * _TRACE_LENGTH:  # drop the older half
             for history in (self._times, self._cpus, self._loads):
                 del history[:_TRACE_LENGTH]
 
@@ -78,7 +79,7 @@ class LoadTrace:
     def load(self, when: float) -> float:
         """Return the jobs' share of the load average at that time."""
         last_change = bisect_right(self._times, when) - 1
-        if last_change < 0:
+        if last_change < 0:  # `when` is before the oldest entry
             return self._loads[0] if self._times else 0.0
         # Since that change, the load has been approaching the reserved CPUs exponentially.
         cpus = self._cpus[last_change]
@@ -255,7 +256,8 @@ class NodeOffer:
 def other_reservations(capabilities: NodeCapabilities | None, shares: Iterable[Allocation]) -> tuple[Reservation, ...]:
     """Return what other queues have reserved on the node.
 
-    A read-only engine has no queue id, so it also reports this queue's reservations. They are left out here.
+    In read-only mode, `capabilities` also has this queue's reservations, because the engine does not know our queue's
+    id. They are recognised by the id in our own `shares`, and left out.
     """
     if capabilities is None or not capabilities.reserved:
         return ()
@@ -294,6 +296,9 @@ def build_offer(
     - Jobs have recently failed on a `shunned` node. A `suspect` node has returned a wrong result.
     - `trace` is the load of this queue's jobs. Without it, recently ended jobs count as background load.
     - `others` is the load of other queues' jobs. Without it, they are assumed to be long-running.
+    - `machine` has what was last observed about the node's network: its transfer rate and its latencies.
+
+    A suspect node gets only one job at a time.
     """
     placed = tuple(shares)
     sample = status.sample
@@ -354,13 +359,15 @@ def _free_disk(capabilities: NodeCapabilities | None, shares: Iterable[Allocatio
 def _locate(status: Status, machine: Machine) -> NetworkPlace:
     """Return where the node is on the network. Its first interface decides the subnet."""
     interfaces = split_interfaces(status.facts.interfaces[:1]) if status.facts else ()
+    # Both are bytes per second: the observed rate, and the limit that the inventory sets.
     known_rates = [rate for rate in (machine.rate, status.node.bwlimit) if rate]
+    fastest_round_trip = status.trips.min
     return NetworkPlace(
         rate=min(known_rates, default=0.0),
-        rtt=status.trips.min or 0.0,
+        rtt=fastest_round_trip or 0.0,
         subnet=str(interfaces[0].address.network) if interfaces else "",
         latency=machine.latency,
-        blocked=frozenset(filter(machine.cannot_reach, machine.blocked)),
+        blocked=frozenset(filter(machine.cannot_reach, machine.blocked)),  # only the recent failures to connect
     )
 
 
@@ -371,14 +378,14 @@ def _find_closure(
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
         return Closure.MAINTENANCE, "in maintenance"
-    if reach.failed is not None:
+    if reach.failed is not None:  # the first layer of the connection that has failed, from ping to the shell
         logs_in_as_job_user = status.node.job_user and status.node.job_user == status.node.user
         if logs_in_as_job_user and reach.failed in (Layer.LOGIN, Layer.SHELL):
             return Closure.DOWN, f"down: cannot use gridtui_job_user: {reach.error}"
         if status.verdict.asleep:
             return Closure.ASLEEP, "asleep"
         return Closure.DOWN, f"down: {reach.error or reach.failed.value}"
-    if reach.pending and reach.error:
+    if reach.pending and reach.error:  # the node cannot be observed; without an error, its first check is under way
         return Closure.OTHER, reach.error
     if reach.pending or status.sample is None:
         return Closure.UNCHECKED, _PENDING[Closure.UNCHECKED]
@@ -386,6 +393,7 @@ def _find_closure(
     age = now - status.sample.time
     if age > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
         return Closure.OTHER, f"last measured {duration(age)} ago"
+    # The seconds until a scheduled reboot, if the sample shows one.
     reboot_in = getattr(status.sample.parts.get("reboot"), "due_in", None)
     if reboot_in is not None and reboot_in < REBOOT_LEAD:
         return Closure.OTHER, "about to reboot"
@@ -394,7 +402,7 @@ def _find_closure(
         return Closure.CPUS_UNKNOWN, _PENDING[Closure.CPUS_UNKNOWN]
     if capabilities is None:
         return Closure.NOT_CONTACTED, _PENDING[Closure.NOT_CONTACTED]
-    if not capabilities.closed:
+    if not capabilities.closed:  # the reason why its owner refuses jobs, if any
         return None, ""
     if capabilities.is_outside_hours:
         return Closure.OUTSIDE_HOURS, capabilities.closed
@@ -426,6 +434,7 @@ def _background_load(
     load = sample.metrics.get("load")
     if load is None:
         return 0.0
+    # A trace also knows the jobs that have ended. Without one, the load is estimated from the current jobs.
     if own_trace is not None:
         own_load = own_trace.load(sample.time)
     else:
@@ -449,11 +458,11 @@ def _total_and_free_memory(
         return int(total), None
 
     placed = 0.0
-    not_yet_visible = 0.0
+    not_yet_visible = 0.0  # what this queue's jobs have requested, but the sample does not show as used
     for share in shares:
         requested = share.needs.memory
         placed += requested
-        if share.since >= sample.time:
+        if share.since >= sample.time:  # it was placed after the sample
             not_yet_visible += requested
         elif share.memory is not None:
             not_yet_visible += max(0, requested - share.memory)
@@ -473,7 +482,7 @@ def _offered_gpus(
     gpus = sample.parts.get("gpus") if sample is not None else None
     if not isinstance(gpus, tuple):
         return ()
-    held: dict[int, float] = {}
+    held: dict[int, float] = {}  # by card, the sum of the fractions that our jobs have; 0 for a whole card
     for share in shares:
         for index in share.gpus:
             held[index] = held.get(index, 0.0) + share.needs.gpu_share
@@ -486,7 +495,8 @@ def _offered_gpus(
 def _offer_gpu(gpu: Gpu, held: Mapping[int, float], held_by_others: Collection[int]) -> OfferedGpu:
     """Describe one measured card for placement.
 
-    `held` has the cards of this queue's jobs, each with the sum of their shares, or 0 if one job has all of it.
+    `held` has the cards of this queue's jobs, each with the sum of the fractions that they hold, or 0 if one job has
+    all of it. `held_by_others` has the cards of other queues.
     """
     # The processes of jobs are left out, because reservations account for them. The sample may show an ended job.
     users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
@@ -497,6 +507,7 @@ def _offer_gpu(gpu: Gpu, held: Mapping[int, float], held_by_others: Collection[i
     has_other_programs = bool(users) and not is_held_by_one_job
     has_unexplained_load = not taken and gpu.is_loaded
     busy = number in held_by_others or has_other_programs or has_unexplained_load or bool(gpu.problem)
+    # A fault of the driver has no key, and concerns no single card. Other problems begin with the card's name.
     problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem
     return OfferedGpu(
         index=number,
@@ -513,12 +524,13 @@ def _offer_gpu(gpu: Gpu, held: Mapping[int, float], held_by_others: Collection[i
 
 
 def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None) -> OwnerActivity:
+    """Return what decides whether a node may run idle jobs, which are only for nodes that nobody uses."""
     refusal = capabilities.idle_closed if capabilities is not None else ""
     if sample is None:
         return OwnerActivity(word=refusal)
-    idle = sample.metrics.get("users.idle")
+    idle = sample.metrics.get("users.idle")  # seconds since the last activity; "users" counts the logins
     # With logins but no idle time, it stays unknown: a user may be active in a graphical session.
     if idle is None and sample.metrics.get("users") == 0:
         idle = math.inf
     is_on_battery = bool(sample.metrics.get("battery.on", 0.0))
-    return OwnerActivity(idle, is_on_battery, refusal)
+    return OwnerActivity(idle=idle, battery=is_on_battery, word=refusal)

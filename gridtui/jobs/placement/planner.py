@@ -7,6 +7,10 @@ nodes is an integer with one bit per node, so `a & b` has the nodes that are in 
 A large job could starve behind small ones. So if a job has waited long, and would fit on a node without this queue's
 jobs, the node that lacks the least is reserved for it. The reservation uses the job's turn and counts towards its
 user's usage. There is no backfill: small jobs cannot borrow what is reserved.
+
+`submission.ready` has the array indices of the jobs that could start. By these indices, `submission.avoid` has the
+nodes on which a job has failed, and `submission.voters` the owners whose nodes must not run it again. `NodeIndex` calls
+a node *fitting* if a job can start there now, and *possible* if it can once this queue's jobs there have ended.
 """
 
 from __future__ import annotations
@@ -51,6 +55,7 @@ class _UserQueue:
 
     def __init__(self, keys: list[_SortKey]) -> None:
         self.oldest = min(submitted for _, _, submitted, _, _ in keys)
+        """The time of the earliest submission."""
         keys.sort(reverse=True)
         self.fresh = keys
         self.again: list[_SortKey] = []
@@ -159,6 +164,7 @@ class Planner:
     def __init__(self, reserve_after: float = RESERVE_AFTER) -> None:
         self._reserve_after = reserve_after
         self._kept: dict[int, str] = {}
+        """The nodes that the last round has reserved, by submission number."""
         self._served: dict[str, float] = {}
         """When a job of each user was last placed."""
 
@@ -179,8 +185,9 @@ class Planner:
     ) -> list[Placement]:
         """Choose nodes for the ready jobs that fit, and return the placements in the order of decision.
 
-        `match` is called once per distinct selection. `usage` has the current CPUs per user. `inputs` has the sizes of
-        the inputs, by submission number and digest.
+        `offers` says what each node has free. `match` resolves a job's selection to node names, and is called once per
+        distinct selection. `usage` has the current CPUs per user. `inputs` has the sizes of the inputs, by submission
+        number and digest. `licences` has the total and the used units of each licence.
         """
         ready = [submission for submission in ready if submission.ready]
         if not ready:
@@ -221,6 +228,11 @@ class _PlacementRound:
         inputs: Mapping[int, InputSizes],
         licences: LicencePool,
     ) -> None:
+        """`kept` has the nodes that the previous round has reserved, by submission number.
+
+        `served` has the time of each user's last placement, and this round updates it in place. A job that has waited
+        for `reserve_after` seconds may get a reservation.
+        """
         self._nodes = node_index
         self._now = now
         self._reserve_after = reserve_after
@@ -230,6 +242,7 @@ class _PlacementRound:
         self._served = served
         self._max_reservations = max(1, len(node_index.offers) // NODES_PER_RESERVATION)
         self._reserving_users: set[str] = set()
+        """The users who have their one reservation of this round."""
         self._placements: list[Placement] = []
         self.kept: dict[int, str] = {}
         """The node that this round has reserved for each large submission, by the submission's number."""
@@ -255,6 +268,7 @@ class _PlacementRound:
                 is_last = turn.allowance == 0 or turn.next >= len(submission.ready)
                 turns.record_placement(profile.cost * submission.spec.nodes, last=is_last)
             elif self._nodes.is_full():
+                # No other job can fit either. Give each user a chance of a reservation, and end the round.
                 for first_of_user in turns.next_per_user():
                     self._reserve_if_due(first_of_user)
                 break
@@ -269,7 +283,7 @@ class _PlacementRound:
         usage = dict(usage)
         waiting = [SubmissionTurn(submission) for submission in ready]
         for turn in waiting:
-            if turn.submission.spec.at_once:
+            if turn.submission.spec.at_once:  # a limit on its running jobs
                 turn.allowance = array_allowance(turn.submission)
         if self._kept_before:
             self._resume({turn.submission.number: turn for turn in waiting}, usage)
@@ -280,6 +294,7 @@ class _PlacementRound:
     def _reserve_licences_if_due(self, turn: SubmissionTurn) -> None:
         """Reserve licences for a submission that has waited long. Otherwise small jobs take each released unit."""
         submission = turn.submission
+        # A submission in `kept` has got its licences together with its node.
         is_due = self._waits_long(submission) and submission.number not in self.kept
         if is_due and self._nodes.possible(self._profile(turn)):
             self._licences.take(submission.spec.licences)
@@ -313,7 +328,7 @@ class _PlacementRound:
         self._placements.append(placement)
         self._served[submission.user] = self._now
         turn.next += 1
-        turn.allowance -= 1
+        turn.allowance -= 1  # a negative allowance, which means no limit, stays negative
         return True
 
     def _take_several_nodes(self, turn: SubmissionTurn, profile: JobProfile) -> Placement | None:
@@ -324,7 +339,7 @@ class _PlacementRound:
         if not nodes:
             return None
         first, *peers = (self._take(turn, profile, node) for node in nodes)
-        return replace(first, peers=tuple(peers))
+        return replace(first, peers=tuple(peers))  # the placement on the first node carries the others
 
     def _take(self, turn: SubmissionTurn, profile: JobProfile, node: int) -> Placement:
         """Allocate the resources of the submission's next job on a node, and return that placement."""
@@ -332,7 +347,8 @@ class _PlacementRound:
         job_id = JobId(submission.number, submission.ready[turn.next])
         offer = self._nodes.offers[node]
         level = profile.levels[node]
-        assert level is not None
+        assert level is not None  # a node fits only if it has a sandbox level that suits the job
+        # The limits that the node's kernel will enforce. They are None if Docker runs the job.
         limits = offer.limits.for_sandbox(submission.spec.sandbox) if offer.limits else None
         gpus = self._nodes.take(profile, node)
         return Placement(job_id, offer.node, level, gpus, limits)
@@ -367,7 +383,7 @@ class _PlacementRound:
         for number, reserved_node in self._kept_before.items():
             turn = waiting.get(number)
             if turn is None:
-                continue
+                continue  # it no longer has a ready job
             spec = turn.submission.spec
             user = turn.submission.user
             if user in self._reserving_users or turn.allowance == 0 or not self._licences.suffice(spec.licences):
@@ -379,7 +395,7 @@ class _PlacementRound:
             else:
                 nodes = self._reservable_nodes(turn, profile)
                 if nodes.bit_count() < spec.nodes:
-                    continue
+                    continue  # too few nodes could run it even later, so the reservation ends
                 self._reserve(turn, profile, nodes, stay=reserved_node)
             usage[user] = usage.get(user, 0.0) + profile.cost
 
@@ -409,7 +425,7 @@ class _PlacementRound:
         if self._nodes.fitting(profile).bit_count() >= submission.spec.nodes:
             return False  # there is room, so the job only waits because it has failed there
         if nodes.bit_count() < submission.spec.nodes:
-            return False
+            return False  # too few nodes could run it even later
         self._reserve(turn, profile, nodes)
         return True
 
@@ -421,4 +437,5 @@ class _PlacementRound:
             nodes &= ~(1 << node)  # a job on several nodes needs different ones
         self._licences.take(turn.submission.spec.licences)  # otherwise a small job's licence cancels the reservation
         self._reserving_users.add(turn.submission.user)
+        # Of several nodes, only the last is remembered for the next round.
         self.kept[turn.submission.number] = self._nodes.offers[node].node

@@ -3,6 +3,11 @@
 An *offer* says what a node has free. An *obstacle* is a text that says why a job cannot start. An *idle job* may only
 run while nobody uses the node. A *card* is a GPU; a job takes whole cards, or a share of one. `index.py` applies the
 same rules to many nodes at once.
+
+In an offer, what is *placed* is held by the jobs of this queue, and what is *reserved* by those of other queues.
+`closed` is the reason why the node accepts no jobs, if any. `slots` says that the inventory sets its number of CPUs. A
+card is `taken` if a job of this queue has it, and `busy` if anyone else has, or if it is broken. Its `shared` is the
+sum of the shares that our jobs hold, and is 0 if one job has all of it. `free` is its free memory.
 """
 
 from __future__ import annotations
@@ -38,11 +43,12 @@ def idle_obstacle(idle: Idle, offer: NodeOffer, now: float) -> str:
     reason = hours_obstacle(idle, now)
     if reason:
         return reason
+    # `owner.idle` is the seconds since a user was last active, and `idle.after` is how many the job requires.
     if owner.idle is not None and owner.idle < idle.after:
         return f"a user was active {duration(owner.idle)} ago, needs {duration(idle.after)} of inactivity"
-    if owner.battery and not idle.battery:
+    if owner.battery and not idle.battery:  # the node is on battery, and the job does not allow that
         return "runs on battery"
-    if offer.load > idle.load * offer.cpus + EPSILON:
+    if offer.load > idle.load * offer.cpus + EPSILON:  # `idle.load` is the highest allowed load per CPU
         load_per_cpu = offer.load / offer.cpus if offer.cpus else offer.load
         return f"background load {load_per_cpu:.2f} per cpu, at most {idle.load:g}"
     return ""
@@ -53,7 +59,8 @@ def hours_obstacle(idle: Idle, now: float) -> str:
     if idle.hours is None:
         return ""
     local = time.localtime(now)
-    if idle.hours.holds(60 * local.tm_hour + local.tm_min):
+    minute_of_day = 60 * local.tm_hour + local.tm_min
+    if idle.hours.holds(minute_of_day):
         return ""
     return f"outside the idle hours, {_format_minute(idle.hours.begin)} to {_format_minute(idle.hours.end)}"
 
@@ -83,6 +90,7 @@ def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
     if needs.gpu_memory and (gpu.free or 0) < needs.gpu_memory:
         return False
     if gpu.free is not None:
+        # A job that asks for a share needs that part of the card's memory to be free. For other jobs, the share is 0.
         memory_for_share = (needs.gpu_share - SHARE_TOLERANCE) * (gpu.memory or 0)
         if gpu.free < memory_for_share:
             return False
@@ -90,9 +98,10 @@ def gpu_fits(needs: Needs, gpu: OfferedGpu) -> bool:
         can_be_shared = bool(needs.gpu_share and gpu.shared)
         return can_be_shared and gpu.shared + needs.gpu_share <= 1 + EPSILON
     if needs.gpu_memory:
-        return True
+        return True  # the requested memory is free, as checked above
     # Without a memory request, a card counts as occupied if more memory is in use than a desktop needs.
-    return not is_filled(gpu.memory, gpu.free, gpu.unified or gpu.integrated)
+    uses_main_memory = gpu.unified or gpu.integrated
+    return not is_filled(gpu.memory, gpu.free, is_shared=uses_main_memory)
 
 
 def choose_gpus(needs: Needs, gpus: Iterable[OfferedGpu]) -> tuple[int, ...] | None:
@@ -142,6 +151,7 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
     are_sandboxes_known = offer.levels or not offer.closed
     if are_sandboxes_known and choose_level(spec.sandbox, offer.levels) is None:
         obstacles.append(_describe_sandbox(spec.sandbox, offer))
+    # The owner's limits reduce what is free, so a shortage is reported only if no limit explains it.
     obstacles += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
     # For a closed node, the only idle condition worth reporting is its owner's refusal.
     if spec.idle is not None and (not offer.closed or offer.owner.word):
@@ -154,9 +164,9 @@ def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> l
 def is_too_small(needs: Needs, offer: NodeOffer) -> bool:
     """Whether the job exceeds the node's total resources.
 
-    Unknown CPUs and memory count as enough. GPUs count only once they are known.
+    Unknown CPUs and memory count as enough. But a node whose GPUs are not known yet counts as having none.
     """
-    are_cpus_known = offer.cpus > 0 or offer.slots
+    are_cpus_known = offer.cpus > 0 or offer.slots  # 0 means unknown, unless the inventory has set it
     if are_cpus_known and needs.cpus > offer.cpus + EPSILON:
         return True
     if offer.memory and needs.memory > offer.memory:
@@ -231,14 +241,15 @@ def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
             shortages.append(_describe_memory(needs.memory, offer))
         elif not offer.closed:
             shortages.append("free memory unknown")
-    if needs.gpus and choose_gpus(needs, offer.gpus) is None and (offer.gpus or not offer.closed):
+    are_gpus_known = offer.gpus or not offer.closed
+    if needs.gpus and choose_gpus(needs, offer.gpus) is None and are_gpus_known:
         shortages.append(_describe_gpus(needs, offer))
     if needs.disk and (offer.disk_free is None or needs.disk > offer.disk_free):
         if offer.disk_free is not None:
             shortages.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
         elif not offer.closed:
             shortages.append("free disk space unknown")
-    if not offer.job_slots and not offer.closed:
+    if not offer.job_slots and not offer.closed:  # `job_slots` is how many more jobs the node accepts
         shortages.append(f"has {offer.jobs} jobs, the maximum")
     return shortages
 
@@ -307,6 +318,7 @@ def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
             return f"needs {wanted}, has none"
         if needs.gpu_id:
             return f"needs {wanted}, has no such card"
+        # The job has named no card, and so asks for all but integrated ones. Therefore the node has only those.
         integrated = name_gpu(offer.gpus[0].index)
         return f"needs {wanted}, has only an integrated one: ask for it with --gpu-id {integrated}"
 
@@ -325,6 +337,7 @@ def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
 
 
 def _describe_gpu_state(needs: Needs, gpu: OfferedGpu) -> str:
+    """Return the words under which `_describe_gpus` counts a card: "free", or why the job cannot use it."""
     if gpu_fits(needs, gpu):
         return "free"
     if gpu.problem:
@@ -350,6 +363,7 @@ def _describe_sandbox(sandbox: Sandbox, offer: NodeOffer) -> str:
     available = ", ".join(level.word for level in sorted(offer.levels)) or "none"
     if sandbox.image:
         return f"cannot run containers; available: {available}"
+    # The job accepts the levels from `least` to `most`. A level's `word` is its name, such as `plain`.
     accepted = sandbox.least.word
     if sandbox.most != sandbox.least:
         accepted += f" to {sandbox.most.word}"
@@ -383,7 +397,7 @@ Licences = Mapping[str, LicenceUnits]
 
 
 def array_allowance(submission: ReadyJobs) -> int:
-    """Return how many more jobs of a submission may start; -1 for no limit."""
+    """Return how many more jobs of an array may start under `at_once`, its limit on running jobs; -1 for no limit."""
     if not submission.spec.at_once:
         return -1
     return max(0, submission.spec.at_once - submission.running)
@@ -393,15 +407,15 @@ def limit_obstacle(submission: ReadyJobs, licences: Licences) -> str:
     """Return the array or licence limit that blocks the submission, or "" if there is none."""
     if array_allowance(submission) == 0:
         return f"array limit reached: {submission.running} of {submission.spec.at_once} running"
-    for name, needs in submission.spec.licences.items():
+    for name, wanted_units in submission.spec.licences.items():
         if name not in licences:
             return f"licence {name}: not in the settings"
         total, used = licences[name]
-        if needs > total:
-            return f"licence {name}: needs {needs}, {total} configured"
-        if needs > total - used:
+        if wanted_units > total:
+            return f"licence {name}: needs {wanted_units}, {total} configured"
+        if wanted_units > total - used:
             in_use = f"licence {name}: {used} of {total} in use"
-            return f"{in_use}, needs {needs}" if used < total else in_use
+            return f"{in_use}, needs {wanted_units}" if used < total else in_use
     return ""
 
 
