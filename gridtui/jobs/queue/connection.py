@@ -37,8 +37,8 @@ class QueueConnection:
             tx = QueueTransaction(cursor, self.scope, time.time() if now is None else now)
             yield tx
             submissions.update_dependants(tx)
-            tx.close()
-        if self._ready:
+            tx.close()  # writes the collected counts of jobs by state
+        if self._ready:  # the transaction is committed now, so the cache of ready jobs may follow it
             self._ready.apply(tx)
 
     def list_ready(self, now: float) -> list[ReadyJobs]:

@@ -3,6 +3,10 @@
 Waiting jobs change at once. For a job that a node or a scheduler has, the *request* is stored in the column `wish`, and
 the dispatcher carries it out. An id without an index means all jobs of its submission. The functions return the jobs
 that they have changed, and raise UsageError for an unknown id.
+
+A *submission* is one job or an array of jobs; a job's index in it is the column `element`. An *attempt* is one start of
+a job. `why` is the reason that users see, and `not_before` the end of a retry delay. `tx.touch` marks a submission as
+changed, and `tx.reload` has those that the cache of ready jobs must read again.
 """
 
 from __future__ import annotations
@@ -23,12 +27,16 @@ _RETRYABLE = (JobState.FAILED, JobState.CANCELLED, JobState.LOST)
 
 
 def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") -> list[JobId]:
-    """Cancel waiting jobs, and store `request`, which is "cancel" or "interrupt", for the active ones."""
+    """Cancel waiting jobs, and store `request` for those that a node or a scheduler has.
+
+    `request` is "cancel", or "interrupt" to send SIGINT first. An interrupt never replaces a stored cancel.
+    """
     assignments = "why = 'cancelled', ended = ?, wish = ''"
     changed = []
     for id in _validate_ids(tx, ids):
-        cancelled = _change_state(tx, id, _WAITING, JobState.CANCELLED, assignments, (tx.now,))
+        cancelled = _change_state(tx, id, _WAITING, JobState.CANCELLED, assignments, values=(tx.now,))
         if cancelled:
+            # Add a warning to the jobs whose earlier attempt may still run on a node that has stopped answering.
             flag_unconfirmed(tx, *_where(id))
             tx.record_end(id.number, tx.now)
         changed += cancelled
@@ -37,16 +45,19 @@ def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") 
 
 
 def retry(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
-    """Queue failed, cancelled and lost jobs again, and end the delays of jobs that wait for a retry."""
+    """Queue failed, cancelled and lost jobs again, and end the delays of jobs that wait for a retry.
+
+    Raises UsageError if a job has a dependency that still cannot be met.
+    """
     # Dependencies have lower numbers and must be retried first.
     in_order = sorted(ids, key=lambda id: (id.number, element_of(id)))
     changed = []
     for id in _validate_ids(tx, in_order):
         if not _has_retryable_jobs(tx, id):
             continue
-        reason = submissions.recheck_dependencies(tx, id.number)
-        if reason:
-            raise UsageError(f"{id} {reason}", hint="retry the dependency first, or resubmit without it")
+        why_unmet = submissions.recheck_dependencies(tx, id.number)
+        if why_unmet:
+            raise UsageError(f"{id} {why_unmet}", hint="retry the dependency first, or resubmit without it")
 
         _forget_losses_and_refusals(tx, id)
         fresh = "failures = 0, losses = 0, exit = NULL, why = '', started = NULL, ended = NULL, not_before = 0"
@@ -85,7 +96,7 @@ def _forget_losses_and_refusals(tx: QueueTransaction, id: JobId) -> None:
         """,
         (*values, *values, *_RETRYABLE),
     )
-    # The cause of refused starts may have been repaired, so they no longer count.
+    # A job avoids the nodes of its `bad` attempts. A node that has refused it may have been repaired since.
     tx.cursor.execute(
         f"""
         UPDATE attempt
@@ -110,15 +121,16 @@ def hold(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
 
 def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
     """Queue held jobs again, and undo the hold of active ones."""
+    # The hold is either still a request, or has been carried out: a scheduler holds the job, or it is frozen.
     is_held = "(wish = 'hold' OR wish = '' AND state IN ('engine_held', 'frozen'))"
-    is_with_scheduler = attempt_column("self_placed")
+    is_with_scheduler = attempt_column("self_placed")  # SQL for this column of the job's current attempt
     changed = []
     for id in _validate_ids(tx, ids):
         changed += _change_state(tx, id, (JobState.HELD,), JobState.QUEUED, "why = ''")
         # A scheduler needs an explicit request. Its administrator may hold jobs too, and those must stay held.
         changed += _store_request(tx, id, "release", only=f"{is_held} AND {is_with_scheduler}")
         # For all other jobs, it is enough to withdraw the hold.
-        changed += _store_request(tx, id, "", only="wish = 'hold'")
+        changed += _store_request(tx, id, request="", only="wish = 'hold'")
     return changed
 
 
@@ -155,6 +167,8 @@ def prioritise(tx: QueueTransaction, ids: Sequence[JobId], priority: int) -> lis
 
 def _waits_only_in_scheduler(tx: QueueTransaction, number: int) -> bool:
     """Whether a submission has waiting jobs, and a scheduler already has all of them."""
+    # Each state's column counts the submission's jobs in it. `engine_queued` and `engine_held` are the jobs that wait
+    # in a scheduler or on a node. Only a scheduler's attempts are `self_placed`.
     row = tx.cursor.execute(
         """
         SELECT 1

@@ -4,6 +4,9 @@ The *controller* is the machine that dispatches the jobs. It writes *copies* of 
 can *adopt* such a copy and so become the controller. Each adoption raises the *epoch*, and nodes refuse a controller
 with a lower one. The *change number* counts the transactions, and tells which of two copies is newer.
 `jobs/replicas.py` has the procedure.
+
+One file has the jobs of all inventories, and each inventory has its own controller. `self._scope` stands for the one
+that this object acts for. A *submission* is one job or an array of jobs, and an *attempt* is one start of a job.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ class ControllerRecords:
         self._scope = scope
 
     def read(self) -> tuple[int, str]:
-        """Return the epoch, which is 0 until an adoption, and who has adopted the queue then."""
+        """Return the epoch and the name of the machine whose adoption began it. Before any adoption, it is (0, "")."""
         rows = self._database.rows("SELECT epoch, controller FROM inventory WHERE id = ?", (self._scope.id,))
         return rows[0] if rows else (0, "")
 
@@ -91,7 +94,7 @@ class ControllerRecords:
         return int(change)
 
     def remove_others(self) -> None:
-        """Delete everything about the other inventories from a copy, which goes to the nodes of this one."""
+        """Delete the other inventories from this database, which must be a copy. Our nodes are not to see them."""
         with self._database.write() as cursor:
             cursor.execute("DELETE FROM submission WHERE inventory <> ?", (self._scope.id,))
             # The first inventory has the id of the queue. Its row has to stay, so it is only emptied.
@@ -106,7 +109,11 @@ class ControllerRecords:
         self._database.rows("VACUUM")  # free pages still have the deleted rows
 
     def can_add_others(self, local: ControllerRecords) -> bool:
-        """Whether this copy comes from the `local` queue, and has none of the numbers of its other inventories."""
+        """Whether `add_others` is possible. This object is a copy from a node, and `local` is this machine's queue.
+
+        Both must have the same queue id. And the copy must have no submission number that another inventory has in
+        `local`.
+        """
         if self._database.value("SELECT id FROM queue") != local._database.value("SELECT id FROM queue"):
             return False
         others = local._database.rows("SELECT number FROM submission WHERE inventory <> ?", (self._scope.id,))
@@ -117,6 +124,7 @@ class ControllerRecords:
         others = "number IN (SELECT number FROM local.submission WHERE inventory <> ?)"
         self._database.rows("ATTACH ? AS local", (str(local._database.path),))
         with self._database.write() as cursor:
+            # `last_unbound` is the number of the last submission from a release that stored no inventories.
             cursor.execute(
                 """
                 UPDATE queue
@@ -125,8 +133,8 @@ class ControllerRecords:
                 """
             )
             cursor.execute("REPLACE INTO inventory SELECT * FROM local.inventory WHERE id <> ?", (self._scope.id,))
-            # Specifications come last. The triggers that guard against earlier versions read them, and would then
-            # reject ended attempts.
+            # `spec` must come after `attempt`. Triggers compare each new attempt with its specification, to detect
+            # writes by earlier versions of gridtui, and would wrongly reject attempts that have ended.
             for table in ("submission", "awaited", "job", "output", "attempt", "spec"):
                 cursor.execute(f"INSERT INTO {table} SELECT * FROM local.{table} WHERE {others}", (self._scope.id,))
             cursor.connection.create_function("is_own", 1, self._is_own)
@@ -168,7 +176,8 @@ class ControllerRecords:
     def has_missed(self, key: AttemptKey) -> bool:
         """Whether an attempt that a node has was made after this copy was written.
 
-        An attempt of a submission that has expired from the queue is unknown too, but does not count.
+        If the copy has the submission, that is so if it lacks the attempt. Otherwise the submission must be newer than
+        all that the copy has known. An older one has only expired from the queue.
         """
         if self._database.rows("SELECT 1 FROM submission WHERE number = ?", (key.id.number,)):
             return self._read_reason(key) is None
@@ -184,8 +193,8 @@ class ControllerRecords:
     ) -> None:
         """Make this machine, called `name`, the controller of an adopted copy.
 
-        `moved` maps directories of the previous controller to those of this machine. `missed` has the attempts that the
-        copy lacks, with their nodes. New submissions get numbers above `last_number`.
+        `epoch` is the new epoch. `moved` maps directories of the previous controller to those of this machine. `missed`
+        has the attempts that the copy lacks, with their nodes. New submissions get numbers above `last_number`.
         """
         with self._database.write() as cursor:
             cursor.execute("UPDATE queue SET changes = changes + 1")
@@ -205,6 +214,7 @@ class ControllerRecords:
             spec = _move_spec(decode_spec(body), moved)
             cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
 
+        # `fetched` is the local directory of an attempt's outputs. `move` becomes an SQL function with one argument.
         cursor.connection.create_function("move", 1, lambda path: to_utf8(_move_path(path, moved)))
         cursor.execute(f"UPDATE attempt SET fetched = move(fetched) WHERE fetched <> '' AND {is_own}")
 
@@ -229,11 +239,14 @@ def _move_spec(spec: Spec, moved: Mapping[str, str]) -> Spec:
         data=tuple(map(move, spec.data)),
         secret_files=tuple(map(move, spec.secret_files)),
     )
-    return with_checkout(spec, root=move(get_checkout(spec).root))
+    checkout = get_checkout(spec)  # its root is the local directory of which nodes keep a copy
+    return with_checkout(spec, root=move(checkout.root))
 
 
 def _add_orphan(cursor: sqlite3.Cursor, key: AttemptKey, node: str) -> None:
     """Store an attempt that the adopted copy lacks as ended, if the copy has its job. Its key is then not reused."""
+    # The row holds no CPUs, and is placed and ended now. `bound` says that a version with inventories has written it;
+    # a trigger rejects attempts without that.
     cursor.execute(
         """
         INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)

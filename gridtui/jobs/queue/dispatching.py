@@ -2,7 +2,8 @@
 
 The *dispatcher* is the process that starts and follows an inventory's jobs; it holds that inventory's *lease*. An
 *attempt* is one start of a job. A *backlog* is a node's own list of waiting attempts, which it runs without the
-dispatcher.
+dispatcher. A *submission* is one job or an array of jobs. An *engine* runs attempts: gridtui's own over SSH, or a
+scheduler such as Slurm.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ class DispatchRecords:
         """Count the units of licences that the jobs of the other inventories hold."""
         units = Counter[str]()
         with self._database.read() as cursor:
+            # Each state's column counts the submission's jobs in it. The sum is the jobs that an engine has.
             rows = cursor.execute(
                 """
                 SELECT number, starting + running + frozen + engine_queued + engine_held
@@ -73,7 +75,10 @@ class DispatchRecords:
         return units
 
     def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
-        """Commit attempts and return their start requests. Jobs that can no longer start are skipped."""
+        """Store a new attempt for each placement, and return what `engine` needs to start them.
+
+        Jobs that can no longer start are skipped.
+        """
         if not placements:
             return []
         with self._connection.transaction(now) as tx:
@@ -121,9 +126,10 @@ class DispatchRecords:
             return transitions.load_requests(tx, keys, get_spec)
 
     def apply_reports(self, reports: Sequence[AttemptReport], now: float, engine: str = "") -> ReportActions:
-        """Apply engine reports.
+        """Store what an engine reports about attempts, and return which of them to fetch, remove or keep.
 
-        An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued.
+        The job of an ended attempt stays `running` until `publish`. Those of refused, evicted and lost attempts are
+        queued again.
         """
         if not reports:
             return ReportActions()
@@ -138,11 +144,14 @@ class DispatchRecords:
         final: Collection[AttemptKey] = (),
         verifications: Mapping[AttemptKey, VerificationResult] | None = None,
     ) -> dict[AttemptKey, JobState]:
-        """Complete ended attempts and return the new job states, omitting attempts that are no longer current.
+        """Complete ended attempts after their outputs were fetched, and return the new states of their jobs.
 
-        `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain
-        on nodes, and `final` the failures that a retry would not fix. `verifications` has the decisions on verified
-        jobs.
+        Attempts that are no longer their job's current one are skipped.
+
+        - `done` has (key, local output directory, whether the fetch succeeded, error or note) for each attempt.
+        - `kept` has the files that remain on nodes.
+        - `final` has the failed attempts whose jobs get no retry, because that would not help.
+        - `verifications` has, for jobs with `--verify`, what the comparison of their results has decided.
         """
         if not done:
             return {}
@@ -169,8 +178,9 @@ class DispatchRecords:
         """Store progress messages as the reasons of starting jobs. Does not wait for a locked file."""
         if not texts:
             return
+        # `key.queue` is the id of the attempt's inventory.
         rows = [
-            (clean(text, 300), key.id.number, element_of(key.id), key.attempt)
+            (clean(text, limit=300), key.id.number, element_of(key.id), key.attempt)
             for key, text in texts.items()
             if key.queue == self._scope.id
         ]
@@ -186,11 +196,12 @@ class DispatchRecords:
         """Store why submissions are waiting. An empty reason clears the old one."""
         if reasons:
             with self._database.write() as cursor:
-                rows = [(clean(reason, 300), number) for number, reason in reasons.items()]
+                rows = [(clean(reason, limit=300), number) for number, reason in reasons.items()]
                 cursor.executemany("UPDATE submission SET waits = ? WHERE number = ?", rows)
 
     def clear_wait_reasons(self) -> None:
         """Forget why submissions are waiting, and which engines are unavailable."""
+        # The column `waits` has the reason. Look before writing, because a write locks the file.
         waiting = f"waits <> '' AND {self._scope.condition}"
         if self._database.value(f"SELECT 1 FROM submission WHERE {waiting} LIMIT 1"):
             with self._database.write() as cursor:

@@ -5,6 +5,10 @@ They all start in the *first* inventory, which has the id of the queue. That id 
 If the queue was used with one fleet, that fleet's inventory becomes the first. Otherwise the queue is *mixed*, and no
 inventory does. Each job then waits until an inventory *claims* it: the one that has the machines of its attempts, or
 the one that the user names.
+
+A *fleet* is one set of machines; several inventories can be copies or parts of it. A *submission* is one job or an
+array of jobs, and an *attempt* is one start of a job. An attempt's column `kept` lists its files that are still on its
+node, and `peers` its further nodes.
 """
 
 from __future__ import annotations
@@ -95,7 +99,7 @@ class EarlierJobs:
         return claim
 
     def explain(self, number: int) -> str:
-        """Say why a submission needs a claim, as the rest of a sentence about it."""
+        """Say why a submission needs a claim. The text continues a sentence that begins with the job's name."""
         # These nodes have its files, or its current attempts.
         sql = """
             SELECT DISTINCT a.node
@@ -109,7 +113,7 @@ class EarlierJobs:
         """
         nodes = ", ".join(node for (node,) in self._database.rows(sql, (number,)))
         if nodes:
-            return clean(f"comes from an earlier gridtui, and needs the inventory with its {nodes}", 300)
+            return clean(f"comes from an earlier gridtui, and needs the inventory with its {nodes}", limit=300)
         return "comes from an earlier gridtui, which did not record its inventory"
 
     def _gather_evidence(self) -> Evidence:
@@ -119,6 +123,7 @@ class EarlierJobs:
         places = _read_places(folder)
         existing = [place for place in places if place.exists]
 
+        # The first inventory must have the nodes on which jobs still run, or have left files.
         required = self._list_busy_nodes() | self._list_nodes("kept <> ''")
         if not places:
             # Without a list of inventories, nothing says that an edit has removed a node. So all are required.
@@ -126,18 +131,19 @@ class EarlierJobs:
         is_mixed = _shows_several_fleets(places, addresses)
 
         # The inventory that was used last may be only a part of the fleet. Then a complete one has to replace it.
-        last_used = _read_object(folder / "queue-hosts.json").get("files")
+        last_used = _read_object(folder / "queue-hosts.json").get("files")  # its sorted paths
         complete = [place.paths for place in existing if required <= place.nodes.keys()]
-        is_part = any(sorted(place.paths) == last_used and place.paths not in complete for place in existing)
+        is_last_partial = any(sorted(place.paths) == last_used and place.paths not in complete for place in existing)
         sources: Collection[str] = ()
-        if is_part and complete:
+        if is_last_partial and complete:
             sources = complete[0]
-        elif is_part:
-            is_mixed = True
+        elif is_last_partial:
+            is_mixed = True  # no inventory has all required nodes, so each job has to be claimed
 
-        # Two machines may differ only in the port, which the addresses lack.
+        # Leave out a name that means different machines in different inventories. Its addresses may not show that,
+        # because they lack the port.
         unambiguous = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
-        return Evidence(is_mixed, unambiguous, sorted(required), sources)
+        return Evidence(is_mixed=is_mixed, addresses=unambiguous, required=sorted(required), sources=sources)
 
     def _list_busy_nodes(self) -> set[str]:
         """Return the nodes that have active attempts, except those that a scheduler has chosen."""
@@ -167,8 +173,8 @@ def _shows_several_fleets(places: Collection[_Place], addresses: Mapping[str, li
     # An inventory whose files are gone has probably moved, if one that exists has some of its names.
     existing = [place for place in places if place.exists]
     existing_names = set[str]().union(*(place.nodes for place in existing))
-    not_moved = [place for place in places if existing_names.isdisjoint(place.nodes)]
-    return _count_fleets([*existing, *not_moved]) > 1
+    gone_for_good = [place for place in places if existing_names.isdisjoint(place.nodes)]
+    return _count_fleets([*existing, *gone_for_good]) > 1
 
 
 def _list_digests(places: Collection[_Place], name: str) -> set[str]:
@@ -178,10 +184,11 @@ def _list_digests(places: Collection[_Place], name: str) -> set[str]:
 
 def _count_fleets(places: Collection[_Place]) -> int:
     """Count the separate fleets. Inventories that have a node in common are copies or parts of one fleet."""
-    fleets: list[set[tuple[str, str]]] = []
+    fleets: list[set[tuple[str, str]]] = []  # each is a set of nodes, as (name, digest of the address)
     for place in places:
         nodes = set(place.nodes.items())
         if nodes:
+            # Merge this inventory, and all fleets that share a node with it, into one.
             related = [fleet for fleet in fleets if fleet & nodes]
             fleets = [fleet for fleet in fleets if fleet not in related]
             fleets.append(nodes.union(*related))
@@ -203,7 +210,7 @@ def _read_places(folder: Path) -> list[_Place]:
     """Return the inventories that the earlier release has used. A missing or damaged file has none."""
     with contextlib.suppress(KeyError, TypeError, ValueError):
         document = _read_object(folder / "inventories.json")
-        # This release may have added an inventory before it first opened the queue.
+        # This release may have added inventories before it first opened the queue. "added" has their paths.
         entries = [entry for entry in document["places"] if entry["paths"] not in document.get("added", ())]
         return [_Place(list(entry["paths"]), dict(entry["nodes"])) for entry in entries]
     return []

@@ -3,6 +3,10 @@
 An *engine* runs jobs: gridtui's own over SSH, or a *self-placing* scheduler such as Slurm, which chooses the nodes
 itself. A *drained* node gets no new jobs. Names of nodes and engines are stored *qualified*, which means together with
 their inventory.
+
+An *attempt* is one start of a job. It is *lost* if its node went away with it; the node may still return with its
+result. Its column `kept` lists its files that are still on its node, and `peers` its further nodes. A job's column
+`wish` has what the user has requested, such as "cancel", and `why` has the reason that users see.
 """
 
 from __future__ import annotations
@@ -80,14 +84,19 @@ class EngineRecords:
               AND {self._scope.condition}
             """
         )
-        known = {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
-        return known | self.list_stranded()
+        unfetched = {}
+        for inventory, number, element, attempt, node in rows:
+            key = AttemptKey(inventory, job_id(number, element), attempt)
+            unfetched[key] = node
+        return unfetched | self.list_stranded()
 
     def list_stranded(self) -> dict[AttemptKey, str]:
-        """Return the lost attempts that may have left files which their nodes have not named, each with its node.
+        """Return the lost attempts that may have left files on their nodes, each with its node.
 
-        Only projects and jobs with checkpoints have files that are worth keeping; see dispatch/salvage.py.
+        Their nodes never reported an end, so the queue has no list of these files. Only jobs that run in a project
+        folder or save checkpoints have files that are worth keeping; see dispatch/salvage.py.
         """
+        # An attempt that has ended with neither a cause nor an exit status was lost too.
         rows = self._database.rows(
             f"""
             SELECT inventory, number, element, attempt, node, body
@@ -129,7 +138,7 @@ class EngineRecords:
     def set_outage(self, engine: str, reason: str) -> None:
         """Store why an engine is unavailable, which its jobs then show. An empty reason ends the outage."""
         if reason:
-            self._write("REPLACE INTO outage VALUES (?, ?)", [(self._scope.qualify(engine), clean(reason, 400))])
+            self._write("REPLACE INTO outage VALUES (?, ?)", [(self._scope.qualify(engine), clean(reason, limit=400))])
         else:
             self._write("DELETE FROM outage WHERE engine = ?", [(self._scope.qualify(engine),)])
 
@@ -140,7 +149,7 @@ class EngineRecords:
     def set_notes(self, notes: Mapping[AttemptKey, str]) -> None:
         """Show notes as the reasons of active jobs, until the next change or request."""
         placeholders = ", ".join("?" * len(ACTIVE))
-        rows = ((clean(note, 300), *_columns(key), *ACTIVE) for key, note in notes.items())
+        rows = ((clean(note, limit=300), *_columns(key), *ACTIVE) for key, note in notes.items())
         self._write(f"UPDATE job SET why = ? WHERE {_KEY} AND state IN ({placeholders})", rows)
 
     def drop_requests(self, keys: Iterable[AttemptKey], request: str) -> None:
@@ -148,7 +157,10 @@ class EngineRecords:
         self._write(f"UPDATE job SET wish = '' WHERE {_KEY} AND wish = ?", ((*_columns(key), request) for key in keys))
 
     def drain_requests(self) -> dict[tuple[bool, str], list[str]]:
-        """Return the nodes whose drain or undrain is not forwarded yet, by (drained, reason)."""
+        """Return the nodes whose drain or undrain the engines have not been told yet.
+
+        They are grouped by (drained, reason), where `drained` is False for an undrain.
+        """
         requests: dict[tuple[bool, str], list[str]] = {}
         for node, drained, why in self._read_own("SELECT node, drained, why FROM drain_request"):
             requests.setdefault((bool(drained), why), []).append(node)
@@ -162,7 +174,8 @@ class EngineRecords:
     def own_drains(self) -> dict[str, dict[str, bool]]:
         """Return the nodes that this queue has drained, by engine.
 
-        Each node's value says whether the engine showed gridtui's reason for the drain.
+        An example is `{"slurm": {"node1": True}}`. True means that the engine showed gridtui's reason for the drain. If
+        it later shows another reason, someone else has drained the node again.
         """
         drains: dict[str, dict[str, bool]] = {}
         for engine, node, marked in self._read_own("SELECT engine, node, marked FROM engine_drain"):

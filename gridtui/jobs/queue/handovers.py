@@ -2,6 +2,10 @@
 
 The jobs of a submission that is *handed over* go into *backlogs*: lists that the nodes work through without this
 machine. An attempt is *abandoned* if it was given up because its node stopped answering; it may still run there.
+
+A *submission* is one job or an array of jobs, and its row has a column for each state that counts its jobs in it. A job
+in a backlog has the state `engine_queued`. An *attempt* is one start of a job, and is `bad` if it failed or was
+refused.
 """
 
 from __future__ import annotations
@@ -22,6 +26,8 @@ HandoverMode = Literal["", "detached", "explicit"]
 
 The jobs of a node that stops answering run again elsewhere, except in the mode "explicit".
 """
+_JUST_ENDED = 0.5
+"""Seconds for which a retry delay counts as having just ended."""
 WAITS_FOR_NODE = "after `job handover`, the jobs there run nowhere else unless you cancel and retry them"
 
 
@@ -66,7 +72,7 @@ class HandoverRecords:
         """Store, by submission, why its ready jobs are in no backlog."""
         if reasons:
             with self._database.write() as cursor:
-                rows = [(clean(reason, 300), number) for number, reason in reasons.items()]
+                rows = [(clean(reason, limit=300), number) for number, reason in reasons.items()]
                 cursor.executemany("UPDATE submission SET unsent = ? WHERE number = ?", rows)
 
     def read_failures(self, id: JobId) -> tuple[int, float, frozenset[str]]:
@@ -109,8 +115,10 @@ class HandoverRecords:
         with self._database.write() as cursor:
             for key in keys:
                 ids = key.id.number, element_of(key.id)
+                # An attempt counts as abandoned only while it is `lost`.
                 cursor.execute(f"UPDATE attempt SET lost = 0 WHERE {job} AND attempt = ?3", (*ids, key.attempt))
-                # If that was the job's last abandoned attempt, remove the warning from its reason.
+                # If that was the job's last abandoned attempt, its reason says "cancelled" again, and no longer has
+                # the warning `UNCONFIRMED`.
                 cursor.execute(
                     f"""
                     UPDATE job
@@ -134,10 +142,11 @@ class HandoverRecords:
               AND {self._scope.condition}
             LIMIT 1
         """
-        return bool(self._database.value(sql, (now - 0.5, now + seconds)))
+        return bool(self._database.value(sql, (now - _JUST_ENDED, now + seconds)))
 
     def list_unconfirmed(self, number: int) -> set[JobId]:
         """Return the jobs that were sent to nodes and have no answer yet."""
+        # A `starting` job is always unconfirmed. One for a backlog is, while its current attempt has this flag.
         is_sending = attempt_column("is_sending")
         sql = f"""
             SELECT element

@@ -57,13 +57,13 @@ def identify_node(node: Node, settings: SshSettings) -> NodeIdentity:
     """
     address: list[object] = ["local"]
     machine = address
-    user = node.for_jobs().user
-    if not node.local:
+    user = node.for_jobs().user  # the login that runs jobs, which may differ from the one that manages the node
+    if not node.local:  # a local node is this machine itself, without SSH
         configured, proxies = _read_ssh_config(node, settings)
         address = [node.address]
         hostname = configured.get("hostname", "%h").replace("%h", node.address)  # %h stands for the address
         port = int(configured.get("port", node.port or 22))
-        options = proxies | dict(node.ssh_options)
+        options = proxies | dict(node.ssh_options)  # the inventory's own options override ssh_config
         route = [options.get(name) for name in _ROUTE_OPTIONS]
         machine = [hostname, port, *route]
         user = user or configured.get("user")
@@ -89,8 +89,9 @@ def _read_ssh_config(node: Node, settings: SshSettings) -> tuple[Mapping[str, st
     proxies: dict[str, str] = {}
     for keyword, value in config.lines:
         if keyword in ("proxyjump", "proxycommand"):
-            proxies.setdefault(keyword, value.replace("%n", node.address))
-    return config.own, proxies
+            proxies.setdefault(keyword, value.replace("%n", node.address))  # %n stands for the address
+    destination = config.own
+    return destination, proxies
 
 
 def _digest(values: Sequence[object]) -> str:
@@ -115,7 +116,7 @@ class StoredInventory:
         """Describe a loaded inventory. The result has no id."""
         identities = {name: identify_node(node, settings) for name, node in nodes.items()}
         absolute_paths = tuple(str(source.absolute()) for source in sources)
-        return cls("", absolute_paths, resolve_sources(sources), identities)
+        return cls(id="", sources=absolute_paths, files=resolve_sources(sources), nodes=identities)
 
     @property
     def is_gone(self) -> bool:
@@ -123,7 +124,10 @@ class StoredInventory:
         return not self.files or not all(map(os.path.exists, self.files))
 
     def find_sources(self) -> tuple[Path, ...]:
-        """Return the paths that load it; nothing if it is gone."""
+        """Return the paths from which this inventory can be loaded, or () if its files are gone.
+
+        These are the paths that the user has named, unless a link among them now leads to another file.
+        """
         if self.is_gone:
             return ()
         are_links_unchanged = resolve_sources(self.sources) == self.files
@@ -136,9 +140,10 @@ class StoredInventory:
         return {name for name, _ in own_nodes.items() & other_nodes.items()}
 
     def measure_overlap(self, other: StoredInventory) -> int:
-        """Count the nodes that an edit may have kept: the same machine, or the same name and address.
+        """Count this inventory's nodes that `other` has too: as the same machine, or with the same name and address.
 
-        Another fleet in the same file has none. A name alone is no evidence, because every fleet has a `node1`.
+        This tells an edit, which keeps some nodes, from another fleet in the same file, which has none of them. A name
+        alone is no evidence, because every fleet has a `node1`.
         """
         others = other.nodes or {}
         machines = {node.machine for node in others.values()}
@@ -154,7 +159,7 @@ class StoredInventory:
         return [alias for alias, other_node in other.nodes.items() if other_node.machine == node.machine]
 
     def format_command(self, words: str) -> str:
-        """Return a gridtui command that uses this inventory."""
+        """Return a gridtui command that uses this inventory: `gridtui -i /srv/hosts job list` for "job list"."""
         from ...inventory.host_list import find_host_list, is_host_list
 
         options = []
@@ -163,7 +168,7 @@ class StoredInventory:
             value = find_host_list([path]) if is_host_list(path) else str(path)
             options.append(f"-i {shlex.quote(value)}")
         inventory_options = " ".join(options) or "-i FILE"
-        return clean(f"gridtui {inventory_options} {words}", 1000)
+        return clean(f"gridtui {inventory_options} {words}", limit=1000)
 
 
 def resolve_sources(sources: Iterable[Path | str]) -> tuple[str, ...]:
@@ -209,7 +214,7 @@ class InventoryRecords:
         sources: tuple[str, ...] = ()
         if id == self.first_id and not self.earlier.is_mixed:
             sources = self._read_earlier_sources()
-        return StoredInventory(id, sources, resolve_sources(sources), None)
+        return StoredInventory(id, sources, files=resolve_sources(sources), nodes=None)
 
     def find(self, loaded: StoredInventory, previous: str = "") -> str:
         """Return the id that a loaded inventory has, or would get.
@@ -218,12 +223,16 @@ class InventoryRecords:
         """
         id = self._match(loaded, previous, self.list_ids())
         if id == self.first_id and not self._can_be_first(loaded):
+            # It resembles the first inventory, but may not take over the jobs of earlier releases. Search without it.
             other_ids = [other for other in self.list_ids() if other != id]
             return self._match(loaded, previous, other_ids)
         return id
 
     def _match(self, loaded: StoredInventory, previous: str, ids: Sequence[str]) -> str:
-        """Return the id, among `ids`, of the stored inventory that a loaded one continues, or else a new id."""
+        """Return the id of the stored inventory of which `loaded` is the current version, or else a new id.
+
+        Only the stored inventories with these `ids` are considered. `previous` is as in `find`.
+        """
         newest_first = [self.get(id) for id in reversed(ids)]
 
         # 1. It has the same files, and they have not been filled with another fleet.
@@ -232,7 +241,7 @@ class InventoryRecords:
             same_files = [stored for stored in same_files if stored.id == previous]
         if same_files:
             best = max(same_files, key=loaded.measure_overlap)
-            can_compare = loaded.nodes and best.nodes
+            can_compare = loaded.nodes and best.nodes  # without nodes on both sides, the files alone decide
             if loaded.measure_overlap(best) or not can_compare:
                 return best.id
 
@@ -251,7 +260,10 @@ class InventoryRecords:
         return _digest([self.first_id, len(self.list_ids()), loaded.files, nodes])[:8]
 
     def store(self, loaded: StoredInventory, previous: str = "") -> str:
-        """Add or update a loaded inventory, and return its id."""
+        """Add or update a loaded inventory, and return its id. `previous` is as in `find`.
+
+        If it resembles the first inventory but may not have that id, the queue is also marked as mixed.
+        """
         id = self.find(loaded, previous)
         stored = self.get(id)
         # An inventory that suddenly has no nodes is probably being saved by an editor.
@@ -283,7 +295,11 @@ class InventoryRecords:
     # ---- jobs of earlier releases; see earlier.py ----
 
     def load_first(self, settings: SshSettings) -> None:
-        """Store the nodes of the inventory that an earlier release last used, so that its copies can serve its jobs."""
+        """Load the inventory that an earlier release last used, and store it as the first, unless that is known.
+
+        With its nodes stored, another inventory that has the same nodes can run its jobs too. If it lacks nodes that
+        these jobs use, the queue is marked as mixed instead.
+        """
         from ...inventory import load
 
         first = self.get(self.first_id)
@@ -293,7 +309,8 @@ class InventoryRecords:
         if not sources:
             return
 
-        with contextlib.suppress(GridtuiError, OSError):  # only its own files serve these jobs then
+        # If it cannot be loaded, its nodes stay unknown, and it can be recognised only by its files.
+        with contextlib.suppress(GridtuiError, OSError):
             loaded = StoredInventory.describe(sources, load(list(sources)).nodes, settings)
             if self._can_be_first(loaded):
                 self.replace(first.id, loaded)
@@ -301,7 +318,11 @@ class InventoryRecords:
                 self.earlier.mark_mixed()
 
     def require_retry(self, numbers: Iterable[int]) -> None:
-        """Raise UsageError for a job that an earlier release has run with another `-i HOST,HOST,` than its last."""
+        """Raise UsageError if one of these submissions cannot be retried, because its inventory is not stored.
+
+        An earlier release could take a list of hosts as its inventory: `-i HOST,HOST,`. Only the list that it used last
+        becomes the first inventory. So a job that it ran with another list would be retried on the wrong nodes.
+        """
         document = self._read_earlier_file()
         last_hosts = document.get("list", "")
         last_earlier_number = self._database.value("SELECT last_unbound FROM queue")
@@ -316,8 +337,8 @@ class InventoryRecords:
     def _can_be_first(self, loaded: StoredInventory) -> bool:
         """Whether a loaded inventory may have the id of the first, and with it the jobs of earlier releases.
 
-        While the first is unknown, it needs all nodes that these jobs use. Otherwise it would take the jobs there for
-        lost.
+        While the first is unknown, `loaded` must have all nodes that these jobs use. Otherwise its dispatcher would
+        treat the jobs on the missing nodes as lost.
         """
         if self.get(self.first_id).nodes is not None:
             return True
@@ -351,10 +372,12 @@ class InventoryRecords:
         hosts = document.get("list")
         if hosts:  # it was given as `-i HOST,HOST,`
             return (str(store_host_list(hosts)),)
+        # The evidence has sources only if the inventory that was used last is a part of the fleet, and is replaced.
         return tuple(self.earlier.read_evidence().sources or document.get("sources") or document.get("files", ()))
 
     def _read_earlier_file(self) -> dict[str, Any]:
         """Return what an earlier release has noted about its inventory, or {} if it has no jobs in this queue."""
+        # `last_unbound` is the number of the last submission of an earlier release, or 0.
         if not self._database.value("SELECT last_unbound FROM queue"):
             return {}  # the file is that of a deleted queue
         document = files.read_json(self._database.path.with_name(_EARLIER_FILE))

@@ -5,7 +5,9 @@ The *dispatcher* is the process that starts and follows jobs. It holds the *leas
 `dispatcher.json` only describes the holder, and its modification time is the holder's *heartbeat*.
 
 A datagram to `dispatcher.wake` makes new jobs start at once; if it is lost, the dispatcher notices them within a
-second. `Scope.lease_name` has the file names for further inventories.
+second. The files of further inventories begin with `dispatcher-ID` instead.
+
+A job is *handed over* if it is put into a node's *backlog*: a list that the node works through without a dispatcher.
 """
 
 from __future__ import annotations
@@ -139,7 +141,10 @@ class DispatcherLease:
 
 @contextlib.contextmanager
 def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterator[None]:
-    """Hold the lease. Raises LockedError at once if another process holds it."""
+    """Hold the lease `name`, and describe this process in `NAME.json` meanwhile. See `DispatcherInfo` for the fields.
+
+    Raises LockedError at once if another process holds it.
+    """
     with lock(name, directory):
         document = {
             "pid": os.getpid(),
@@ -162,11 +167,14 @@ def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterato
         finally:
             with contextlib.suppress(OSError):
                 (directory / f"{name}.json").unlink()
-                os.utime(directory / f"{name}.lock")
+                os.utime(directory / f"{name}.lock")  # for `read_last_heartbeat`
 
 
 def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
-    """Return the lease holder, if any, without touching the lock."""
+    """Return the lease holder from its `.json` file, without touching the lock.
+
+    Returns None if that file is missing or invalid, or if its process is gone.
+    """
     path = directory / f"{name}.json"
     try:
         document = files.read_json(path)
@@ -189,12 +197,16 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
         # A killed process leaves the file behind. The start time detects a reused pid.
         is_alive = platform.read_start_time(dispatcher.pid) == document.get("born")
     else:
+        # That machine shares the state directory, but its processes cannot be seen.
         is_alive = dispatcher.silence < _HEARTBEAT_TIMEOUT
     return dispatcher if is_alive else None
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
-    """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists."""
+    """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists.
+
+    `action` names what is refused, as in `cannot submit: ...`.
+    """
     holder = read_holder(directory, NAME)
     if not holder:
         return
@@ -226,15 +238,19 @@ def is_process_gone(identity: str) -> bool:
 
 
 def wake_dispatcher(directory: Path, name: str, message: bytes = b"") -> None:
-    """Wake the dispatcher. Never fails, and blocks only for a message, briefly."""
+    """Wake the holder of the lease `name`, and pass it `message` if there is one. Never fails.
+
+    If the socket is full, a plain wake-up is dropped at once, and a message after a short wait.
+    """
     with (
         contextlib.suppress(OSError),
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
     ):
         sender.settimeout(0.2 if message else 0)
         if message:
-            sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * _MAX_MESSAGE)  # macOS allows 2 kB
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * _MAX_MESSAGE)  # the default of macOS is 2 kB
         datagram = message or _WAKE_UP
+        # The helper finds a shorter path to the socket if the real one is too long for the system.
         platform.call_with_socket_path(str(directory), f"{name}.wake", lambda path: sender.sendto(datagram, path))
 
 

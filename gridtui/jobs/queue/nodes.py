@@ -7,7 +7,8 @@ The job itself may be at fault. So a failure counts against the node only if the
 failed there, and have all succeeded on another node.
 
 Both are stored under a *qualified* name, which is the node's name in one inventory. A drain is about the machine, so it
-holds in every inventory that has that machine.
+holds in every inventory that has that machine. An *engine* is what runs the jobs; a scheduler such as Slurm has drains
+of its own, and is told of ours.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | 
     if not node or cause not in NODE_FAULTS:
         return
 
+    # For each node, find out whether all and whether any of the submission's recent attempts have succeeded there.
+    # Only attempts whose command has exited by itself count.
     recent_results = tx.cursor.execute(
         """
         SELECT node, min(ok), max(ok)
@@ -63,26 +66,28 @@ def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | 
     ever_works_on = {name for name, _, has_any_succeeded in recent_results if has_any_succeeded}
 
     fails_only_here = node not in ever_works_on and bool(always_works_on)
-    if cause is Cause.DISK or fails_only_here:
-        _count_failure(tx, node, "failures", MAX_FAILURES, reason)
+    if cause is Cause.DISK or fails_only_here:  # a full disk always counts against the node
+        _count_failure(tx, node, column="failures", limit=MAX_FAILURES, reason=reason)
 
 
 def record_sandbox_failure(tx: QueueTransaction, node: str, reason: str) -> None:
     if node:
-        _count_failure(tx, node, "broken", MAX_SANDBOX_FAILURES, reason)
+        _count_failure(tx, node, column="broken", limit=MAX_SANDBOX_FAILURES, reason=reason)
 
 
 def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, reason: str) -> None:
     """Add one to the node's counter `column`, and put the node into quarantine if that reaches `limit`."""
     stored_name = tx.scope.qualify(node)
     tx.cursor.execute("INSERT OR IGNORE INTO node (name) VALUES (?)", (stored_name,))
+    # `quarantined` is the time at which the quarantine ends, and `quarantines` counts those since the last success.
     count, until, quarantines = tx.cursor.execute(
         f"SELECT {column}, quarantined, quarantines FROM node WHERE name = ?", (stored_name,)
     ).fetchone()
 
     count += 1
     until = check_quarantine(until, tx.now)
-    if count >= limit and until <= tx.now:
+    was_in_quarantine = until > tx.now
+    if count >= limit and not was_in_quarantine:
         duration = FIRST_QUARANTINE * 2 ** min(quarantines, 10)
         until = tx.now + min(MAX_QUARANTINE, duration)
         quarantines += 1
@@ -150,7 +155,7 @@ class NodeRecords:
         restrictions = self._read_failures()
         for stored, why, process in self._read_drains():
             if process and is_process_gone(process):
-                continue
+                continue  # the drain was to last only as long as that process
             for name in self._translate_stored(stored):
                 known = restrictions.get(name, NodeRestriction(name))
                 restrictions[name] = replace(known, drained=True, why=why, is_temporary=bool(process))
@@ -165,11 +170,13 @@ class NodeRecords:
         return [stored for stored, _, process in self._read_drains() if process and is_process_gone(process)]
 
     def translate(self, inventory: str, name: str) -> list[str]:
-        """Return the names that a node of any inventory has in this one."""
+        """Return the names that this inventory has for the node `name` of the inventory with the id `inventory`."""
         if inventory == self._scope.id:
             return [name]
+        # The first inventory has the jobs of earlier releases. If they come from several fleets ("mixed"), its machines
+        # are unknown, so only the name can be compared.
         if self._inventories.first_id in (inventory, self._scope.id) and self._inventories.earlier.is_mixed:
-            return [name]  # an earlier release has stored nothing else
+            return [name]
         return self._inventories.get(inventory).translate(name, self._inventories.get(self._scope.id))
 
     def _translate_stored(self, stored: str) -> list[str]:
@@ -194,11 +201,20 @@ class NodeRecords:
             WHERE quarantined OR failures OR broken
         """
         for stored, why, until, failures, broken, quarantines in self._database.rows(sql):
-            name = self._scope.find_name(stored)
+            name = self._scope.find_name(stored)  # None for a node of another inventory
             if name:
                 quarantined = check_quarantine(until, time.time())
-                restrictions[name] = NodeRestriction(name, False, why, quarantined, failures, broken, quarantines)
+                restrictions[name] = NodeRestriction(
+                    name,
+                    drained=False,
+                    why=why,
+                    quarantined=quarantined,
+                    failures=failures,
+                    broken=broken,
+                    quarantines=quarantines,
+                )
 
+        # Jobs with `--verify` run on several nodes. A result is wrong if the other nodes have refuted it.
         sql = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0"
         for stored, wrong, job, unchecked in self._database.rows(sql):
             name = self._scope.find_name(stored)

@@ -6,6 +6,15 @@ A *submission* is a single job or an array of jobs, which are its *elements*. It
 with the number of its jobs in that state. An *attempt* is one start of a job. It is *active* while a node or a
 scheduler has it, and *self-placed* if a scheduler chooses its node. Its *peers* are its further nodes, if it runs on
 several. A *backlog* is a node's own list of waiting attempts. A `Scope` limits a query to one inventory.
+
+A job that waits in a scheduler's queue or in a backlog has a `PendingState`, which is stored as `engine_queued` or
+`engine_held`. `PLACED` has the states of a job on a node. `attempt_column(NAME)` is SQL for a column of a job's current
+attempt. Some columns have short names:
+
+- `why` is the reason that users see, and `waits` the dispatcher's reason for not starting a submission's jobs.
+- `awaited` counts a submission's pending dependencies. The table of that name lists all dependencies.
+- `wish` is the user's request for an active job, such as "cancel", and `not_before` is the end of its retry delay.
+- `kept` lists an attempt's files that are still on its node, and `bad` says that it has failed or was refused.
 """
 
 from __future__ import annotations
@@ -132,8 +141,9 @@ class _Outages:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
+        # An engine's stored name includes the id of its inventory, unless that is the id of the queue itself.
         rows = cursor.execute("SELECT engine, id, why FROM outage, queue")
-        self.reasons: dict[tuple[str, str], str] = {split_name(engine, first): why for engine, first, why in rows}
+        self.reasons: dict[tuple[str, str], str] = {split_name(engine, queue_id): why for engine, queue_id, why in rows}
         """By inventory and engine."""
 
     def find(self, number: int, engine: str) -> str:
@@ -174,7 +184,7 @@ def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
         # Page through one array in a subquery, which counts the skipped rows in the index without reading them.
         condition = f"number = ? AND element IN (SELECT element FROM job WHERE {condition} {order} LIMIT ? OFFSET ?)"
         values = [*numbers, *values, *page]
-        page = (_NO_LIMIT, 0)
+        page = (_NO_LIMIT, 0)  # the outer query takes all rows of the subquery
 
     sql = f"SELECT {_JOB} FROM job{index_hint} WHERE {condition} {order} LIMIT ? OFFSET ?"
     rows = cursor.execute(sql, (*values, *page)).fetchall()
@@ -200,7 +210,7 @@ def _build_job_filter(query: JobQuery) -> tuple[str, list[Any], str]:
         conditions.append(f"state IN ({_placeholders(states)})")
         values += states
     if states and not numbers:
-        # The stored counts skip submissions without such jobs.
+        # For speed, use the counts in each submission's row to skip the submissions without such jobs.
         if PLACED.issuperset(states):
             has_such_jobs = "stage = 'running'"
             index_hint = " INDEXED BY job_state"  # as in `_ACTIVE_JOBS`
@@ -216,7 +226,7 @@ def _build_job_filter(query: JobQuery) -> tuple[str, list[Any], str]:
 
     node = query.get("node")
     if node:
-        peers_json = attempt_column("peers")
+        peers_json = attempt_column("peers")  # the node may also be a peer, whose name is quoted in this JSON text
         conditions.append(f"(node = ? OR instr({peers_json}, ?))")
         values += [node, json.dumps(node)]
 
@@ -248,6 +258,7 @@ def _build_job(row: tuple[Any, ...], submissions: _Submissions) -> Job:
     elif state == "queued" and (wait_reason or not_before):
         reason = _explain_queued(reason, wait_reason, not_before)
     elif state == PendingState.QUEUED and features_of(engine).has_backlogs and wait_reason:
+        # The job is in a node's backlog, and the dispatcher knows why that waits. The job's own reason may be empty.
         reason = f"{reason}; {wait_reason}".removeprefix("; ")
     elif state in ACTIVE:
         reason = submissions.outages.find(number, engine) or reason
@@ -304,6 +315,7 @@ def select_job_usage(cursor: sqlite3.Cursor, numbers: Collection[int]) -> dict[J
 
 
 def select_dependencies(cursor: sqlite3.Cursor, number: int) -> list[JobDependency]:
+    """Return what a submission waits for: each target job or submission, how it must end, and whether it has."""
     rows = cursor.execute("SELECT target, element, how, met FROM awaited WHERE number = ? ORDER BY rowid", (number,))
     dependencies = []
     for target, index, how, met in rows:
@@ -422,8 +434,8 @@ def select_unaudited(cursor: sqlite3.Cursor, scope: Scope, limit: int) -> list[t
 
 
 def _choose_audit_status(ended: float | None, exit_status: int | None, cause: str | None) -> str:
-    """Return the word with which the audit log describes an attempt."""
-    if ended and exit_status is None and cause is None:
+    """Return the word with which the audit log describes an attempt. `ended` is None while it runs."""
+    if ended and exit_status is None and cause is None:  # its node has never reported how it ended
         return "lost"
     if cause and cause in (Cause.CANCELLED, Cause.EVICTED, Cause.REFUSED):
         return cause
@@ -592,7 +604,7 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: _Outa
     counts = dict(zip(STATES, job_counts, strict=True))
 
     reason = _ask_engine_reason(cursor, number, counts, wait_reason, outages)
-    if reason is None:
+    if reason is None:  # no engine is the cause, so only jobs that are still in our own queue can have a reason
         if not counts[JobState.QUEUED]:
             reason = ""
         elif is_dependent:
@@ -622,7 +634,9 @@ def _ask_engine_reason(
 ) -> str | None:
     """Return the outage of a submission's engine, or why its jobs wait in that engine's queue. None if neither applies.
 
-    The first job that an engine has represents the others. `wait_reason` is what the dispatcher has stored.
+    Only one of the jobs that the engine has is read, and it stands for the others: a held one if there is any, then a
+    queued one, then one on a node. `counts` has the submission's jobs by state. `wait_reason` is what the dispatcher
+    has stored.
     """
     states: list[StoredState] = [PendingState.HELD, PendingState.QUEUED]
     if outages.reasons:  # jobs on nodes matter only for an outage
@@ -710,6 +724,7 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
         """,
         (since, end, step),
     )
+    # Each step's mean has two parts: the CPUs of attempts that cover it partly, and of those that cover it fully.
     partial_cpus = [0.0] * (steps + 1)
     for index, cpu_seconds in rows:
         partial_cpus[index] += cpu_seconds / step
@@ -717,7 +732,7 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
     longer_attempts = _spanning_attempts(cursor, since, end, step)
     cpu_changes = _spread_over_steps(longer_attempts, since, step, steps, partial_cpus)
 
-    full_cpus = 0.0
+    full_cpus = 0.0  # the running sum of `cpu_changes`
     means = []
     for index in range(steps):
         full_cpus += cpu_changes[index]
@@ -756,7 +771,7 @@ def _spread_over_steps(
 def select_gpu_hours(cursor: sqlite3.Cursor, since: float, until: float) -> list[tuple[str, str, float]]:
     """Return the GPU hours that were reserved between two times, as entries of user, node and hours."""
     seconds_in_range = "min(coalesce(a.ended, ?2), ?2) - max(a.started, ?1)"
-    # Only the specification has the GPUs of a scheduler's job, so all of those are candidates.
+    # A scheduler does not report an attempt's GPUs. So all its attempts are read, and the specification decides below.
     is_candidate = "a.started < ?2 AND (a.gpus <> '' OR a.self_placed)"
     # The first part of the union has the ended attempts, and the second the active ones.
     rows = cursor.execute(
@@ -803,8 +818,12 @@ def _select_user_and_gpus(cursor: sqlite3.Cursor, number: int) -> tuple[str, flo
 def _spanning_attempts(
     cursor: sqlite3.Cursor, since: float, until: float, step: float
 ) -> Iterator[tuple[float, float, float]]:
-    """Yield (CPUs, start, end) of the attempts that span several steps or are still running."""
-    # The longest duration bounds how late an attempt in the range can have ended.
+    """Yield (CPUs, start, end) of the attempts in the time range that `select_usage` has not summed up itself.
+
+    These are the ended attempts that span several steps or outlast the range, and then the running ones, whose end is
+    given as `until`.
+    """
+    # `longest` is the longest duration of any attempt. It bounds how late one that began in the range can have ended.
     yield from cursor.execute(
         f"""
         SELECT cpus, coalesce(started, placed), ended

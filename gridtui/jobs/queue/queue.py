@@ -4,6 +4,9 @@ A *submission* has a number, and is a single job or an array of jobs. An *attemp
 *dispatcher* is the process that starts and follows the jobs of one inventory. The *first* inventory has the id of the
 queue itself, and the jobs of earlier releases.
 
+A submission's row has a column for each state, which counts its jobs in that state. Its *stage* follows from these:
+running, waiting or ended. `Scope.condition` is SQL that selects the submissions of this inventory.
+
 Each method is one short transaction, and synchronous because a thread would cost more than the call. Methods raise
 StateError, and UsageError for unknown jobs.
 """
@@ -61,6 +64,7 @@ class Queue:
     """
 
     def __init__(self, database: Database, folder: Path, inventory: str = "", claimed_by: str = "") -> None:
+        """`folder` has the database and the dispatchers' files. `inventory` and `claimed_by` are as in `open`."""
         first_id = database.value("SELECT id FROM queue")
         self.id: str = inventory or first_id
         """Eight hexadecimal digits that prefix the keys of the inventory's attempts."""
@@ -128,7 +132,11 @@ class Queue:
         held: bool = False,
         now: float | None = None,
     ) -> int:
-        """Submit a job and return its number; see `Jobs.submit`. `user` defaults to the current login."""
+        """Submit a job and return its number. `user` defaults to the current login.
+
+        `array` makes it an array with these indices, and `each` one with a job for each item. `after` has its
+        dependencies. If it is `held`, it waits until it is released.
+        """
         with self._connection.transaction(now) as tx:
             number = submissions.submit(tx, spec, user=user or _login(), array=array, each=each, after=after, held=held)
         self.wake()
@@ -140,15 +148,15 @@ class Queue:
         """Submit all entries or none, and return their numbers.
 
         An entry may depend on earlier ones, which it names by their `key`. With `detach`, they are handed over to the
-        nodes.
+        nodes, which then start them without a dispatcher. Raises UsageError if the running dispatcher is too old.
         """
-        lease.require_support(self._directory, "inventories", "submit")
+        lease.require_support(self._directory, feature="inventories", action="submit")
         user = user or _login()
-        numbers: dict[str, int] = {}
+        numbers_by_key: dict[str, int] = {}
         submitted = []
         with self._connection.transaction(now) as tx:
             for submission in batch:
-                after = submission.waits_for(numbers)
+                after = submission.waits_for(numbers_by_key)
                 number = submissions.submit(
                     tx,
                     submission.spec,
@@ -158,18 +166,18 @@ class Queue:
                     after=after,
                     held=submission.held,
                 )
-                numbers[submission.key] = number
+                numbers_by_key[submission.key] = number
                 submitted.append(number)
             if detach:
-                handovers.set_mode(tx, submitted, "detached")
+                handovers.set_mode(tx, submitted, mode="detached")
         self.wake()
         return submitted
 
     def claim(self, numbers: Collection[int], inventory: str) -> None:
         """Give submissions of an earlier release to an inventory.
 
-        Those that have attempts are only marked as claimed. They stay in the first inventory, whose id is in their
-        keys.
+        `inventory` is its id. Submissions that have never started move there. The others are only marked as claimed.
+        They stay in the first inventory, because its id is part of the keys by which nodes know their attempts.
         """
         never_placed = "NOT EXISTS (SELECT 1 FROM attempt WHERE number = ?2)"
         with self._connection.transaction() as tx:
@@ -219,7 +227,7 @@ class Queue:
         return [*self.progress(group=SubmissionStage.RUNNING), *self.progress(group=SubmissionStage.WAITING)]
 
     def groups(self, words: Collection[str] = ()) -> dict[SubmissionStage, int]:
-        """Count submissions by stage. Reads stored totals, unless `words` requires a scan."""
+        """Count submissions by stage. With `words`, count only those that match this search, which needs a scan."""
         if words:
             condition, values = queries.build_word_filter(words)
             sql = f"SELECT stage, count(*) FROM submission WHERE {condition} GROUP BY stage"
@@ -247,7 +255,7 @@ class Queue:
     def list_unfinished(self, *, limit: int = -1, with_held: bool = True) -> list[int]:
         """Return the numbers of the submissions that have not ended.
 
-        Without `with_held`, omit those that only have held jobs.
+        Without `with_held`, omit those that only have held jobs. A `limit` of -1 means all.
         """
         has_wanted_jobs = "1" if with_held else "queued + starting + running + frozen + engine_queued > 0"
         sql = f"""

@@ -7,6 +7,10 @@ result.
 This process's transactions are applied directly. Those of others are detected by `PRAGMA data_version`, and only
 changed submissions are reloaded. 100,000 queued elements take 800 kB: indices are integer arrays, and equal
 specifications are one object.
+
+Each transaction that changes jobs gets the next *change number*, and stores it in the column `changed` of their
+submissions. A submission's row counts its jobs in each state, and `awaited` counts its pending dependencies. A job's
+`not_before` is the end of its retry delay. An attempt is `bad` if it has failed or was refused.
 """
 
 from __future__ import annotations
@@ -89,7 +93,11 @@ class ReadyCache:
         """A heap of (not before, number, element)."""
 
     def list_submissions(self, now: float) -> list[ReadyJobs]:
-        """Return all ready jobs. The returned objects are never modified."""
+        """Bring the cache up to date, and return the ready jobs of each submission.
+
+        The returned objects are never modified. So an array whose ready indices have changed gets a new object, with a
+        copy of them.
+        """
         version = self._database.version()
         if version != self._version or self._reload or self._is_delay_over(now):
             with self._database.read() as cursor:
@@ -116,9 +124,10 @@ class ReadyCache:
 
     def _detect_changes(self, cursor: sqlite3.Cursor) -> None:
         """Mark the submissions that other processes have changed, so that they are read again."""
+        # Both are change numbers: the latest of all, and the latest that has deleted submissions.
         last_change, last_deletion = cursor.execute("SELECT changes, forgot FROM queue").fetchone()
         select_ready = "SELECT number FROM submission WHERE queued > 0 AND awaited = 0"
-        if self._seen < 0:
+        if self._seen < 0:  # the cache is not filled yet
             self._reload.update(number for (number,) in cursor.execute(select_ready))
         elif last_change > self._seen:
             rows = cursor.execute("SELECT number FROM submission WHERE changed > ?", (self._seen,))
@@ -132,6 +141,7 @@ class ReadyCache:
 
     def _release_delayed(self, cursor: sqlite3.Cursor, now: float) -> None:
         """Add the jobs whose retry delay is over."""
+        # The voters are collected first, so that each submission's mapping is copied only once.
         new_voters: dict[int, dict[int | None, frozenset[str]]] = {}
         while self._is_delay_over(now):
             _, number, element = heapq.heappop(self._delayed)
@@ -215,16 +225,18 @@ class ReadyCache:
 
     def apply(self, tx: QueueTransaction) -> None:
         """Apply a committed transaction of this process."""
-        if not tx.change:
+        if not tx.change:  # its change number, which is 0 if it has changed nothing
             return
         if tx.change != self._seen + 1:
-            # A change is missing in between, so the next call reloads.
+            # The cache has missed a change in between. Make the next `list_submissions` look for changes in the tables.
             self._version = -1
             return
         self._seen = tx.change
+
+        # `touched` has all changed submissions, and `reload` those that must be read again. The rest is updated here.
         self._reload |= tx.reload
         for number in tx.touched - tx.reload:
-            self._dequeue(number, tx.dequeued.get(number, ()), tx.counts.get(number))
+            self._dequeue(number, placed=tx.dequeued.get(number, ()), counts=tx.counts.get(number))
         for not_before, number, element in tx.requeued:
             heapq.heappush(self._delayed, (not_before, number, element))
 
@@ -247,7 +259,7 @@ class ReadyCache:
                 submission = replace(submission, voters=voters)
                 self._submissions[number] = submission
 
-        if placed and not ready:
+        if placed and not ready:  # the single job, or the array's last ready one, has been placed
             self._forget(number)
         elif counts is not None:
             running = sum(counts[state] for state in ACTIVE)

@@ -3,6 +3,9 @@
 An attempt, which is one start of a job, knows only its node's name. So each dispatcher stores which machine it means by
 each name, and the next one compares. If a name now leads to a machine that does not know its attempts, they get a name
 that no inventory has, until the old address returns.
+
+The *dispatcher* is the process that starts and follows jobs. A `NodeIdentity` has digests of a node's `address`, of its
+real `machine`, and of the `login` on that machine.
 """
 
 from __future__ import annotations
@@ -58,7 +61,10 @@ class RenameRecords:
         return readdressed & self._list_busy_nodes()
 
     def record_nodes(self, current: Nodes, answers: NewAddresses) -> None:
-        """Store the nodes that the dispatcher has, and give each attempt its machine's current name."""
+        """Store the `current` nodes of the dispatcher, and give each attempt its machine's current name.
+
+        `answers` has what the nodes of `list_readdressed` have said. Nothing is written if nothing has changed.
+        """
         before = read_dispatched(self._database, self._scope.id)
         are_all_known = current.items() <= before.items()
         if not are_all_known or find_renames(before, current):
@@ -96,6 +102,7 @@ def find_readdressed(before: Nodes, nodes: Nodes) -> set[str]:
 
 def _record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: NewAddresses) -> None:
     """Give the attempts the names that their machines have in `nodes`, and store what each name means now."""
+    # A replaced machine has no name in the inventory any more. Its attempts get one that leads to no node.
     former_names = {name: f"{name} (old address)" for name in answers.replaced}
     renames = find_renames(before, nodes) | former_names
     if renames:
@@ -113,7 +120,8 @@ def _record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: Ne
 def _rename_attempts(tx: QueueTransaction, renames: Mapping[str, str]) -> None:
     """Replace node names in the attempts that are active, are lost, or have left files on their nodes.
 
-    The others keep the name under which they ran. `renames` has the new name for each old one.
+    The others keep the name under which they ran, and so do those whose node a scheduler has chosen (`self_placed`).
+    `renames` has the new name for each old one.
     """
     rows = tx.cursor.execute(
         f"""
@@ -126,6 +134,7 @@ def _rename_attempts(tx: QueueTransaction, renames: Mapping[str, str]) -> None:
           AND (a.kept <> '' OR a.lost OR a.attempt = j.attempt AND j.state IN ({ACTIVE_SQL}))
         """
     ).fetchall()
+    # `peers` are an attempt's further nodes, and `destination` is the node to which it is about to move, if any.
     for number, element, attempt, node, stored_peers, destination in rows:
         peers = decode_peers(job_id(number, element), stored_peers)
         peers = tuple(replace(peer, node=renames.get(peer.node, peer.node)) for peer in peers)
