@@ -17,15 +17,19 @@ if TYPE_CHECKING:
 
 
 def dashboard(context: CliContext) -> int:
-    """Open the dashboard over the inventory."""
+    """Show the dashboard until the user quits, and return the exit status.
+
+    Afterwards, send the nodes those changes of jobs, such as a cancel, that have not reached them yet.
+    """
     require_terminal()
-    fleet = context.fleet(explain=False)
-    fleet.live.notifies = True
+    fleet = context.fleet(explain=False)  # a missing inventory is explained by the notice below
+    fleet.live.notifies = True  # send notifications about alerts, if they are configured
     context.warn_of_network_state()
     banner, notice = _describe_source(context, fleet)
     status = run(show(fleet, banner, notice, context))
 
-    if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved an inventory
+    # Repeat how to add machines, unless the user has saved an inventory in the dashboard meanwhile.
+    if not fleet.inventory.sources and not fleet.prometheus:
         output.note(inventory.notice(context.sources))
 
     ended_by_signal = status > exits.FAILED
@@ -35,7 +39,11 @@ def dashboard(context: CliContext) -> int:
 
 
 def _describe_source(context: CliContext, fleet: FleetCore) -> tuple[str, str]:
-    """Say where the nodes come from. Return the dashboard's banner and its notice at startup; both may be empty."""
+    """Return the dashboard's banner and its notice at startup, which say where the nodes come from.
+
+    The nodes come from the files in `fleet.inventory.sources`, or from Prometheus. Both texts may be empty.
+    """
+    # This is empty unless there is no inventory, or it was found through Ansible's configuration.
     notice = inventory.notice(context.sources)
     warnings = "\n".join(fleet.inventory.warnings)
     if fleet.prometheus:
@@ -53,7 +61,7 @@ def _deliver_job_changes(context: CliContext, fleet: FleetCore) -> int:
     from ...jobs.jobs import queue_exists
     from ..jobs.visits import deliver_pending
 
-    with contextlib.suppress(StateError):  # the dashboard has shown it
+    with contextlib.suppress(StateError):  # the dashboard has already shown this error of the job queue
         if queue_exists():
             return deliver_pending(context, fleet)
     return exits.OK
@@ -70,8 +78,10 @@ async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: Cl
     app.load_settings = context.settings if context else None
     app.guides_first_start = context is not None
     if notice:
-        app.notify(notice, markup=False, timeout=20 if banner else 5)
-    # False lets the dashboard offer to hand the waiting jobs over to the nodes. It becomes True if the user accepts.
+        seconds_shown = 20 if banner else 5
+        app.notify(notice, markup=False, timeout=seconds_shown)
+    # To hand jobs over is to give the waiting ones to the nodes, which start them without this machine.
+    # With None, the dashboard does not offer that. With False it does, and sets True if the user accepts.
     app.hands_over = False if context else None
 
     status = await tui.serve(app)

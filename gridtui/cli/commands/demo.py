@@ -42,6 +42,7 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
         async with start_process(nodes, Path(folder), seed=seed, with_local=True) as running:
             # Use temporary state, so that the user's jobs are never dispatched to simulated nodes.
             os.environ["XDG_STATE_HOME"] = str(Path(folder, "state"))
+            # Take the user's settings, but ask the nodes instead of Prometheus, and let the dashboard start jobs.
             settings = replace(context, monitor_source="ssh").settings()
             settings = replace(settings, dashboard=replace(settings.dashboard, dispatch=True))
             fleet = open_demo(running.inventory, settings, seed)
@@ -52,9 +53,9 @@ async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
 
 
 async def _submit_sample_jobs(fleet: FleetCore) -> None:
-    """Submit sample jobs in every state, to simulated nodes only.
+    """Submit sample jobs to the simulated nodes, so that the dashboard shows jobs in every state.
 
-    Most go to one rack, so that most nodes stay idle in a fleet of any size.
+    The large array goes to one rack, so that most nodes stay idle in a fleet of any size.
     """
     from ...jobs.model import Needs, Spec
 
@@ -62,7 +63,7 @@ async def _submit_sample_jobs(fleet: FleetCore) -> None:
         "blender --background scene.blend --render-frame $GRIDTUI_INDEX",
         name="frames",
         where="@simulated & role=render & rack=a1",
-        needs=Needs(cpus=16, memory=8 << 30),
+        needs=Needs(cpus=16, memory=8 * 1024**3),
     )
     climate = Spec(
         "./climate --years 50; sleep 5400", name="climate", where="@simulated & role=gpu", needs=Needs(cpus=8)

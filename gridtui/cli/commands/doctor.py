@@ -5,6 +5,8 @@ Each `_check_…` function returns or yields findings, and each finding becomes 
 A node's job login is the account in which its jobs run, which may differ from the one that monitors it. Job limits are
 the limits, such as on memory, that a node can enforce on jobs. A blind spot is something that `gridtui check` cannot
 see on a node. An engine runs jobs: `ssh` is gridtui's own, and the others are schedulers such as Slurm.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -58,7 +60,10 @@ _ENGINE_FIXES = {
 
 @dataclass(frozen=True, slots=True)
 class SetupFinding:
-    """The result of one setup check. `needed` is False if only some features depend on it."""
+    """The result of one setup check: one line of the output, and the `fix` that is printed unless it is `ok`.
+
+    `needed` is False if only some features depend on the check.
+    """
 
     name: str
     ok: bool
@@ -75,7 +80,7 @@ def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
 
     Exits with 1 if a requirement is missing. Problems that affect only some features are marked `note`.
     """
-    if trial:
+    if trial:  # this process runs as the installed service, to test its logins and alerts for another gridtui
         from ..service.trial import answer_trial
 
         answer_trial(context, trial)
@@ -140,13 +145,13 @@ def _check_settings(context: CliContext) -> Generator[SetupFinding, None, Settin
     try:
         settings = context.settings()
     except GridtuiError as error:
-        yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
+        yield SetupFinding("settings", ok=False, text=str(error), fix="edit the file, or pass another with -c")
         return None
 
-    if context.warnings:
-        yield SetupFinding("settings", False, "; ".join(context.warnings), "edit the file", needed=False)
+    if context.warnings:  # reading the settings has collected these
+        yield SetupFinding("settings", ok=False, text="; ".join(context.warnings), fix="edit the file", needed=False)
     else:
-        yield SetupFinding("settings", True, "readable")
+        yield SetupFinding("settings", ok=True, text="readable")
     return settings
 
 
@@ -158,32 +163,35 @@ def _check_inventory(context: CliContext, settings: Settings | None) -> Generato
     try:
         fleet = FleetCore.open(context.sources, settings or Settings())
     except GridtuiError as error:
-        yield SetupFinding("inventory", False, str(error), format_command(context, "inventory", "validate"))
+        yield SetupFinding("inventory", ok=False, text=str(error), fix=format_command(context, "inventory", "validate"))
         return None
 
     if fleet.inventory.sources:
         files = ", ".join(str(source) for source in fleet.inventory.sources)
-        yield SetupFinding("inventory", True, f"{len(fleet.nodes)} nodes from {files}")
-    elif not fleet.prometheus:
+        yield SetupFinding("inventory", ok=True, text=f"{len(fleet.nodes)} nodes from {files}")
+    elif not fleet.prometheus:  # with Prometheus, its targets are the nodes, and no file is needed
         fix = "pass one with -i, or create one: gridtui inventory import > inventory.yaml"
-        yield SetupFinding("inventory", False, "none found: only this machine is shown", fix, needed=False)
+        yield SetupFinding("inventory", ok=False, text="none found: only this machine is shown", fix=fix, needed=False)
     return fleet
 
 
 def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupFinding]:
-    """Run a health check, and report what it cannot see on the nodes."""
+    """Run a health check, and report what it cannot see on the nodes.
+
+    This is skipped if the values come from Prometheus instead of from the nodes.
+    """
     from ...monitor.blind_spots import diagnose
 
     if fleet.prometheus:
         return
     try:
-        report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT))
+        report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT))  # the result is not stored
         spots_of_monitor = _ask_monitor_for_blind_spots(context, fleet)
         findings = list(diagnose(report, fleet.fold, spots_of_monitor))
     except GridtuiError as error:
-        findings = [(False, f"not checked: {error}", "gridtui check")]
+        findings = [(False, f"not checked: {error}", "gridtui check")]  # ok, text and fix
     for ok, text, fix in findings:
-        yield SetupFinding("blind spots", ok, text, complete_hint(context, fix), needed=False)
+        yield SetupFinding("blind spots", ok=ok, text=text, fix=complete_hint(context, fix), needed=False)
 
 
 def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[str, list[BlindSpot]]:
@@ -197,13 +205,15 @@ def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[
     from ...inventory.identity import find_origin
     from ...monitor.health.report import BlindSpot
 
-    # The monitor remembers for each selection what it has already reported. With a selection of its own, this check
+    # Send the monitor the same request as `gridtui check --json` would. The monitor remembers for each selection of
+    # nodes what it has already reported. `@*` selects all nodes but counts as a selection of its own, so this check
     # does not use up the changes that the user's next `check --changed` should print.
     _program, *args = shlex.split(format_command(context, "check", "--json", "-w", "@*"))
     has_terminal = False
-    request = ("check", watch_socket.get_build(), (args, os.getcwd(), dict(os.environ), has_terminal))
+    invocation = (args, os.getcwd(), dict(os.environ), has_terminal)
+    request = ("check", watch_socket.get_build(), invocation)
     try:
-        socket_name = watch_socket.identify(find_origin(fleet.inventory))
+        socket_name = watch_socket.identify(find_origin(fleet.inventory))  # each inventory has its own monitor
         with contextlib.closing(watch_socket.open_socket(socket_name)) as connection:
             connection.sendall(watch_socket.encode(request))
             reply = watch_socket.receive(connection)
@@ -230,11 +240,14 @@ def _check_libraries() -> Iterator[SetupFinding]:
         if find_spec(name) is not None and not libraries.is_tested(name):
             newest_tested = libraries.TESTED[name][-1]
             fix = f"update gridtui, or install {name}~={newest_tested}.0"
-            yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
+            yield SetupFinding(name, ok=False, text=f"this version is not tested: {loss}", fix=fix, needed=False)
 
 
 async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[SetupFinding]:
-    """Ask each node which limits its job login can get. Nodes with the same answer share a finding."""
+    """Ask each node which limits it can enforce on jobs. Nodes with the same answer share a finding.
+
+    Nodes that take no jobs from the engine `ssh` are not asked, and none is if the values come from Prometheus.
+    """
     import asyncio
 
     from ...jobs.dispatch.routing import accepts_engine
@@ -255,16 +268,20 @@ async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[Setup
     findings = list(_describe_job_logins(context, fleet, failures))
     for answer, names in names_by_answer.items():
         has_all_limits = answer == str(JobLimits(LIMITS))
-        text, *rest = re.split("; fix[:,] ", answer, maxsplit=1)  # an answer may end with its fix
+        # An answer may end with its fix: `no memory limit: REASON; fix: COMMAND`.
+        text, *rest = re.split("; fix[:,] ", answer, maxsplit=1)
         fix = rest[0] if rest else ""
-        findings.append(SetupFinding("job limits", has_all_limits, f"{fleet.fold(names)}: {text}", fix, needed=False))
+        findings.append(
+            SetupFinding("job limits", ok=has_all_limits, text=f"{fleet.fold(names)}: {text}", fix=fix, needed=False)
+        )
     return findings
 
 
 async def _ask_for_job_limits(context: CliContext, pool: Pool, node: Node) -> str | SshError:
     """Describe the limits that a node can enforce, or why it could not be asked. Nothing is installed on it.
 
-    If a separate job login fails, return its error instead of a text, because `gridtui check` does not show it.
+    The text is such as `cpu, memory, tasks` or `no memory limit: REASON`. For a node that fails, it refers the user to
+    `gridtui check`. But that does not try a separate job login, so the error of such a login is returned instead.
     """
     from ...jobs.sandbox import parse_capabilities, script
     from ...ssh import portable
@@ -274,7 +291,7 @@ async def _ask_for_job_limits(context: CliContext, pool: Pool, node: Node) -> st
         done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
     except SshError as error:
         is_about_login = isinstance(error, LoginError | ShellError) and not isinstance(error, HostKeyError)
-        has_own_job_login = node.for_jobs() is not node
+        has_own_job_login = node.for_jobs() is not node  # without one, `for_jobs` returns the node itself
         if is_about_login and has_own_job_login:
             return error
         fix = format_command(context, "check")
@@ -287,7 +304,10 @@ async def _ask_for_job_limits(context: CliContext, pool: Pool, node: Node) -> st
 def _describe_job_logins(
     context: CliContext, fleet: FleetCore, failures: dict[str, SshError]
 ) -> Iterator[SetupFinding]:
-    """Yield one finding for all nodes whose job login fails in the same way, with the error of the first."""
+    """Yield one finding for each group of nodes whose job login fails in the same way.
+
+    `failures` has the error of each node, by name. A finding shows the error of the first node in its group.
+    """
     from ...monitor.health.causes import generalise_error
     from ...ssh.refusals import suggest_provisioning
 
@@ -301,9 +321,10 @@ def _describe_job_logins(
         selection = fleet.fold(names)
         text = f"{selection}: not checked, because the job login fails: {error.message}"
         fix = error.hint
-        if suggest_provisioning(names[0]) in fix:  # suggest it for the whole group instead
+        # If the hint is to run `gridtui provision` for the first node, suggest that for the whole group instead.
+        if suggest_provisioning(names[0]) in fix:
             fix = suggest_provisioning(selection).removeprefix("fix: ")
-        yield SetupFinding("job limits", False, text, complete_hint(context, fix), needed=False)
+        yield SetupFinding("job limits", ok=False, text=text, fix=complete_hint(context, fix), needed=False)
 
 
 def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
@@ -320,16 +341,17 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
         try:
             nodes = await fleet.jobs.engine_nodes(engine)
         except GridtuiError as error:
-            return SetupFinding(name, False, clean(error.message), error.hint or fix)
-        if not nodes and engine not in _ENGINE_FIXES:
-            return SetupFinding(name, True, "loaded")  # a plug-in need not list nodes
+            return SetupFinding(name, ok=False, text=clean(error.message), fix=error.hint or fix)
+        is_plugin = engine not in _ENGINE_FIXES
+        if not nodes and is_plugin:
+            return SetupFinding(name, ok=True, text="loaded")  # a plug-in need not list nodes
 
-        ready = sum(not node.closed for node in nodes)
+        ready = sum(not node.closed for node in nodes)  # `closed` is the reason why a node accepts no jobs
         text = f"{ready:,} of {len(nodes):,} nodes accept jobs"
-        return SetupFinding(name, ready > 0, text, "gridtui job nodes", needed=False)
+        return SetupFinding(name, ok=ready > 0, text=text, fix="gridtui job nodes", needed=False)
 
     async def check_all() -> list[SetupFinding]:
-        fleet.access.ask = passphrase_prompt()
+        fleet.access.ask = passphrase_prompt()  # the login to a scheduler may need a key's passphrase
         with contextlib.closing(fleet.jobs):
             return await asyncio.gather(*map(check, engines))
 
@@ -340,14 +362,16 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
 def _check_prometheus(reader: PrometheusReader) -> SetupFinding:
     try:
         reader.require_nodes()
-        return SetupFinding("prometheus", True, f"{len(reader.list_targets().targets):,} targets at {reader.url}")
+        return SetupFinding(
+            "prometheus", ok=True, text=f"{len(reader.list_targets().targets):,} targets at {reader.url}"
+        )
     except GridtuiError as error:
-        return SetupFinding("prometheus", False, error.message, error.hint)
+        return SetupFinding("prometheus", ok=False, text=error.message, fix=error.hint)
 
 
 def _check_python() -> SetupFinding:
     version = ".".join(map(str, sys.version_info[:3]))
-    return SetupFinding("python", sys.version_info >= (3, 11), version, "install Python 3.11 or newer")
+    return SetupFinding("python", ok=sys.version_info >= (3, 11), text=version, fix="install Python 3.11 or newer")
 
 
 def _check_programs() -> Iterator[SetupFinding]:
@@ -356,22 +380,24 @@ def _check_programs() -> Iterator[SetupFinding]:
     from ...push.command import find_rsync_problem
 
     ssh = shutil.which("ssh")
-    yield _describe_program("ssh", ssh, "openssh-client", "its configuration and agent are shared with gridtui")
+    yield _describe_program(
+        "ssh", ssh, package="openssh-client", remark="its configuration and agent are shared with gridtui"
+    )
 
     rsync = shutil.which("rsync")
     if rsync and find_rsync_problem():
-        yield _describe_program("rsync", None, "rsync", "the installed one is older than 3.1")
+        yield _describe_program("rsync", path=None, package="rsync", remark="the installed one is older than 3.1")
     else:
-        yield _describe_program("rsync", rsync, "rsync", "needed for file transfers")
+        yield _describe_program("rsync", rsync, package="rsync", remark="needed for file transfers")
 
     purpose = "needed for inventory scripts, plugins and directories"
-    yield _describe_program("ansible-inventory", ansible_cli.find(), "ansible-core", purpose)
+    yield _describe_program("ansible-inventory", ansible_cli.find(), package="ansible-core", remark=purpose)
 
 
 def _describe_program(name: str, path: str | None, package: str, remark: str) -> SetupFinding:
     """Return the finding about one program. `path` is None if it is missing, and `remark` is then shown."""
     text = path or f"not found; {remark}"
-    return SetupFinding(name, bool(path), text, _build_install_command(package), needed=False)
+    return SetupFinding(name, ok=bool(path), text=text, fix=_build_install_command(package), needed=False)
 
 
 def _build_install_command(package: str) -> str:
@@ -392,7 +418,10 @@ def _build_install_command(package: str) -> str:
 
 
 def _find_route(fleet: FleetCore) -> Route | None:
-    """Return the first remote node's route: its SSH settings, with the configured keys. None if there is none."""
+    """Return the SSH settings of the first remote node, which name its keys, its agent and its known_hosts files.
+
+    Return None if there is no remote node, or if its settings cannot be read.
+    """
     from ...ssh.route import RouteCache
 
     with contextlib.suppress(GridtuiError):
@@ -422,16 +451,17 @@ def _check_login_means(folder: Path, key_names: list[str], route: Route | None) 
         means.append("an agent")
 
     text = ", ".join(means) or "no key and no agent"
-    return SetupFinding("ssh keys", bool(means), text, "ssh-keygen -t ed25519", needed=False)
+    return SetupFinding("ssh keys", ok=bool(means), text=text, fix="ssh-keygen -t ed25519", needed=False)
 
 
 def _check_known_hosts(context: CliContext, folder: Path, route: Route | None) -> SetupFinding:
+    """Check that a known_hosts file exists: the first one that `route` names, or else the one in `folder`."""
     path = route.known_hosts[0] if route and route.known_hosts else folder / "known_hosts"
     exists = path.is_file()
     text = str(path) if exists else f"{path} does not exist: every host key is unknown"
     accept_command = format_command(context, "--host-keys", "accept-new", "check")
     fix = f"if you trust this network, run `{accept_command}`"
-    return SetupFinding("known_hosts", exists, text, fix, needed=False)
+    return SetupFinding("known_hosts", ok=exists, text=text, fix=fix, needed=False)
 
 
 def _check_key_modes(folder: Path, key_names: list[str]) -> Iterator[SetupFinding]:
@@ -443,7 +473,9 @@ def _check_key_modes(folder: Path, key_names: list[str]) -> Iterator[SetupFindin
     if exposed:
         names = ", ".join(exposed)
         paths = [str(folder / name) for name in exposed]
-        yield SetupFinding("key modes", False, f"other users can read {names}", shlex.join(["chmod", "600", *paths]))
+        yield SetupFinding(
+            "key modes", ok=False, text=f"other users can read {names}", fix=shlex.join(["chmod", "600", *paths])
+        )
 
 
 def _check_ping() -> SetupFinding:
@@ -454,13 +486,15 @@ def _check_ping() -> SetupFinding:
     try:
         pinger = Pinger.open()
     except PingError as error:
-        return SetupFinding("ping", False, str(error), error.hint)
+        return SetupFinding("ping", ok=False, text=str(error), fix=error.hint)
 
     try:
         if pinger.method is PingMethod.TCP:
-            return SetupFinding("ping", False, f"over TCP only: {pinger.fallback_reason}", pinger.fix, needed=False)
+            return SetupFinding(
+                "ping", ok=False, text=f"over TCP only: {pinger.fallback_reason}", fix=pinger.fix, needed=False
+            )
         text = "unprivileged ICMP" if pinger.method is PingMethod.ICMP else "raw ICMP"
-        return SetupFinding("ping", True, text)
+        return SetupFinding("ping", ok=True, text=text)
     finally:
         pinger.close()
 
@@ -473,7 +507,7 @@ def _check_descriptors(node_count: int) -> SetupFinding:
     is_enough = is_unlimited or hard_limit >= wanted
     available = "unlimited" if is_unlimited else str(hard_limit)
     text = f"{available} available, {wanted} needed"
-    return SetupFinding("open files", is_enough, text, f"ulimit -Hn {wanted} (limits.conf(5))")
+    return SetupFinding("open files", ok=is_enough, text=text, fix=f"ulimit -Hn {wanted} (limits.conf(5))")
 
 
 def _check_state() -> SetupFinding:
@@ -483,26 +517,32 @@ def _check_state() -> SetupFinding:
     try:
         path = ensure_state_dir()
     except StateError as error:
-        return SetupFinding("state folder", False, str(error), error.hint)
+        return SetupFinding("state folder", ok=False, text=str(error), fix=error.hint)
 
     space_fix = "free up disk space"
     if shutil.disk_usage(path).free < _MIN_FREE_BYTES:
-        return SetupFinding("state folder", False, f"{path} has less than 16 MB free", space_fix)
+        return SetupFinding("state folder", ok=False, text=f"{path} has less than 16 MB free", fix=space_fix)
     warning = filesystem.network_warning(path)
     if warning:
-        return SetupFinding("state folder", False, warning, filesystem.NETWORK_FIX, needed=False)
-    return SetupFinding("state folder", True, str(path), space_fix)
+        return SetupFinding("state folder", ok=False, text=warning, fix=filesystem.NETWORK_FIX, needed=False)
+    return SetupFinding("state folder", ok=True, text=str(path), fix=space_fix)
 
 
 def _check_terminal() -> SetupFinding:
     encoding = (sys.stdout.encoding or "").lower().replace("-", "")
     terminal = os.environ.get("TERM") or "no TERM"
     fix = "use a UTF-8 locale, e.g. export LANG=C.UTF-8"
-    return SetupFinding("terminal", encoding == "utf8", f"{terminal}, {sys.stdout.encoding}", fix, needed=False)
+    return SetupFinding(
+        "terminal", ok=encoding == "utf8", text=f"{terminal}, {sys.stdout.encoding}", fix=fix, needed=False
+    )
 
 
 def _check_cron() -> Iterator[SetupFinding]:
-    """Check the crontab lines that call gridtui, if there are any."""
+    """Check the crontab lines that call gridtui, if there are any.
+
+    The line that `gridtui cron` has written ("managed") is also tested as a service, and its fix is to install it
+    again.
+    """
     from . import cron
 
     try:
@@ -511,25 +551,26 @@ def _check_cron() -> Iterator[SetupFinding]:
     except GridtuiError:
         return
 
-    for line, fault in calls:
+    for line, fault in calls:  # `fault` says why the line fails in cron, and is "" if it works
         service = cron.find_service(crontab) if cron.is_managed(line) else None
         if service:
-            fix = service.install
+            fix = service.install  # the command that installs it
         else:
             number = crontab.splitlines().index(line) + 1  # do not print the line: it may contain secrets
             fix = f"crontab -e, and replace line {number} by the output of: gridtui cron"
-        finding = SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
+        finding = SetupFinding("cron", ok=not fault, text=fault or "the crontab calls this gridtui", fix=fix)
         yield from _try_service(finding, service)
 
     if calls and cron.is_daemon_missing():
         # This is only a note, because systemd-cron needs no daemon.
-        yield SetupFinding("cron daemon", False, cron.NO_DAEMON, cron.NO_DAEMON_FIX, needed=False)
+        yield SetupFinding("cron daemon", ok=False, text=cron.NO_DAEMON, fix=cron.NO_DAEMON_FIX, needed=False)
 
 
 def _try_service(finding: SetupFinding, service: Service | None) -> list[SetupFinding]:
-    """Test whether a correctly installed service can log in and send alerts.
+    """Test whether an installed service, such as the cron job, can log in to the nodes and send alerts.
 
-    `finding` is about its installation. Return it, or instead one finding for each problem that the test has found.
+    `finding` says whether the service is installed correctly. It is returned as it is if there is nothing to test, or
+    if the test passes. Otherwise it is replaced by one finding for each problem.
     """
     from ..service.trial import run_trial
 
@@ -542,18 +583,21 @@ def _try_service(finding: SetupFinding, service: Service | None) -> list[SetupFi
 
     if not problems:
         return [finding]
-    return [SetupFinding(finding.name, False, clean(text), fix) for text, fix in problems]
+    return [SetupFinding(finding.name, ok=False, text=clean(text), fix=fix) for text, fix in problems]
 
 
 def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
-    """Check the units, the definitions of monitoring systems and the notifications, where there are any."""
+    """Check gridtui's systemd services, its command definitions for Icinga and Nagios, and the notifications.
+
+    What is not set up yields nothing. `settings` is None if they cannot be read.
+    """
     from ...monitor import notify
     from .. import definitions, units
 
     for ok, text, fix, service in units.diagnose_units():
-        yield from _try_service(SetupFinding("systemd", ok, clean(text), fix), service)
+        yield from _try_service(SetupFinding("systemd", ok=ok, text=clean(text), fix=fix), service)
     for kind, ok, text, fix in definitions.diagnose_definitions():
-        yield SetupFinding(kind, ok, clean(text), clean(fix))
+        yield SetupFinding(kind, ok=ok, text=clean(text), fix=clean(fix))
     if settings:
         for ok, text, fix in notify.diagnose(settings):
-            yield SetupFinding("notifications", ok, text, fix)
+            yield SetupFinding("notifications", ok=ok, text=text, fix=fix)

@@ -1,4 +1,9 @@
-"""`gridtui du`: what fills a disk."""
+"""`gridtui du`: what fills a disk.
+
+A `SpaceReport` is the result of one node. Its `top` is the directory that was measured. Its `directories` has the
+details of that and of directories below it, by path. An entry is one file or subdirectory, with its total size. On a
+file system that is short of inodes (`lacks_inodes`), the number of files matters more than their bytes.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ if TYPE_CHECKING:
 MAX_ROWS = 10
 """The most rows for the entries of one directory, for the owners, and for the caches."""
 SHARE = 0.05
-"""Entries below the top directory's own are listed if they have this share of the total."""
+"""The least share of the total that an entry in a subdirectory needs in order to be listed."""
 _CHAIN_SHARE = 0.99
 """An entry that has more than this share of its directory counts as its only content."""
 _MAX_DEPTH = 20
@@ -49,7 +54,11 @@ def command(context: CliContext, sudo: bool, path: str | None, as_json: bool, **
     from ...ops.space import MeasureSpace
 
     passwords.require_sudo(sudo, options["ask_become_pass"], options["become_password_fd"])
-    operation: MeasureSpace = MeasureSpace(path, sudo=sudo, on_change=lambda report: _show_progress(report, operation))
+
+    def on_change(report: SpaceReport) -> None:
+        _show_progress(report, operation)
+
+    operation: MeasureSpace = MeasureSpace(path, sudo=sudo, on_change=on_change)
     fleet = open_fleet(context, options)
     if path and not options["where"]:
         _reject_node_in_path(context, fleet, path)
@@ -107,7 +116,7 @@ def _format_report(report: SpaceReport) -> Iterator[str]:
     yield from _format_tree(report, report.path)
 
     owners = []
-    for user, used, files in report.list_owners(top, report.lacks_inodes)[:MAX_ROWS]:
+    for user, used, files in report.list_owners(top, by_files=report.lacks_inodes)[:MAX_ROWS]:
         text = f"{user}  ({files:,} files)" if report.lacks_inodes else user
         owners.append((used, text))
     caches = [(cache.bytes, f"{cache.name} in {cache.path}: {cache.command}") for cache in report.caches[:MAX_ROWS]]
@@ -132,19 +141,22 @@ def _format_row(used: int | None, text: str) -> str:
 
 
 def _format_tree(report: SpaceReport, path: str, depth: int = 0) -> Iterator[str]:
-    """Yield a line for each large entry of a directory, followed by the lines for the large entries inside it."""
+    """Yield a line for each large entry of the directory `path`, followed by the lines for the large entries inside it.
+
+    The top directory (`depth` 0) also lists small entries, up to `MAX_ROWS`, and sums the rest up in a last line.
+    """
     is_top = depth == 0
     directory = report.directories[path]
-    least = SHARE * _weigh(report, report.top)
+    min_weight = SHARE * _weigh(report, report.top)
     entries = sorted(directory.list_entries(), key=lambda entry: _weigh(report, entry), reverse=True)[:MAX_ROWS]
     if not is_top:
-        entries = [entry for entry in entries if _weigh(report, entry) >= least]
+        entries = [entry for entry in entries if _weigh(report, entry) >= min_weight]
 
     for entry in entries:
         innermost, name = _follow_chain(report, path, entry)
         yield _format_entry(report, innermost, name, depth)
         inner_path = posixpath.join(path, name)
-        is_large = _weigh(report, innermost) >= least
+        is_large = _weigh(report, innermost) >= min_weight
         if is_large and inner_path in report.directories and depth < _MAX_DEPTH:
             yield from _format_tree(report, inner_path, depth + 1)
 
@@ -168,7 +180,8 @@ def _follow_chain(report: SpaceReport, parent: str, entry: Entry) -> tuple[Entry
         if not directory or not directory.entries:
             return entry, name
         largest = max(directory.entries, key=lambda inner: _weigh(report, inner))
-        if _weigh(report, largest) <= _CHAIN_SHARE * _weigh(report, entry):
+        has_other_content = _weigh(report, largest) <= _CHAIN_SHARE * _weigh(report, entry)
+        if has_other_content:
             return entry, name
         entry = largest
         name = f"{name}/{largest.name}"

@@ -1,4 +1,8 @@
-"""`gridtui events`: list recorded events."""
+"""`gridtui events`: list recorded events.
+
+A recording is the file in which the monitor stores the events. Each has a number, and later ones have higher numbers.
+`source` is the value of --from: an exported recording to read instead. A verdict is a node's health state.
+"""
 
 from __future__ import annotations
 
@@ -52,10 +56,10 @@ def command(
     # --follow needs the real file: an empty substitute would never get new events.
     open_recording = recordings.open_recording if follow else recordings.open_or_empty
     with open_recording(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, source is not None)
-        names = None
+        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
+        names = None  # no filter
         if where or exclude:
-            names = recordings.select_nodes(recording, where, exclude, end)
+            names = recordings.select_nodes(recording, where, exclude, when=end)
             require_selected(names)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
@@ -80,7 +84,10 @@ def command(
 def _watch_events(
     recording: Recording, names: list[str] | None, since: float, last_number: int, *, only_alarms: bool
 ) -> Iterator[Event]:
-    """Yield the events after the one with `last_number` as they are recorded, for ever. Flush before each pause."""
+    """Yield new events as they are recorded, for ever. Standard output is flushed before each pause.
+
+    An event is new if its number is above `last_number`. `names` are the wanted nodes, or None for all.
+    """
     while True:
         output.flush()
         time.sleep(POLL_INTERVAL)
@@ -97,15 +104,15 @@ def _print_event(event: Event, node_width: int, as_json: bool) -> None:
         return
 
     details = []
-    before = label_before(event)
-    if before:
-        details.append(f"was {before}")
+    previous_state = label_before(event)
+    if previous_state:
+        details.append(f"was {previous_state}")
     explanation = explain_event(event, time.time())
     if explanation:
         details.append(explanation)
 
     when = format_timestamp(event_time(event))
-    node = event.node or "gridtui"
+    node = event.node or "gridtui"  # an event without a node is about gridtui itself
     label = label_event(event)
     text = "  ".join(details)
     line = f"{when}  {node:<{node_width}}  {label:<14}  {text}"
@@ -113,6 +120,7 @@ def _print_event(event: Event, node_width: int, as_json: bool) -> None:
 
 
 def _encode_event(event: Event) -> dict[str, Any]:
+    """Return an event's JSON. Its kind is `changed` for a new state, `rebooted`, or `noted` for a message."""
     body: dict[str, Any] = {"time": event_time(event), "node": event.node, "alarm": is_alarm(event)}
     if isinstance(event, VerdictChanged):
         return body | {

@@ -2,6 +2,8 @@
 
 A `Task` is what runs on each node: the command, its input and its time limit. An `ExecPlan` says how the run spreads
 over the nodes: how many at a time, in which batches, and when it stops.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -115,24 +117,26 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
 
     last_run = None
     if options.retry_failed:
-        last_run = _read_last_run(needs_its_input=not options.stdin and not words)
+        # The user may retry with another command. That inherits the time limit, but neither the input nor sudo.
+        repeats_command = not words
+        last_run = _read_last_run(needs_its_input=repeats_command and not options.stdin)
         text = text or last_run.command
-        sudo = sudo or (last_run.sudo and not words)
+        sudo = sudo or (last_run.sudo and repeats_command)
         timeout = timeout or last_run.timeout
 
     fleet = context.prompting_fleet()
     if last_run:
         _compare_inventories(last_run, fleet.inventory, fleet.settings.ssh)
-    reject_misplaced(context, fleet, words)
+    reject_misplaced(context, fleet, words)  # such as the -w in `gridtui exec uptime -w web1`
     Task(text)  # raises for an invalid command, before input is read or a password is asked for
 
     passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
     password = passwords.read_sudo_password(options.ask_become_pass, options.become_password_fd)
     stdin = _read_input() if options.stdin else b""
     stored_output_limit = 0 if options.streamed else LIMIT
-    task = Task(text, stdin, sudo, timeout, stored_output_limit)
+    task = Task(text, stdin=stdin, sudo=sudo, timeout=timeout, limit=stored_output_limit)
 
-    import_asyncssh()
+    import_asyncssh()  # a faster import, which is safe only before any thread runs programs
     retried_nodes = last_run.failed if last_run else None
     return run(_exec(fleet, task, plan, options, retried_nodes, password))
 
@@ -156,11 +160,16 @@ def _build_plan(options: _ExecOptions) -> ExecPlan:
 
     batches = parse_batches(options.batch) if options.batch else ()
     max_failures = parse_node_count(options.max_failures) if options.max_failures else None
-    return ExecPlan(options.fanout or FANOUT, batches, max_failures, options.timeout_all)
+    return ExecPlan(
+        fanout=options.fanout or FANOUT, batches=batches, max_failures=max_failures, timeout=options.timeout_all
+    )
 
 
 def _read_last_run(*, needs_its_input: bool) -> LoggedRun:
-    """Return the run that --retry-failed repeats. Raises UsageError if there is none, or if its input is lost."""
+    """Return the run that --retry-failed repeats. Raises UsageError if there is none.
+
+    The standard input of a run is not stored. So with `needs_its_input`, it is also an error if that run had any.
+    """
     from ...exec import log
 
     last_run = log.read_last()
@@ -174,18 +183,22 @@ def _read_last_run(*, needs_its_input: bool) -> LoggedRun:
 
 
 def _compare_inventories(last_run: LoggedRun, inventory: Inventory, settings: SshSettings) -> None:
-    """Refuse to retry with another inventory, unless the failed nodes are the same machines and logins in it."""
+    """Raise UsageError if a retry with `inventory` might reach other machines than the last run did.
+
+    A list of hosts on the command line must be the same. The files may differ if the failed nodes have the same
+    machines and logins in them.
+    """
     import shlex
 
     from ...inventory.host_list import find_host_list
 
-    subject = f"the last run, `{clean(last_run.command, 60)}`,"
+    subject = f"the last run, `{clean(last_run.command, limit=60)}`,"
     old_sources = last_run.inventory_sources
     old_hosts = find_host_list(old_sources)  # as given with `-i web1,web2,`
     if old_hosts != find_host_list(inventory.sources):
         hint = f"add -i {old_hosts}" if old_hosts else "leave out -i"
         raise UsageError(f"cannot retry: {subject} had other hosts", hint=hint)
-    if old_hosts or not old_sources:
+    if old_hosts or not old_sources:  # there are no files to compare
         return
 
     old_files = {os.path.realpath(source) for source in old_sources}
@@ -195,7 +208,7 @@ def _compare_inventories(last_run: LoggedRun, inventory: Inventory, settings: Ss
     options = " ".join(f"-i {shlex.quote(source)}" for source in old_sources)
     raise UsageError(
         f"cannot retry: {subject} used another inventory",
-        hint=clean(f"add {options}, or name the nodes with -w instead of --retry-failed", 1000),
+        hint=clean(f"add {options}, or name the nodes with -w instead of --retry-failed", limit=1000),
     )
 
 
@@ -206,7 +219,7 @@ def _has_same_logins(last_run: LoggedRun, inventory: Inventory, settings: SshSet
 
     old_sources = [Path(source) for source in last_run.inventory_sources]
     try:
-        moved_sources = list(identity.find_move(old_sources))
+        moved_sources = list(identity.find_move(old_sources))  # empty unless the files have moved since
         old_nodes = load(moved_sources or old_sources).nodes
     except InventoryError:
         return False
@@ -231,7 +244,11 @@ async def _exec(
     retried_nodes: Sequence[str] | None,
     password: str | None,
 ) -> int:
-    """Select the nodes, run the task on them, print the results, and return the exit status."""
+    """Select the nodes, run the task on them, print the results, and return the exit status.
+
+    `retried_nodes` are the nodes that failed in the last run, or None without --retry-failed. `password` is the one for
+    sudo, if the user has already given it.
+    """
     from .. import exec_output
 
     names = await _select_nodes(fleet, options.where, options.exclude, retried_nodes)
@@ -270,7 +287,7 @@ async def _exec(
         _print_gathered(fleet, results, options)
     exec_output.print_summary(results, seconds, fleet.fold)
 
-    if stop.count:
+    if stop.count:  # the run was interrupted
         return interrupts.status
     return exits.choose_status({result.status for result in results})
 
@@ -287,7 +304,10 @@ def _confirm_run(fleet: FleetCore, task: Task, names: Sequence[str], options: _E
 
 
 def _make_sudo_prompt(password: str | None, printer: LinePrinter | None) -> Ask | None:
-    """Return the source of sudo's password: the given one, or else a question on the terminal. None without either."""
+    """Return the function that is called when a node's sudo wants a password.
+
+    It answers with `password`, or else asks the user. Return None if there is neither a password nor a terminal.
+    """
     from ...inventory.become import SudoPrompt, answer_with
     from .. import prompts
 

@@ -78,7 +78,7 @@ def command(
         return exits.OK
 
     fleet = context.prompting_fleet()
-    if file_sd is None:
+    if file_sd is None:  # the value of --file-sd, which is Prometheus's name for file-based service discovery
         host, port = listen
         return run(_serve(fleet, where, exclude, host, port))
     return _write_targets(fleet, where, exclude, file_sd, target_port)
@@ -91,7 +91,7 @@ def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: 
 
     names = run(choose_nodes(fleet, where, exclude))
     nodes = [fleet.nodes[name] for name in names]
-    targets = list(list_targets(nodes, port, fleet.settings.ssh, output.warning))
+    targets = list(list_targets(nodes, port, fleet.settings.ssh, warn=output.warning))
     if not targets:
         output.warning("no node has a usable address")
         return exits.FAILED
@@ -112,7 +112,7 @@ async def _serve(fleet: FleetCore, where: str, exclude: str, host: str, port: in
     selection = combine_selections(where, exclude, fleet.inventory)
     require_selected(fleet.selector.candidates(selection))
     exporter = FleetExporter(fleet, selection, output.warning)
-    async with exporter.listen(host, port) as url, fleet:
+    async with exporter.listen(host, port) as url, fleet:  # entering the fleet starts its monitor
         output.data(url)
         output.flush()
         await exporter.run()

@@ -1,4 +1,8 @@
-"""`gridtui facts`: hardware, system and capabilities of each node."""
+"""`gridtui facts`: hardware, system and capabilities of each node.
+
+An `Examination` is the result of asking one node. It has the `facts`, if they could be read, and `reach`, which says at
+which layer the connection has failed, if it did. A node that did not answer in time has None instead.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,10 @@ def _describe_failure(result: Examination | None) -> str:
 
 
 def _print_facts(fleet: FleetCore, known: Sequence[Facts]) -> None:
-    """Print a row for each node, and below the table what does not fit into it."""
+    """Print a row for each node. Below the table, list the capabilities if there is only one node.
+
+    Then say for each node that has them which kind of confidential virtual machine it is, and how its attestation went.
+    """
     if known:
         head = ("NODE", "OS", "KERNEL", "ARCH", "CPUS", "MEMORY", "VIRT", "GPUS", "CPU")
         output.table(head, [_format_row(facts) for facts in known], right=(4, 5))
@@ -86,10 +93,10 @@ def _encode_node(name: str, result: Examination | None) -> dict[str, Any]:
         return values
 
     for field in fields(result.facts):
-        if field.name == "node":
+        if field.name == "node":  # it is already there, as `name`
             continue
         value = getattr(result.facts, field.name)
-        if field.name == "extra":
+        if field.name == "extra":  # a mapping, but JSON needs a real dict
             value = dict(value)
         elif isinstance(value, frozenset):
             value = sorted(value)

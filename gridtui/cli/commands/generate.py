@@ -30,7 +30,7 @@ def command(context: CliContext, kind: str, where: str, exclude: str, line: str 
     The definitions run `check --format nagios` with the current inventory and settings, for the nodes that -w and -x
     select.
     """
-    root = click.get_current_context().find_root().command
+    root = click.get_current_context().find_root().command  # `gridtui` itself, with all its subcommands
     if kind in _MONITORS:
         from .. import definitions
 
@@ -43,7 +43,8 @@ def command(context: CliContext, kind: str, where: str, exclude: str, line: str 
         output.data(manpage.build(root))
     elif line is None:
         output.data(completion.SCRIPTS[kind])
-    else:  # a completion script calls this with the line that the user is typing
+    else:
+        # A completion script is calling. `line` is what the user has typed, and `word` the end that bash may replace.
         for candidate in completion.complete(root, kind, line, word):
             output.data(candidate)
     return exits.OK

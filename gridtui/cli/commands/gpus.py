@@ -1,4 +1,7 @@
-"""`gridtui gpus`: who uses which card."""
+"""`gridtui gpus`: who uses which card.
+
+A card is one GPU. The board is the overview of all cards of the selected nodes. `form` is the value of --format.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def command(context: CliContext, where: str, exclude: str, free: bool, form: str
         output.raw(gpus.format_page(board, cards).encode(errors="replace"))
     elif cards:
         _print_text(fleet, board, cards, with_users=not free)
-    elif board.cards:
+    elif board.cards:  # --free has found none
         output.note(board.summarise())
     else:
         output.note("no GPU found on the selected nodes")
@@ -72,21 +75,24 @@ def _print_text(fleet: FleetCore, board: Board, cards: Sequence[Card], *, with_u
     rows = []
     for card in cards:
         rows += gpus.format_rows(card)
-    _print_table(gpus.HEAD, rows, gpus.NUMBER_COLUMNS)
+    _print_table(gpus.HEAD, rows, right=gpus.NUMBER_COLUMNS)
 
     user_rows = gpus.format_users(board) if with_users else []
     if user_rows:
         output.data("")
         output.table(gpus.USERS_HEAD, user_rows, right=(1, 2, 3))
 
-    nodes_that_hide_users = board.list_hiding()
+    nodes_that_hide_users = board.list_hiding()  # there, our login cannot see who owns some process
     if nodes_that_hide_users:
         output.note(gpus.HIDDEN_NOTE.format(fleet.fold(nodes_that_hide_users)))
     output.note(board.summarise())
 
 
 def _print_table(head: tuple[str, ...], rows: list[tuple[str, ...]], right: tuple[int, ...]) -> None:
-    """Print a table without its empty columns, because it is wide. `right` are the right-aligned columns of `head`."""
+    """Print a table without the columns that are empty in all rows, to save width.
+
+    `right` has the indexes in `head` of the columns that are right-aligned.
+    """
 
     def has_content(column: int) -> bool:
         return any(row[column] for row in rows)

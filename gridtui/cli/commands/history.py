@@ -3,6 +3,9 @@
 A recording is the file in which the monitor stores them. It consists of segments, in each of which a monitor was
 running. A gap is a period in which nothing was recorded. A series holds the values of one metric, at equal steps of
 time, with NaN where there is no value. `form` is the output format: `text`, `csv` or `json`.
+
+A recorded state (a snapshot) is a pair: the verdict, which is the health of a node with its reasons, and the reach,
+which is how far the connection got. `source` is the value of --from: an exported recording to read instead.
 """
 
 from __future__ import annotations
@@ -97,17 +100,19 @@ def show(
         form = "json"
 
     with recordings.open_or_empty(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, source is not None)
-        names = recordings.select_nodes(recording, where, exclude, end)
+        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
+        names = recordings.select_nodes(recording, where, exclude, when=end)
         require_selected(names)
 
         if plot:
             from ..history_plots import show_plots
 
+            # The seconds that a running monitor has not written yet must not look like a gap.
             lags_behind = 0 < end - recording.until < _MAX_WRITE_DELAY
             if lags_behind and begin < recording.until:
                 end = recording.until
-            path = recording.path if recording.spans else None
+            is_empty = not recording.spans
+            path = None if is_empty else recording.path
             show_plots(path, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
         elif metrics:
             series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
@@ -115,7 +120,8 @@ def show(
         else:
             _show_states(recording, names, begin, end, form)
 
-        segments = recording.list_segments(begin, end, end)
+        # A segment has an interval if it was recorded by regular checks, as from cron. Otherwise that is 0.
+        segments = recording.list_segments(begin, end, now=end)
         interval = max((segment.interval for segment in segments), default=0)
         if interval and form == "text":
             output.note(f"checks ran up to {duration(interval)} apart; shorter problems and peaks may be missing")
@@ -139,7 +145,8 @@ def _read_series(
 
     recorded_names = {metric: metric for metric in metrics}
     if "rtt" in metrics and form == "text":
-        # `echoes` distinguishes a lost ping from a missing value. In CSV and JSON, the metric `loss` does that.
+        # Read the round-trip times from the series `echoes`, in which a lost ping differs from a missing value.
+        # In CSV and JSON, the metric `loss` shows lost pings instead.
         recorded_names["rtt"] = "echoes"
 
     series_by_node = {}
@@ -152,7 +159,7 @@ def _read_series(
 
 
 def _choose_step(seconds: float) -> float:
-    """Return the smallest of `STEPS` that shows a period of this length in `DEFAULT_ROWS`, or else the largest."""
+    """Return the smallest of `STEPS` that divides `seconds` into at most `DEFAULT_ROWS` rows, or else the largest."""
     for step in STEPS:
         if seconds / step <= DEFAULT_ROWS:
             return step
@@ -251,6 +258,7 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
 
     intervals = []
     for name, states in recording.states(names, since, until).items():
+        # The first state may have begun before the period. The time before the first recording is no gap.
         changes = [_describe_state(max(since, when), snapshot) for when, snapshot in states]
         gaps = recording.gaps(max(since, recording.since), until, name)
         intervals += [(name, *interval) for interval in _merge_intervals(changes, gaps, until)]
@@ -272,11 +280,15 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
 
 
 def _print_states_as_json(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    """Print each node's states and gaps, and the gaps in which no node at all was recorded."""
     states_by_node = recording.states(names, since, until)
     recorded_since = max(since, recording.since)
     nodes = []
     for name, states in states_by_node.items():
-        entries = [{"time": max(since, when), **recordings.encode_verdict(verdict)} for when, (verdict, _) in states]
+        entries = []
+        for when, (verdict, _reach) in states:
+            start = max(since, when)  # the first state may have begun before the period
+            entries.append({"time": start, **recordings.encode_verdict(verdict)})
         nodes.append({"name": name, "states": entries, "gaps": recording.gaps(recorded_since, until, name)})
     gaps = recording.gaps(recorded_since, until)
     output.document({"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes})
@@ -286,8 +298,9 @@ def _describe_state(when: float, snapshot: StateSnapshot) -> StateChange:
     """Put a recorded state into words. A node is `pending` until its first check has ended."""
     verdict, reach = snapshot
     if reach.pending and not verdict.known:
-        return StateChange(when, "pending", "", ())
-    rules = tuple(sorted(reason.key for reason in verdict.reasons if not reason.soft))
+        return StateChange(when, label="pending", reasons="", rules=())
+    confirmed_reasons = [reason for reason in verdict.reasons if not reason.soft]
+    rules = tuple(sorted(reason.key for reason in confirmed_reasons))  # such as `mem` and `disk:/boot`
     return StateChange(when, label_verdict(verdict), format_reasons(verdict), rules)
 
 
@@ -298,7 +311,7 @@ def _merge_intervals(
 
     Neighbours with the same label and rules become one interval, with the reasons of the first. Gaps are intervals too.
     """
-    current = None
+    current = None  # the change with which the open interval began
     for change in _insert_gaps(states, gaps, until):
         if current is not None:
             if change.label == current.label and change.rules == current.rules:
@@ -313,10 +326,11 @@ def _merge_intervals(
 def _insert_gaps(states: Sequence[StateChange], gaps: Sequence[tuple[float, float]], until: float) -> list[StateChange]:
     """Return the changes sorted by time, with the state "not recorded" during each gap.
 
-    After a gap, the latest state up to its end goes on.
+    `states` are in the order of time, and each gap is a start and an end. At the end of a gap, the node gets its latest
+    state again, unless the period (`until`) ends there too.
     """
     changes = list(states)
-    changes += [StateChange(begin, NOT_RECORDED, "", ()) for begin, _ in gaps]
+    changes += [StateChange(begin, label=NOT_RECORDED, reasons="", rules=()) for begin, _ in gaps]
     for _, end in gaps:
         earlier = [state for state in states if state.time <= end]
         if earlier and end < until:
@@ -344,6 +358,7 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     """Show the recording's path, size, number of nodes and period."""
     with recordings.open_recording(context, source) as recording:
         file_size = recording.path.stat().st_size
+        segment_count = len(recording.spans)
         if as_json:
             body = {
                 "schema": 1,
@@ -352,9 +367,9 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
                 "since": recording.since,
                 "until": recording.until,
                 "nodes": len(recording.nodes),
-                "segments": len(recording.spans),
-                "stretches": len(recording.spans),  # the released name of `segments`
-                "exported": recording.about.get("exported"),
+                "segments": segment_count,
+                "stretches": segment_count,  # the released name of `segments`
+                "exported": recording.about.get("exported"),  # None unless `history export` wrote the file
             }
             output.document(body)
         else:
@@ -364,7 +379,7 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
                 str(len(recording.nodes)),
                 format_timestamp(recording.since) if recording.since else "",
                 format_timestamp(recording.until) if recording.until else "",
-                str(len(recording.spans)),
+                str(segment_count),
             )
             output.table(("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"), [row], right=(1, 2, 5))
     return exits.OK
@@ -386,8 +401,8 @@ def export(
     from ...monitor.recorder import export_recording
 
     with recordings.open_recording(context, source) as recording:
-        begin, end = recordings.parse_period(recording, since, until, source is not None)
-        names = recordings.select_nodes(recording, where, exclude, end)
+        begin, end = recordings.parse_period(recording, since, until, exported=source is not None)
+        names = recordings.select_nodes(recording, where, exclude, when=end)
         require_selected(names)
         started = time.monotonic()
         file_size = export_recording(recording, path, begin, end, names, redacted=not plain)

@@ -1,4 +1,8 @@
-"""`gridtui inventory`: read, check and convert inventories, and discover hosts."""
+"""`gridtui inventory`: read, check and convert inventories, and discover hosts.
+
+`node.public(FIELD)` is the value of a field, or `<vault>` if the inventory has it encrypted. A node's `problem` says
+why it cannot be used, and is empty if it can.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,7 @@ def show(context: CliContext, selection: tuple[str, ...], as_json: bool) -> int:
     from ...inventory import report
 
     loaded = _load(context)
-    names = _select_nodes(loaded, ",".join(selection), "")
+    names = _select_nodes(loaded, where=",".join(selection), exclude="")
     if as_json:
         output.document(report.as_json(loaded, names))
     else:
@@ -171,12 +175,12 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
 
     addresses = _parse_interfaces(interfaces)
     sources = _find_sources(context)
-    guard = context.settings().guard
+    guard = context.settings().guard  # in read-only mode, it refuses to write
     loaded = inventory.load(sources) if sources else inventory.localhost()
     hosts = run(browse_hosts(timeout, addresses))
 
     known_endpoints = {(node.address, node.port or _SSH_PORT) for node in loaded.nodes.values()}
-    statuses = {}
+    statuses = {}  # by host: `known`, `ambiguous`, `added`, or `new` if the user has not added it
     for host in hosts:
         endpoints = {(host.address, host.port), (f"{host.name}.local", host.port)}
         hosts_with_this_name = [other for other in hosts if other.name == host.name]
@@ -187,7 +191,7 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
         elif yes or _ask_to_add(host, as_json):
             port = "" if host.port == _SSH_PORT else str(host.port)
             fields = NodeFields(host.name, host.address, port=port, groups=("discovered",))
-            patch = plan_node(loaded, NodeFields(), fields)
+            patch = plan_node(loaded, old=NodeFields(), new=fields)  # blank old fields mean a new node
             patch.write(guard)
             loaded = inventory.load(patch.sources)
             statuses[host] = "added"
@@ -247,7 +251,7 @@ def graph(context: CliContext, group: str, as_json: bool) -> int:
     loaded = _load(context)
     group = group.removeprefix("@")
     if group not in loaded.groups:
-        similar = difflib.get_close_matches(group, loaded.groups, 1)
+        similar = difflib.get_close_matches(group, loaded.groups, n=1)
         hint = f"did you mean {similar[0]}?" if similar else ""
         raise UsageError(f"unknown group `{group}`", hint=hint)
 
@@ -268,7 +272,7 @@ def _uses_prometheus(context: CliContext) -> bool:
 
 
 def _import_targets(context: CliContext) -> str:
-    """Return a YAML inventory of the targets that Prometheus scrapes."""
+    """Return a YAML inventory of the targets that Prometheus scrapes. Each is listed under its first group."""
     import yaml
 
     from ...monitor.prometheus.reader import PrometheusReader
@@ -294,7 +298,10 @@ def _import_targets(context: CliContext) -> str:
 
 
 def _find_sources(context: CliContext) -> list[Path]:
-    """Return the inventory's files, after refreshing the lists of discovered machines that they use."""
+    """Return the inventory's files.
+
+    A file may list the members of a Serf cluster. It is updated first, and problems with that are printed as warnings.
+    """
     sources = inventory.find(context.sources)
     for text in refresh_members(sources, context.settings):
         output.warning(text)
@@ -310,8 +317,9 @@ def _load(context: CliContext) -> inventory.Inventory:
     loaded = inventory.load(sources) if sources else inventory.localhost()
     for text in loaded.warnings:
         output.warning(text)
-    if output.live():
-        notice = inventory.notice(context.sources)
+    is_terminal = output.live()
+    if is_terminal:
+        notice = inventory.notice(context.sources)  # that there is no inventory, or that it is Ansible's
         if notice:
             output.note(notice)
     return loaded
@@ -320,7 +328,8 @@ def _load(context: CliContext) -> inventory.Inventory:
 def _select_nodes(loaded: inventory.Inventory, where: str, exclude: str) -> list[str]:
     """Return the names that a selection matches. Raises UsageError if it needs live data, as `load>1` does."""
     selection = inventory.combine_selections(where, exclude, loaded)
-    if selection.needs:
+    needs_live_data = bool(selection.needs)
+    if needs_live_data:
         raise UsageError(
             "this selection needs live data, but this command only reads the inventory",
             hint="select by name, @group or label",

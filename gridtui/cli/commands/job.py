@@ -78,9 +78,11 @@ class JobCommands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in VERBS:
             return None
+        # For example, `cancel` is `cancel_command` in `cli/jobs/control.py`.
         module_name, _summary = VERBS[cmd_name]
         module = importlib.import_module(f"...jobs.{module_name}", __name__)
         command: click.Command = getattr(module, f"{cmd_name}_command")
+        # Let environment variables set its options, such as GRIDTUI_JOB_LIST_STATE for `job list --state`.
         name_variables(command, f"GRIDTUI_JOB_{cmd_name.upper()}")
         return command
 
@@ -109,7 +111,7 @@ def _suggest_command(unknown_name: str) -> str:
     """Return a hint for a user who has typed a subcommand that does not exist."""
     if unknown_name in HINTS:
         return HINTS[unknown_name]
-    similar = difflib.get_close_matches(unknown_name, VERBS, 1)
+    similar = difflib.get_close_matches(unknown_name, VERBS, n=1)
     if similar:
         return f"did you mean `{similar[0]}`?"
     return "`gridtui job --help` lists them"

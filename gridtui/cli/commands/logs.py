@@ -2,6 +2,8 @@
 
 A source is one thing that is read on a node: the journal, files or a container. A notice tells the new state of a
 source (`ready`, `failed` or `unreachable`), or an event such as a rotation (`info`).
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -137,7 +139,16 @@ def command(
     interrupted.
     """
     start = None if since is None else amounts.parse_time(since, time.time())
-    query = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot)
+    query = LogQuery(
+        units=unit,
+        files=file,
+        containers=container,
+        priority=priority,
+        since=start,
+        lines=lines,
+        follow=follow,
+        boot=boot,
+    )
     patterns = _LogPatterns(
         include=[_compile(text) for text in grep],
         exclude=[_compile(text) for text in omit],
@@ -161,7 +172,7 @@ def _compile(text: str) -> re.Pattern[str]:
         return re.compile(text, re.NOFLAG if has_capitals else re.IGNORECASE)
     except (re.error, OverflowError, RecursionError) as error:
         hint = "put `\\` before special characters"
-        raise UsageError(f"invalid regular expression `{clean(text, 60)}`: {error}", hint=hint) from None
+        raise UsageError(f"invalid regular expression `{clean(text, limit=60)}`: {error}", hint=hint) from None
 
 
 def _is_pipe_closed() -> bool:
@@ -171,7 +182,8 @@ def _is_pipe_closed() -> bool:
     """
     poll = select.poll()
     poll.register(sys.stdout, select.POLLERR)
-    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
+    current_events = poll.poll(0)  # does not wait
+    return any(events & (select.POLLERR | select.POLLHUP) for _descriptor, events in current_events)
 
 
 class _LogPrinter:
@@ -219,7 +231,10 @@ class _LogPrinter:
             await asyncio.gather(reading, return_exceptions=True)
 
     async def _print_lines(self) -> int:
-        """Read the logs, print the lines that pass the filters, and return the exit status."""
+        """Read the logs, print the lines that pass the filters, and return the exit status.
+
+        Lines are printed as they arrive, except for --json without --follow, which prints one document at the end.
+        """
         is_one_document = self._as_json and not self._query.follow
         collected: list[LogLine] = []
         read_count = 0
@@ -240,7 +255,7 @@ class _LogPrinter:
         if is_one_document:
             entries = [_encode_line(line) for line in collected]
             output.document({"schema": 1, "lines": entries, "problems": self._problems})
-        elif not shown_count and "ready" in states:
+        elif not shown_count and "ready" in states:  # if no source could be read, the warnings have said why
             if read_count:
                 output.note(f"no match in {read_count:,} lines; read more with --lines or --since")
             else:
@@ -265,14 +280,17 @@ class _LogPrinter:
         return " ".join(parts)
 
     def _on_notice(self, notice: LogNotice) -> None:
-        """Record a source's new state, and keep the notice for `_print_notices`."""
+        """Record a source's new state, and keep the notice for `_print_notices`.
+
+        Every notice but `ready` counts as a problem. Without --follow, those are also kept for the JSON document.
+        """
         text = notice.text
         if notice.kind != "info":
             source = (notice.node, notice.source)
             state_before = self._states.get(source, "ready")
             self._states[source] = notice.kind
             if state_before == "unreachable" and notice.kind == "unreachable":
-                return
+                return  # the user has been told already
             text = _describe_state_change(notice, state_before)
 
         is_problem = notice.kind != "ready"
@@ -286,7 +304,7 @@ class _LogPrinter:
         """Print each waiting notice once, with all its nodes. Then print the known fixes."""
         nodes_and_texts = []
         for (is_problem, text), names in self._unprinted.items():
-            nodes = clean(self._fleet.fold(set(names)), 1000)
+            nodes = clean(self._fleet.fold(set(names)), limit=1000)
             if is_problem:
                 output.warning(f"{nodes}: {text}")
             else:
@@ -300,8 +318,10 @@ def _describe_state_change(notice: LogNotice, state_before: str) -> str:
     """Return what to tell the user about a source's new state, or "" if there is nothing to tell."""
     if notice.kind == "unreachable":
         return "unreachable: " + re.sub(_LOGIN_PREFIX, "", notice.text)
-    if notice.text or state_before == "ready":
+    if notice.text:
         return notice.text
+    if state_before == "ready":  # nothing was wrong, so there is no recovery to announce
+        return ""
     if state_before == "unreachable":
         return "reconnected"
     return f"reading {notice.source}"

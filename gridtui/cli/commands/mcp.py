@@ -46,11 +46,12 @@ def command(context: CliContext, **options: Any) -> int:
     access = AgentAccess(fleet, AccessOptions(**options), output.warning)
     try:
         from ...servers.mcp.server import AgentServer
-    except ImportError as error:
+    except ImportError as error:  # the server needs an optional package
         from ..._base.extras import describe_missing
 
         raise UsageError(describe_missing("mcp")) from error
 
+    # The secrets of the inventory are masked in what the agent gets.
     secrets = find_secrets(fleet.inventory, output.warning)
     server = AgentServer(access, Redactor(secrets))
     run(server.serve())

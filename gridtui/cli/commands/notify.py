@@ -41,7 +41,7 @@ def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json
     if dry_run:
         return _preview(context, outbox)
     if retry:
-        outbox.deliver(now=True)
+        outbox.deliver(now=True)  # without the pause that follows a failure
     return _list_pending(outbox, as_json)
 
 
@@ -65,7 +65,7 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
     from ...monitor.notify.live import add_report
 
     fleet = context.prompting_fleet()
-    report = run(fleet.queries.check(keep=False))
+    report = run(fleet.queries.check(keep=False))  # the result is not stored
     messages = add_report(outbox, fleet.inventory, report)
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))
@@ -76,7 +76,10 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
 
 
 def _list_pending(outbox: Outbox, as_json: bool) -> int:
-    """Print each undelivered message, once for each service that lacks it. Return the exit status."""
+    """Print each undelivered message, once for each service that lacks it. Return the exit status.
+
+    A note counts the changes that are held back, and are therefore not in any message yet.
+    """
     from ...monitor.notify.alerts import list_unsent_changes
     from ...monitor.notify.outbox import ServiceFailure
 
@@ -84,7 +87,7 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
     pending = []
     for message in state.messages:
         for service in outbox.list_receivers(message):
-            failure = state.failures.get(service.id, ServiceFailure())
+            failure = state.failures.get(service.id, ServiceFailure())  # empty for a service that has not failed
             pending.append((message, service.label, failure))
 
     if as_json:
@@ -109,8 +112,9 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
     else:
         output.note("no undelivered messages")
 
-    unsent_changes = sum(len(list_unsent_changes(problems)) for problems in state.problems.values())
-    held = len(state.events) + unsent_changes
+    changed_problems = sum(len(list_unsent_changes(problems)) for problems in state.problems.values())
+    other_news = len(state.events)  # such as reboots and ended jobs
+    held = changed_problems + other_news
     if held:
         output.note(f"changes that wait for the end of quiet hours or of the rate limit: {held}")
     return exits.FAILED if pending else exits.OK

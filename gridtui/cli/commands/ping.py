@@ -1,4 +1,8 @@
-"""`gridtui ping`: measure packet loss and round-trip times."""
+"""`gridtui ping`: measure packet loss and round-trip times.
+
+A result's `trips` are the statistics of its pings, with times in seconds. `node.public("address")` is the address, or
+`<vault>` if the inventory has it encrypted.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +95,7 @@ async def _ping_between(
     from ...ops.network.links import measure_links
 
     names = await choose_nodes(fleet, where, exclude)
-    nodes = [fleet.nodes[name].for_jobs() for name in names]
+    nodes = [fleet.nodes[name].for_jobs() for name in names]  # each with the login that runs its jobs
     if len(nodes) < 2:
         output.warning("--between needs two nodes, but only one is selected")
         return exits.NOTHING
@@ -125,7 +129,7 @@ def _print_links(links: Sequence[Link], node_count: int, with_bandwidth: bool) -
     from ...ops.network.links import MAX_MATRIX, build_table
 
     is_sample = node_count > MAX_MATRIX
-    name_columns = 2 if is_sample else 1
+    name_columns = 2 if is_sample else 1  # the columns after the nodes' names are right-aligned
 
     head, rows = build_table(links)
     output.table(head, rows, right=range(name_columns, len(head)))
@@ -140,6 +144,7 @@ def _print_links(links: Sequence[Link], node_count: int, with_bandwidth: bool) -
 
 
 def _format_row(result: NodePing) -> tuple[str, ...]:
+    """Return a node's row: its name, address, pings sent, loss, four times, and the method of pinging."""
     trips = result.trips
     loss = f"{trips.loss:.0f}%" if trips.sent else ""
     times = [_format_milliseconds(seconds) for seconds in (trips.min, trips.avg, trips.max, trips.jitter)]

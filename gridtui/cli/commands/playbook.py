@@ -2,6 +2,11 @@
 
 A shipped playbook comes with gridtui. A change that may cut the link to a node is guarded: the node rolls it back by
 itself unless a new login confirms it in time. `values` are the options of a command, by their names in click.
+
+A plan says which playbooks run, and how. Its `check` is Ansible's word for a dry run. A board shows the progress of a
+run. A stored run is the record of an earlier run on this machine.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -65,7 +70,7 @@ def _format_playbook(playbook: Playbook) -> tuple[str, ...]:
     from ...playbooks.catalogue import CUTS, REBOOTS, UNDOABLE
 
     marks = []
-    if playbook.cuts:
+    if playbook.cuts:  # it may cut the link to a node
         marks.append(CUTS)
     if playbook.reboots:
         marks.append(REBOOTS)
@@ -104,7 +109,7 @@ def show(context: CliContext, name: str, as_json: bool) -> int:
     except OSError as error:
         reason = (error.strerror or "").lower()
         raise UsageError(f"cannot read {playbook.path}: {reason}") from None
-    lines = [clean(line, 1000) for line in text.splitlines()]
+    lines = [clean(line, limit=1000) for line in text.splitlines()]
     output.data("\n" + "\n".join(lines))
     return exits.OK
 
@@ -201,13 +206,14 @@ def _build_plan(context: CliContext, names: Sequence[str], values: dict[str, Any
     ansible_options.apply_vault_options(values)
     extra, extra_sources = variables.parse_extra(values["extra"])
     catalogue = playbooks.read(settings.playbooks.paths)
+    has_sudo_password = values["ask_become_pass"] or values["become_password_fd"] is not None
     return playbooks.PlaybookPlan(
         tuple(catalogue.find(name) for name in names),
         check=values["check"],
         diff=values["diff"],
         undo=values["undo"],
         batches=playbooks.batches.parse(values["batch"]) if values["batch"] else (),
-        window=values["confirm_within"] or playbooks.WINDOW,
+        window=values["confirm_within"] or playbooks.WINDOW,  # seconds until an unconfirmed change rolls back
         confirm=not values["no_confirm"],
         skip_matching=values["skip_matching"],
         extra=extra,
@@ -215,7 +221,7 @@ def _build_plan(context: CliContext, names: Sequence[str], values: dict[str, Any
         **ansible_options.build_plan_fields(values),
         forks=values["forks"] or 0,
         strategy=values["strategy"] or "",
-        become_password=values["ask_become_pass"] or values["become_password_fd"] is not None,
+        become_password=has_sudo_password,
     )
 
 
@@ -233,7 +239,10 @@ def _require_undoable(playbooks: Sequence[Playbook]) -> None:
 async def _run(
     fleet: FleetCore, plan: PlaybookPlan, limit: set[str] | None, values: dict[str, Any], verbosity: int
 ) -> int:
-    """Select the nodes, run the plan on them, print the results, and return the exit status."""
+    """Select the nodes, run the plan on them, print the results, and return the exit status.
+
+    `limit` has the hosts that Ansible's --limit allows, or is None without that option.
+    """
     from .. import playbook_output, prompts
 
     names = await fleet.selector.choose(values["where"], values["exclude"])
@@ -254,9 +263,12 @@ async def _run(
     stop = interrupts.stop
     began = time.time()
     start = time.monotonic()
-    ticking = asyncio.create_task(board.tick())
+    redrawing = asyncio.create_task(board.tick())
+    # Losses are what a hardening playbook takes away from the nodes. They are printed even if nobody is asked.
+    asks_about_losses = not (values["yes"] or plan.check)
 
     async def confirm_pause(prompt: str) -> bool:
+        """Ask whether to go on, when a playbook pauses with a prompt."""
         board.flush()
         return await prompts.confirm_in_run(f"{prompt}\nContinue?", stop)
 
@@ -267,16 +279,16 @@ async def _run(
             on_progress=board.on_progress,
             on_result=board.on_result,
             stop=stop,
-            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (values["yes"] or plan.check)),
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=asks_about_losses),
             confirm_pause=confirm_pause if prompts.has_terminal() else None,
         )
     finally:
-        ticking.cancel()
+        redrawing.cancel()
     seconds = time.monotonic() - start
     board.clear()
 
     _print_result(fleet, plan, result, board, began, seconds, as_json=values["as_json"], verbosity=verbosity)
-    if result.declined or stop.count:
+    if result.declined or stop.count:  # the user has answered no, or has interrupted the run
         return interrupts.status
     return _choose_status(result)
 
@@ -301,7 +313,10 @@ def _print_result(
     as_json: bool,
     verbosity: int,
 ) -> None:
-    """Print the end of a run: the JSON or the diffs, its error and its summary. `board` has collected the tasks."""
+    """Print the end of a run: the JSON or the diffs, its error and its summary. `board` has collected the tasks.
+
+    `began` is the start in seconds since the epoch, and `seconds` the duration.
+    """
     from .. import playbook_output
 
     if as_json:
@@ -317,7 +332,7 @@ def _print_result(
         output.note(f"{label}: {result.error}")
     if not as_json or not result.error:
         playbook_output.print_summary(result, seconds, fleet.fold, verbosity, dry_run=plan.check)
-    if result.forced_task:
+    if result.forced_task:  # a task has run for real in spite of the dry run
         output.note_dry_run("dry run: only tasks with `check_mode: false` can have changed something")
     elif plan.check:
         output.note_dry_run()
@@ -332,6 +347,7 @@ def _choose_status(result: PlaybookResult) -> int:
         return exits.UNREACHABLE
     if result.error:
         return exits.FAILED
+    # `cause` is the kind of a node's failure, or None after a success.
     succeeded = all(outcome.cause in (None, Cause.NOT_APPLICABLE) for outcome in outcomes)
     return exits.OK if succeeded else exits.FAILED
 
@@ -384,7 +400,8 @@ async def _confirm_or_roll_back(
         undo = "the undo of " if stored.undo else ""
         playbook_names = ", ".join(stored.playbooks)
         output.note(f"the latest guarded run is {stored.run}: {undo}{playbook_names}")
-    has_unguarded_playbooks = len(stored.playbooks) > len(stored.changes)
+    guarded_count = len(stored.changes)
+    has_unguarded_playbooks = len(stored.playbooks) > guarded_count
     if is_rollback and has_unguarded_playbooks:
         output.note("only the guarded playbooks of that run are rolled back; for the others, use --undo")
 
@@ -393,7 +410,8 @@ async def _confirm_or_roll_back(
     action = fleet.changes.rollback_playbook if is_rollback else fleet.changes.confirm_playbook
     results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
 
-    if is_rollback and stored.undo and {"firewall", "mesh"}.intersection(stored.playbooks):
+    has_irreversible_undo = stored.undo and not {"firewall", "mesh"}.isdisjoint(stored.playbooks)
+    if is_rollback and has_irreversible_undo:
         output.note("an undo of firewall or mesh cannot be rolled back; run that playbook again")
     _print_guard_results(fleet, results.values(), as_json)
 
@@ -401,13 +419,14 @@ async def _confirm_or_roll_back(
     if GuardVerdict.LOCKED_OUT in statuses:
         return exits.UNREACHABLE
     wanted = GuardVerdict.ROLLED_BACK if is_rollback else GuardVerdict.CONFIRMED
-    return exits.OK if statuses <= {wanted, GuardVerdict.UNCHANGED} else exits.FAILED
+    succeeded = statuses.issubset({wanted, GuardVerdict.UNCHANGED})
+    return exits.OK if succeeded else exits.FAILED
 
 
 def _print_guard_results(fleet: FleetCore, results: Collection[GuardResult], as_json: bool) -> None:
     """Print what has become of the guarded changes on each node. In text, nodes with the same result share a line."""
     for result in results:
-        if result.backup:
+        if result.backup:  # a rollback has saved the files that someone had edited after the run
             output.note(f"{result.node}: the files that had changed since are saved in {result.backup}")
 
     if as_json:

@@ -3,6 +3,9 @@
 A `Posture` is the result of one node's security scan: its findings, and the score that follows from them. A
 `PostureReport` holds either a posture or the reason why the scan failed. It also has the drift, which is what has
 changed since the previous scan. A finding is accepted if the inventory declares it as intended.
+
+A finding's `seen` is its evidence on the node, and its `weight` the points that it takes off the score. A port is
+`public` if the network can reach it. A posture is `privileged` if the scan ran as root.
 """
 
 from __future__ import annotations
@@ -43,11 +46,14 @@ class _PostureFixes:
     """The nodes whose sudo needs a password."""
 
     def format(self, finding: Finding, nodes: list[str]) -> str:
-        """Return the playbook command that fixes a finding on these nodes, or manual instructions."""
+        """Return how to fix a finding on these nodes: a playbook command, manual instructions, or both.
+
+        For example: `gridtui playbook run ssh -w web1 -K`. A finding without a playbook has `advice` instead.
+        """
         if finding.playbook:
             advice = ""
             arguments = finding.playbook
-        else:  # the advice itself may end with a playbook command
+        else:  # the advice may end with a playbook command, which is cut off here and completed below
             advice, _, arguments = finding.advice.partition("gridtui playbook run ")
         if not arguments:
             return advice
@@ -56,7 +62,7 @@ class _PostureFixes:
         for name, value in finding.variables.items():
             words += ["-e", f"{name}={json.dumps(value)}"]
         if self.needs_password.intersection(nodes):
-            words.append("-K")
+            words.append("-K")  # asks for the sudo password
         return advice + format_command(self.context, "playbook", "run", *words)
 
 
@@ -133,7 +139,10 @@ async def _load_stored_reports(fleet: FleetCore, where: str, exclude: str) -> di
 def _scan_nodes(
     fleet: FleetCore, where: str, exclude: str, *, every: float, no_sudo: bool, password: str | None
 ) -> dict[str, PostureReport]:
-    """Scan the selected nodes while showing the progress. A report younger than `every` seconds is used instead."""
+    """Scan the selected nodes while showing the progress, and return their reports by node.
+
+    A node whose stored report is younger than `every` seconds is not scanned again.
+    """
     scanned = 0
 
     def on_report(_: object) -> None:
@@ -153,19 +162,24 @@ def _warn_of_state(error: StateError) -> None:
 
 
 def _find_nodes_with_password(fleet: FleetCore, reports: Mapping[str, PostureReport], password: str | None) -> set[str]:
-    """Return the nodes on which a playbook will need the sudo password.
+    """Return the nodes for which a suggested playbook command must ask for the sudo password.
 
-    These are the nodes where the scan did not get root by itself. If the user has given a password, that may be all.
+    These are the nodes on which the scan did not get root. But if the user has given a password, as an option or at a
+    prompt, the scan may have used it on any node. Then all nodes are returned.
     """
     prompt = fleet.access.ask_sudo
-    if password or (prompt and prompt.is_known):
+    has_typed_password = prompt and prompt.is_known
+    if password or has_typed_password:
         return set(reports)
     with_root = {name for name, report in reports.items() if report.posture and report.posture.privileged}
     return set(reports) - with_root
 
 
 def _report_failures(reports: Mapping[str, PostureReport], fail_under: int | None, fold: Fold) -> int:
-    """Name the nodes whose scan failed, or else those with too low a score. Return the exit status."""
+    """Name the nodes whose scan failed, or else those with a score below `fail_under`. Return the exit status.
+
+    A finding of high severity also makes the status a failure, unless it is accepted.
+    """
     failed = [report for report in reports.values() if report.posture is None]
     for report in failed:
         layer = f"{report.layer}: " if report.layer else ""
@@ -179,7 +193,7 @@ def _report_failures(reports: Mapping[str, PostureReport], fail_under: int | Non
     too_low = []
     if fail_under is not None:
         too_low = [posture.node for posture in postures if posture.score is None or posture.score < fail_under]
-    if too_low and fail_under:
+    if too_low and fail_under:  # no score is "below 0": that limit only catches nodes without a score
         output.note(f"below {fail_under}: {fold(too_low)}")
     has_high_finding = any(posture.high for posture in postures)
     return exits.FAILED if too_low or has_high_finding else exits.OK
@@ -224,7 +238,7 @@ def _print_reports(reports: Mapping[str, PostureReport], fixes: _PostureFixes, d
 
 def _format_row(report: PostureReport, posture: Posture) -> tuple[str, ...]:
     """Return a node's row in the table of scores."""
-    severities = [finding.severity.word for finding in posture.counted]
+    severities = [finding.severity.word for finding in posture.counted]  # without the accepted findings
     grade = str(posture.grade or "")
     if posture.confidence < _MIN_CONFIDENCE:
         grade += "?"
@@ -249,7 +263,8 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
     parts = []
     if drift.worse:
         parts.append(f"{len(drift.worse)} worse")
-    better = len(drift.resolved) + sum(port.public for port in drift.closed)
+    closed_public_ports = sum(port.public for port in drift.closed)
+    better = len(drift.resolved) + closed_public_ports
     if better:
         parts.append(f"{better} better")
 
@@ -260,6 +275,7 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
 
 def _print_findings(postures: list[Posture], fixes: _PostureFixes) -> None:
     """Print each kind of finding once, with all its nodes. The most serious comes first."""
+    # Both are by the id of the finding. The first finding with an id stands for all others.
     examples: dict[str, Finding] = {}
     occurrences: dict[str, list[tuple[str, Finding]]] = {}
     for posture in postures:
@@ -293,8 +309,11 @@ def _print_finding(example: Finding, occurrences: Sequence[tuple[str, Finding]],
 
 
 def _print_unknowns(postures: list[Posture], fixes: _PostureFixes) -> None:
-    """Print the checks that could not run. Nodes share a line if the same checks failed for the same reason."""
-    groups: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    """Print the checks that could not run, and suggest the sudo password for the nodes where that would help.
+
+    Nodes share a line if the same checks could not run for the same reason.
+    """
+    groups: dict[tuple[str, tuple[str, ...]], list[str]] = {}  # the nodes, by reason and ids of checks
     lacking_root = []
     for posture in postures:
         ids_by_reason: dict[str, list[str]] = {}
@@ -302,7 +321,7 @@ def _print_unknowns(postures: list[Posture], fixes: _PostureFixes) -> None:
             ids_by_reason.setdefault(unknown.why, []).append(unknown.id)
         for reason, ids in ids_by_reason.items():
             groups.setdefault((reason, tuple(ids)), []).append(posture.node)
-        if any(unknown.permission for unknown in posture.unknowns):
+        if any(unknown.permission for unknown in posture.unknowns):  # a check lacked permission
             lacking_root.append(posture.node)
 
     if groups:
@@ -324,10 +343,11 @@ def _print_drift(report: PostureReport, posture: Posture) -> None:
         return
     age = duration(max(0.0, posture.time - drift.before))
     title = f"\ndrift of {report.node} since the previous report, {age} earlier"
-    output.data(title if drift else f"{title}: none")
+    has_changes = bool(drift)
+    output.data(title if has_changes else f"{title}: none")
 
     def print_change(text: str, style: str) -> None:
-        output.data(output.styled(clean(f"     {text}", 600), style))
+        output.data(output.styled(clean(f"     {text}", limit=600), style))
 
     for finding in drift.appeared:
         print_change(f"+ {finding.title}", "red")
@@ -342,7 +362,7 @@ def _print_drift(report: PostureReport, posture: Posture) -> None:
 
 
 def _print_details(report: PostureReport, posture: Posture) -> None:
-    """Print the extra details shown for a single node."""
+    """Print a node's listening ports, its result from the auditing tool Lynis, and how complete and old the scan is."""
     output.data("")
     if isinstance(posture.ports, Unsupported):
         output.data(f"ports: unknown: {posture.ports.why}")
@@ -356,7 +376,7 @@ def _print_details(report: PostureReport, posture: Posture) -> None:
         output.data("scanned without root: for the other checks, log in as root or give the sudo password with -K")
 
     summary = f"{len(posture.passed)} checks passed"
-    if not report.fresh:
+    if not report.fresh:  # it is a stored report
         age = duration(max(0.0, time.time() - posture.time))
         summary += f"; scanned {age} ago"
     output.data(summary)

@@ -1,4 +1,7 @@
-"""`gridtui wake` and `gridtui sleep`."""
+"""`gridtui wake` and `gridtui sleep`.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,7 @@ def sleep_command(context: CliContext, timeout: float, off: bool, force: bool, y
     if not options["where"]:
         raise UsageError("select the nodes that are to sleep", hint="gridtui sleep '@*' selects all")
     question = "" if yes else "Put to sleep"
-    return _switch_power(context, Sleep(timeout, off=off, force=force), options, question)
+    return _switch_power(context, Sleep(timeout, off=off, force=force), options, question=question)
 
 
 def _switch_power(context: CliContext, operation: Operation[Any], options: dict[str, Any], question: str = "") -> int:
@@ -75,13 +78,16 @@ def _switch_power(context: CliContext, operation: Operation[Any], options: dict[
 
     One line is printed for each node, as soon as its outcome is known. If the nodes are many, the user must first
     confirm a question that begins with `question`, unless that is empty.
+
+    The operation first inspects each node. That gives its plan, which is an outcome with the status PLANNED if there is
+    something to do. `options` are the command's options, by their names in click.
     """
     from ...ops.network.power import PowerResult
     from ...ops.outcome import Status
 
     fleet = open_fleet(context, options)
     is_dry_run = options["dry_run"]
-    waiting: list[str] = []
+    waiting: list[str] = []  # the nodes whose line has not been printed yet
 
     def on_selected(names: Sequence[str]) -> None:
         if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=is_dry_run):
@@ -99,7 +105,7 @@ def _switch_power(context: CliContext, operation: Operation[Any], options: dict[
             output.progress(f"waiting for {fleet.fold(waiting)}")
 
     async def show_plans(plans: Sequence[Outcome[Any]]) -> bool:
-        """Show the plans that are final: all in a dry run, else those of nodes that are left alone. Always go on."""
+        """Print the nodes to which nothing will be done, which in a dry run are all. Return True, for "go on"."""
         for plan in plans:
             if is_dry_run or plan.status is not Status.PLANNED:
                 show_outcome(plan)
@@ -115,6 +121,6 @@ def _switch_power(context: CliContext, operation: Operation[Any], options: dict[
     if is_dry_run:
         output.note_dry_run()
 
-    if ending.signal_status:
+    if ending.signal_status:  # a signal has stopped the run
         return ending.signal_status
     return exits.OK if all(outcome.ok for outcome in outcomes) else exits.FAILED

@@ -1,4 +1,7 @@
-"""`gridtui provision`: set up new machines as grid nodes."""
+"""`gridtui provision`: set up new machines as grid nodes.
+
+`values` are the options of the command, by their names in click. The board shows the progress of each node.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: b
     interrupted.
     """
     fleet = context.prompting_fleet()
-    if values["host_keys"]:
+    if values["host_keys"]:  # the option overrides the setting
         ssh = replace(fleet.settings.ssh, host_keys=values["host_keys"])
         fleet.access.settings = replace(fleet.settings, ssh=ssh)
     plan = _build_plan(values)
@@ -107,6 +110,8 @@ async def _provision(
         question = f"Trust all {len(host_keys)} host keys?" if len(host_keys) > 1 else "Trust this host key?"
         return await prompts.confirm_in_run(question, stop)
 
+    # Losses are what a hardening playbook takes away from the nodes. They are printed even if nobody is asked.
+    asks_about_losses = not (yes or plan.dry_run)
     began = time.time()
     start = time.monotonic()
     try:
@@ -117,7 +122,7 @@ async def _provision(
             on_result=board.on_result,
             confirm_host_keys=confirm_host_keys if has_terminal else None,
             stop=stop,
-            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (yes or plan.dry_run)),
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=asks_about_losses),
         )
     finally:
         board.clear()
@@ -127,7 +132,8 @@ async def _provision(
         provision_output.print_json(outcomes, began, seconds, dry_run=plan.dry_run)
     elif plan.dry_run:
         provision_output.print_dry_run(outcomes)
-    provision_output.print_summary(outcomes, fleet.nodes, plan.identity, seconds, fleet.fold, verbosity)
+    key_path = plan.identity
+    provision_output.print_summary(outcomes, fleet.nodes, key_path, seconds, fleet.fold, verbosity)
     if plan.dry_run:
         output.note_dry_run()
     return _choose_status(outcomes.values(), interrupts)
@@ -151,16 +157,22 @@ def _build_plan(values: dict[str, Any]) -> ProvisionPlan:
     login_label = "password of the first login"
     root_label = "sudo or su password"
     login_password = passwords.read_password(
-        login_label, values["ask_password"], values["password_fd"], "--password-fd"
+        login_label, ask=values["ask_password"], descriptor=values["password_fd"], option="--password-fd"
     )
     root_password = passwords.read_password(
-        root_label, values["ask_become_pass"], values["become_password_fd"], "--become-password-fd"
+        root_label,
+        ask=values["ask_become_pass"],
+        descriptor=values["become_password_fd"],
+        option="--become-password-fd",
     )
+    # The second argument of `Password` names it in errors.
+    login = provision.Password(login_password, f"the {login_label}") if login_password else provision.Password()
+    become = provision.Password(root_password, f"the {root_label}") if root_password else None
     return provision.ProvisionPlan(
         user=values["user"],
         key=values["key"],
-        password=provision.Password(login_password, f"the {login_label}") if login_password else provision.Password(),
-        become=provision.Password(root_password, f"the {root_label}") if root_password else None,
+        password=login,
+        become=become,
         become_method=values["become_method"],
         fingerprints=values["fingerprints"],
         profile=values["profile"],

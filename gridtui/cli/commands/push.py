@@ -1,6 +1,8 @@
 """`gridtui push`, and the code that it shares with `gridtui pull`.
 
 `values` are the options of the command, by their names in click. A `TransferPlan` says what is copied where.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -145,10 +147,13 @@ def command(
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
 
+    # Dangers are the reasons why this --delete needs a confirmation. A dry run only reports them.
     dangers = [] if yes_delete else guard.find_dangers(plan)
     if dangers and not options.dry_run:
         _confirm_delete(plan, dangers)
-    if yes_delete or dangers:  # the deletion is confirmed by now, or this is a dry run
+    if yes_delete or dangers:
+        # The deletion is confirmed by now, or this is a dry run. So switch off the check on each node (`careful`) that
+        # refuses to delete where logins or the system depend on the files.
         plan = replace(plan, options=replace(plan.options, careful=False))
     unconfirmed = dangers if options.dry_run else []
 
@@ -161,28 +166,30 @@ def _reject_node_in_destination(
 ) -> None:
     """Raise UsageError for `push file web1:/srv` and `push file /srv web1`, with the corrected command line.
 
-    Both would create a file with the node's name on every node.
+    Both would create a file with the node's name on every node. `paths` are the sources and then the destination.
+    `is_selected` says that -w was given; the second form is then accepted.
     """
     from ...exec.misplaced import names_nodes
 
     destination = paths[-1]
     host, colon, path = destination.partition(":")
-    follows_real_destination = len(paths) > 2 and not is_selected
-    if not (colon or follows_real_destination):
+    may_be_trailing_node = len(paths) > 2 and not is_selected
+    if not (colon or may_be_trailing_node):
         return
     if host.startswith("@"):  # a group
         nodes = host
     else:
         _user, _, nodes = host.rpartition("@")
-    if not names_nodes(nodes, fleet.inventory, conditions=False):
+    if not names_nodes(nodes, fleet.inventory, conditions=False):  # a condition such as `load>1` does not count
         return
 
+    # In the command line, replace `web1:/srv` by `/srv -w web1`, and `web1` by `-w web1`.
     replacement = ["-w", nodes]
     if colon:
         replacement.insert(0, path or "~")
     words = context.arguments
-    position = max(index for index, word in enumerate(words) if word == destination)
-    corrected = [*words[:position], *replacement, *words[position + 1 :]]
+    last_position = max(index for index, word in enumerate(words) if word == destination)
+    corrected = [*words[:last_position], *replacement, *words[last_position + 1 :]]
     raise UsageError(
         f"DEST `{destination}` would be a file name and select no nodes (if you mean that, write ./{destination})",
         hint=f"fix: gridtui {shlex.join(corrected)}",
@@ -193,7 +200,7 @@ def _confirm_delete(plan: TransferPlan, dangers: Sequence[str]) -> None:
     """Ask for confirmation of a dangerous --delete. Raises UsageError if it is not given."""
     from .. import prompts
 
-    is_confirmed = prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination)
+    is_confirmed = prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), word=plan.destination)
     if not is_confirmed:
         raise UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
 
@@ -209,7 +216,8 @@ async def run_transfer(
 ) -> int:
     """Run a plan, show progress and results, and return the exit status.
 
-    A dry run reports the `dangers` that the real run would ask about.
+    With `via_peers`, nodes relay the data to each other. `dangers` are the reasons why a --delete would need a
+    confirmation; they are given only in a dry run, which reports them.
     """
     from ...push import SftpMode
     from .. import transfer_output
@@ -247,7 +255,7 @@ async def run_transfer(
         transfer_output.print_changes(outcomes.values(), fleet.fold)
     _print_summary(context, fleet, plan, list(outcomes.values()), seconds, dangers)
 
-    if interrupts.stop.count:
+    if interrupts.stop.count:  # the run was interrupted
         return interrupts.status
     return exits.choose_status({result.status for result in outcomes.values()})
 

@@ -33,9 +33,9 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
 
     async def show() -> int:
         try:
-            start = amounts.parse_time(at or "10min", replay.until)
+            start = amounts.parse_time(at or "10min", replay.until)  # counted back from the end of the recording
             await replay.seek(start)
-            app = tui.Dashboard(replay, "RECORDING")
+            app = tui.Dashboard(replay, "RECORDING")  # the replay takes the place of the fleet, under this banner
             app.initial_replay = replay
             return await tui.serve(app)
         finally:

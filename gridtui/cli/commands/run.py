@@ -3,6 +3,9 @@
 A project is a folder that is sent to a workspace on the node, and whose changed files come back. A submission is what
 enters the queue: one job, or an array of jobs. Its spec says what they run and what they need. `values` are the job's
 options, by their names in click. `cli/jobs/following.py` takes over once the job is submitted.
+
+`args` are the words after the options. Where the user has typed `--`, they contain `COMMAND_MARKER`. A spec's checkout
+describes the git repository around the project.
 """
 
 from __future__ import annotations
@@ -101,13 +104,14 @@ def command(
         _check_tty(values, stdin=stdin, follows_one_job=follows_one_job)
 
     fleet = context.prompting_fleet()
-    import_asyncssh()
-    if submission is None:
+    import_asyncssh()  # a faster import, which is safe only before any thread runs programs
+    if submission is None:  # --attach
         with contextlib.closing(fleet.jobs):
             ids = arrays.parse_ids([attach or ""])
             return run(follow_jobs(fleet, ids, ports, patterns, raw))
 
-    if COMMAND_MARKER not in args and not values["where"]:  # the command does not follow `--`
+    if COMMAND_MARKER not in args and not values["where"]:
+        # Without `--`, a selection of nodes may have ended up in the command, as in `gridtui run make -w web1`.
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
     if patterns:
         check_sync(fleet.jobs.engine_for(submission.spec), submission.spec, hint="use --engine ssh")
@@ -144,7 +148,7 @@ def _check_port(text: str) -> None:
     from ...ops.forwards import LOOPBACK, parse_forward
 
     local_port, _host, port = parse_forward(text)
-    if not local_port:
+    if not local_port:  # a free one will be chosen
         return
     try:
         socket.create_server((LOOPBACK, local_port)).close()
@@ -164,7 +168,11 @@ def _check_tty(values: dict[str, Any], *, stdin: bool, follows_one_job: bool) ->
 
 
 def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission:
-    """Build the submission. Without --project, it sends the repository around the current folder, if there is one."""
+    """Build the submission from the command line. Raises UsageError.
+
+    Without --project, the current folder is the project, and is stored in `values` as such. If that folder is in a git
+    repository, the whole repository is sent.
+    """
     repository = "" if values["project"] else projects.find_root(str(Path.cwd()))
     words = [word for word in args if word != COMMAND_MARKER]
     if not words:
@@ -178,8 +186,13 @@ def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission
 def _translate_arguments(args: Sequence[str], words: Sequence[str], values: dict[str, Any]) -> Sequence[str]:
     """Return the arguments with which `job submit` would run the same as `run` does with `args`.
 
-    `COMMAND_MARKER` stands for `--` in them, and `words` are `args` without it. `job submit` treats a command as shell
-    text. `run` does that only for a single word, so several words are quoted here.
+    `words` are `args` without `COMMAND_MARKER`. `job submit` treats a command as shell text. `run` does that only for a
+    single word, so several words are quoted here. For example:
+
+        run -- 'make && ./test'   ->  -- make && ./test
+        run -- echo 'a b'         ->  -- echo 'a b'      (with the quotes)
+        run train.py              ->  -- ./train.py      (an executable file of the project)
+        run batch.sh              ->  batch.sh           (any other file)
     """
     program, *arguments = words
     starts_with_file = args[0] != COMMAND_MARKER and os.path.isfile(program)
@@ -190,8 +203,9 @@ def _translate_arguments(args: Sequence[str], words: Sequence[str], values: dict
     elif not arguments:
         return [COMMAND_MARKER, program]
 
+    # The parameters of --grid are variables in the job, so their uses must stay outside of the quotes.
     parameter_names = []
-    for text in values["parameters"]:  # of --grid; the shell must still expand them
+    for text in values["parameters"]:
         name, _choices = arrays.parse_grid_parameter(text)
         parameter_names.append(name)
     quoted = [parsers.quote_argument(word, parameter_names) for word in (program, *arguments)]
@@ -199,9 +213,10 @@ def _translate_arguments(args: Sequence[str], words: Sequence[str], values: dict
 
 
 def _runs_in_place(file: str, project: str) -> bool:
-    """Whether a file is a program of the project. That runs where it is, so that it finds its neighbours.
+    """Whether a file is an executable program inside the project, which runs from its place in the workspace.
 
-    A batch script, which has lines such as `#SBATCH`, does not count: it is copied, as by sbatch.
+    There it finds the files next to it. A batch script, which has lines such as `#SBATCH`, does not count: it is
+    copied, as by sbatch.
     """
     path = Path(file)
     if not path.resolve().is_relative_to(project) or not os.access(file, os.X_OK):
@@ -212,7 +227,10 @@ def _runs_in_place(file: str, project: str) -> bool:
 def _prepare_submission(
     context: CliContext, fleet: FleetCore, submission: Submission, *, stdin: bool, tty: bool
 ) -> Submission:
-    """Add the job's input and the options for its engine, and tell the user what will be sent."""
+    """Return the submission with its standard input or terminal, and with any sbatch options applied.
+
+    Also warn if gridtui's state is on a network file system, and tell the user what will be sent.
+    """
     spec = _connect_input(fleet, submission.spec, stdin=stdin, tty=tty)
     (prepared,) = submit.resolve_sbatch_options(fleet, [replace(submission, spec=spec)])
     context.warn_of_network_state()
@@ -223,10 +241,10 @@ def _prepare_submission(
 def _connect_input(fleet: FleetCore, spec: Spec, *, stdin: bool, tty: bool) -> Spec:
     """Return the spec with standard input or with this terminal. If it gets neither, warn of input that is lost."""
     if stdin:
-        stored = projects.store_stdin(fleet.settings.jobs.keep, fleet.job_system.queues.own)
+        stored = projects.store_stdin(days=fleet.settings.jobs.keep, queue=fleet.job_system.queues.own)
         return replace(spec, inputs=(*spec.inputs, stored))
     if tty:
-        no_sandbox = replace(spec.sandbox, most=SandboxLevel.PLAIN)
+        no_sandbox = replace(spec.sandbox, most=SandboxLevel.PLAIN)  # `most` is the strongest allowed level
         return replace(with_terminal(spec), sandbox=no_sandbox)
     projects.warn_of_stdin()
     return spec
@@ -235,18 +253,20 @@ def _connect_input(fleet: FleetCore, spec: Spec, *, stdin: bool, tty: bool) -> S
 async def _submit(fleet: FleetCore, submission: Submission, *, detach: bool, tty: bool) -> int:
     """Put the submission into the queue, print the warnings about its files, and return its number."""
     fleet.jobs.on_warning = output.warning
-    # The results of the project's earlier jobs belong to the files that this one gets.
+    # First fetch the results of the project's finished jobs, so that the new job gets those files too.
     project = get_checkout(submission.spec).root or with_absolute_paths(submission.spec).project
     await visits.collect_project(fleet, project)
     submissions = await submit.install_requirements(fleet, [submission])
     (number,) = await fleet.job_system.submitter.submit_all(submissions, detach=detach)
 
     stored_spec = fleet.job_system.queues.own.spec(number)
-    projects.report_withheld(stored_spec)
+    projects.report_withheld(stored_spec)  # the files that are not sent
     projects.warn_of_git(stored_spec)
-    # A job in a workspace warns of absolute paths in its log, but the user does not always see that.
-    shows_one_log = not (detach or tty or submission.array or submission.each)
-    if not (uses_workspace(stored_spec) and shows_one_log):
+    # Absolute paths into the project deserve a warning. A job in a workspace writes that into its own log.
+    is_array = submission.array or submission.each  # from indexes, or from the lines of --each
+    shows_one_log = not (detach or tty or is_array)
+    log_shows_warning = uses_workspace(stored_spec) and shows_one_log
+    if not log_shows_warning:
         projects.warn_of_paths(stored_spec, submission.each)
     return number
 

@@ -35,7 +35,7 @@ def _suggest_names(unknown_name: str, names: Sequence[str]) -> str:
     """Return a hint with the subcommands of a name such as `job`, or else with the most similar name."""
     guesses = [name for name in names if name.startswith(f"{unknown_name} ")]
     if not guesses:
-        guesses = difflib.get_close_matches(unknown_name, names, 1)
+        guesses = difflib.get_close_matches(unknown_name, names, n=1)
     if not guesses:
         return "`gridtui schema` lists them"
     return "try " + ", ".join(f"`{guess}`" for guess in guesses)

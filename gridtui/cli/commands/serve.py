@@ -22,7 +22,7 @@ def command(context: CliContext, port: int, allow_changes: bool) -> int:
     Listens on 127.0.0.1 and prints a URL with a secret token. From another machine, forward the port with `ssh -L`.
     """
     if allow_changes:
-        context.settings().guard.allow_changes()
+        context.settings().guard.allow_changes()  # raises UsageError in read-only mode
     context.fleet()  # report an invalid inventory now, not in the browser
     mode = "changes allowed" if allow_changes else "read-only"
     run(_serve(_build_argv(context, allow_changes), port, mode))
@@ -50,7 +50,7 @@ async def _serve(argv: list[str], port: int, mode: str) -> None:
 
     try:
         from ...servers.browser.server import BrowserServer
-    except ImportError:
+    except ImportError:  # the server needs an optional package
         from ..._base.extras import describe_missing
 
         raise GridtuiError(describe_missing("serve")) from None

@@ -25,9 +25,9 @@ def command(context: CliContext, node: str, words: Sequence[str]) -> int:
     if len(names) != 1:
         selected = fleet.fold(names) or "no node"
         hint = "name one node, or use `gridtui exec`"
-        raise UsageError(clean(f"`{node}` selects {selected}", 300), hint=hint)
+        raise UsageError(clean(f"`{node}` selects {selected}", limit=300), hint=hint)
 
-    argv = fleet.changes.shell(names[0], " ".join(words))
+    argv = fleet.changes.shell(names[0], command=" ".join(words))  # a command line of ssh, or of a local shell
     try:
         os.execvp(argv[0], argv)  # noqa: S606 - a fixed program
     except OSError as error:

@@ -2,6 +2,8 @@
 
 A report (`NodeUpdates`) says which updates are pending on one node, and how its last upgrade went. Its field `pending`
 is None if the node could not be asked. `options` are the options of a command, by their names in click.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -70,6 +72,7 @@ def _list_updates(context: CliContext, options: Mapping[str, Any]) -> int:
         print_document([_encode_updates(report, options["security"]) for report in reports.values()])
     else:
         _print_updates(context, fleet, reports, options["security"])
+    # A report has a `cause` if something has failed, and `broken` packages if an upgrade was interrupted.
     has_problem = any(report.cause or report.broken for report in reports.values())
     return ending.choose_status(is_ok=not has_problem)
 
@@ -116,7 +119,7 @@ def reboot_command(context: CliContext, when_free: bool, force: bool, **options:
 def _encode_updates(report: NodeUpdates, only_security: bool = False) -> dict[str, object]:
     """Return the JSON of one node's updates. What is unknown is None."""
     pending = report.pending
-    counts = pending.count() if pending else {}
+    counts = pending.count() if pending else {}  # it lacks a count of 0 that outdated package lists make doubtful
     warning = pending.warning if pending else ""
     packages = [package for package in report.packages if package.security or not only_security]
     return {
@@ -142,9 +145,10 @@ def _encode_upgrade(outcome: UpgradeOutcome) -> dict[str, object]:
 
     result = UpgradeResult.from_outcome(outcome)
     plan = result.plan
+    # `before` and `result.after` are the node's reports. A node without a plan gets an empty one.
     before = plan.before if plan else NodeUpdates(result.node, outcome.status)
     planned = plan.install if plan else ()
-    not_upgraded = plan.left if plan else ()
+    not_upgraded = plan.left if plan else ()  # held, kept back, or a driver
     return _encode_updates(result.after or before) | {
         "status": result.status,
         "error": result.error,
@@ -185,7 +189,10 @@ def _print_packages(fleet: FleetCore, reports: Mapping[str, NodeUpdates], only_s
 
 
 def _format_node(name: str, report: NodeUpdates) -> tuple[str, ...]:
-    """Return a node's row. A dash means "none", and an empty cell "unknown"."""
+    """Return a node's row in the table of nodes.
+
+    In the cells for held and kept-back packages and for the reboot, a dash means "none", and an empty cell "unknown".
+    """
     held = ""
     kept_back = ""
     reboot = ""
@@ -209,7 +216,8 @@ def _print_last_upgrade(name: str, report: NodeUpdates) -> None:
         return
 
     text = f"{name}: last upgrade, {duration(age)} ago: {last.describe()}"
-    for path in last.kept_files:  # the package's new version of an edited file, such as `/etc/app.conf.dpkg-dist`
+    # If the upgrade has kept an edited `/etc/app.conf`, the list has the package's version: `/etc/app.conf.dpkg-dist`.
+    for path in last.kept_files:
         edited_file, _, _suffix = path.rpartition(".")
         text += f"; kept your {edited_file}"
     output.data(clean(text))

@@ -1,4 +1,7 @@
-"""`gridtui users`: the people on the nodes."""
+"""`gridtui users`: the people on the nodes.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def command(context: CliContext, as_json: bool, **options: Any) -> int:
     fleet = open_fleet(context, options)
     ending = run_operation(fleet, ListAccounts(), options)
     reports = [NodeAccounts.from_outcome(outcome) for outcome in ending.outcomes.values()]
-    groups = group_accounts(reports)
+    groups = group_accounts(reports)  # each account, with the nodes on which it is the same
 
     if as_json:
         print_document([asdict(report) for report in reports])
@@ -48,7 +51,10 @@ def command(context: CliContext, as_json: bool, **options: Any) -> int:
 
 
 def _print_accounts(fleet: FleetCore, groups: Sequence[tuple[Account, list[str]]]) -> None:
-    """Print the table of accounts. Each of `groups` is an account, and the nodes on which it is the same."""
+    """Print the table of accounts, with `?` for what could not be read.
+
+    Each of `groups` is an account, and the nodes on which it is the same.
+    """
     rows = [
         (
             account.name,

@@ -5,6 +5,8 @@ socket (`_base/watch_socket.py`), and prints the answer. The monitor declines a 
 answer than the client would get itself. The client then contacts the nodes on its own.
 
 To reload, the monitor opens a new fleet, called the successor, and goes on with that.
+
+`jobs` and `export` are the options of the same names: the monitor then also dispatches jobs, or serves metrics.
 """
 
 from __future__ import annotations
@@ -83,7 +85,11 @@ def command(
 
 
 def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, notify_url: str | None) -> int:
-    """Carry out `install`, `remove` or `print` for the monitor's systemd service. Return the exit status."""
+    """Carry out `install`, `remove` or `print` for the monitor's systemd service. Return the exit status.
+
+    A service may log in with an SSH key of its own. `remove` also removes that key, unless another service is
+    installed.
+    """
     from ..units import manage_watch_unit
     from .cron import release_key, require_removable_key
 
@@ -102,11 +108,15 @@ def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, 
 
 
 def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
-    """Monitor until a signal arrives, and return the exit status. A failure to start is sent as an alert."""
+    """Monitor until a signal arrives, and return the exit status.
+
+    If the monitor cannot start while nobody is watching, it sends an alert. The next successful start ends that alert.
+    """
     from ..prompts import passphrase_prompt
     from ..service.startup import StartupAlert
 
-    os.environ.pop("GRIDTUI_CONFIG", None)  # `context` has it, and it must not apply to clients
+    # `context` already has this value. Left here, it would also apply when a client's command line is parsed.
+    os.environ.pop("GRIDTUI_CONFIG", None)
     alert = StartupAlert(context, _log)
     try:
         _require_roles(context, jobs, export)
@@ -132,7 +142,7 @@ def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
 def _require_roles(context: CliContext, jobs: bool, export: bool) -> None:
     """Raise GridtuiError if the monitor cannot also do what --jobs and --export ask for."""
     if jobs:
-        context.settings().guard.allow_changes()
+        context.settings().guard.allow_changes()  # raises in read-only mode
     if export and not find_spec("prometheus_client"):
         from ..._base.extras import describe_missing
 
@@ -145,20 +155,23 @@ def _log(text: str) -> None:
 
 
 async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, jobs: bool, export: bool) -> None:
-    """Run the monitor for ever, each time with the latest fleet. `root` is the command that parses clients' lines."""
+    """Run the monitor for ever. After each reload, start it again with the new fleet.
+
+    `root` is click's `gridtui` command, which parses the command lines of clients.
+    """
     import asyncio
 
     from ...servers.watch.server import WatchServer
 
     hangup = asyncio.Event()
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup, the signal stays ignored
         # On a terminal, the signal means that its window was closed. Otherwise it asks for a reload.
         has_terminal = os.isatty(0) or os.isatty(1) or os.isatty(2)
         on_hangup = partial(signal.raise_signal, signal.SIGTERM) if has_terminal else hangup.set
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
 
     while True:
-        fleet.live.notifies = True
+        fleet.live.notifies = True  # send notifications about alerts, if they are configured
         successor = asyncio.create_task(_await_successor(context, fleet, hangup, jobs))
         try:
             server = WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export)
@@ -191,15 +204,16 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
     from ...inventory.identity import find_move, find_origin
     from ...settings import describe_monitoring
 
-    origin = find_origin(fleet.inventory)
+    origin = find_origin(fleet.inventory)  # the paths after which the inventory's stored state is named
 
     def reopen_if_needed(is_forced: bool) -> FleetCore | None:
+        """Return a new fleet if there is a reason to reload, or else None. This blocks while it reads files."""
         has_moved = bool(find_move(fleet.inventory.sources)) or find_origin(fleet.inventory) != origin
         if has_moved:
             context.sources = fleet.inventory.sources
 
         new = context.settings()
-        old = fleet.access.configured
+        old = fleet.access.configured  # the settings with which the running fleet was opened
         monitoring_changed = describe_monitoring(new) != describe_monitoring(old)
         dispatching_changed = jobs and (new.jobs != old.jobs or new.guard != old.guard)
         if is_forced or has_moved or monitoring_changed or dispatching_changed:
@@ -218,13 +232,17 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
                 _log("reloading")
                 return successor
         except GridtuiError as error:
-            if is_forced or str(error) != logged_error:
+            if is_forced or str(error) != logged_error:  # do not repeat the same error every few seconds
                 logged_error = str(error)
                 _log(f"not reloaded: {logged_error}")
 
 
 async def _answer_check(root: click.Group, server: WatchServer, request: Any, reply: Reply) -> None:
-    """Do the work of a client's `gridtui check`: send it the report, and then notify. Raises CheckDeclined."""
+    """Do the work of a client's `gridtui check`: check the nodes, `reply` with the report, and then notify.
+
+    The reply is the exit status, the text, the warnings, and the file into which the client writes the text, if any.
+    Raises CheckDeclined if the client has to do the check itself.
+    """
     import asyncio
 
     from ...monitor import health
@@ -238,24 +256,25 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     context, options, sources = await _accept_check(root, fleet, args, cwd, environ)
 
     warnings: list[str] = []
-    outbox = check.open_outbox(context, options)
+    outbox = check.open_outbox(context, options)  # None if this check sends no notifications
     report = await server.checks.check(
         options.where,
         options.exclude,
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
-        damp=options.damped,
+        damp=options.damped,  # a state then changes only when two runs in a row agree
         is_unattended=options.damped and not has_terminal,
         max_runtime=options.max_runtime - check.MIN_RUNTIME,
         all_metrics=options.format in ("json", "prometheus"),
         agent=environ.get("SSH_AUTH_SOCK", ""),
         warnings=[*context.warnings, *fleet.inventory.warnings, *options.warnings],
-        on_warning=warnings.append,
+        on_warning=warnings.append,  # it gets only those that the previous check did not have
     )
-    age_warning = describe_age(report) if has_terminal else ""
+    age_warning = describe_age(report) if has_terminal else ""  # empty if all of the monitor's values are recent
     if age_warning:
         warnings.append(age_warning)
 
+    # If the user has named the inventory, the commands that the report suggests must name it too.
     is_inventory_named = context.sources or environ.get("GRIDTUI_INVENTORY")
     named_sources = sources if is_inventory_named else ()
     is_coloured = has_terminal and output.allows_colour(environ)
@@ -264,6 +283,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     await reply((int(report.state), text, [clean(warning) for warning in warnings], output_file))
 
     if outbox:
+        # As a direct check would: signal the heartbeat services, end any alert about a failed start, and notify.
         await asyncio.to_thread(check.start_heartbeat, outbox, server.log)
         await asyncio.to_thread(StartupAlert(context, server.log, environ).resolve, outbox.settings)
         await asyncio.to_thread(check.notify_report, outbox, fleet, report, options, server.log)
@@ -283,7 +303,9 @@ async def _accept_check(
     from ...servers.watch.checks import CheckDeclined
     from ...settings import describe_monitoring
 
-    if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
+    clients_environment = _describe_environment(environ, cwd)
+    own_environment = _describe_environment(os.environ, cwd=Path())
+    if clients_environment != own_environment:
         raise CheckDeclined("it has other GRIDTUI_* or ANSIBLE_* variables, directories or ansible.cfg")
 
     context, options = _parse_check(root, args)
@@ -329,13 +351,14 @@ def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, CheckO
     context = CliContext(arguments=list(args))
     try:
         root_context = root.make_context("gridtui", list(args), obj=context)
-        _, words, _ = root.make_parser(root_context).parse_args(list(args))  # the words after the global options
+        # `words` are what follows the global options: the subcommand and its arguments.
+        _options, words, _order = root.make_parser(root_context).parse_args(list(args))
         if not words or words[0] != "check":
             raise CheckDeclined
         check_command = root.get_command(root_context, "check")
         if not check_command:
             raise CheckDeclined
-        check_context = check_command.make_context("check", words[1:], root_context)
+        check_context = check_command.make_context("check", words[1:], parent=root_context)
         options = CheckOptions(**check_context.params)
     except (click.ClickException, click.exceptions.Exit):
         raise CheckDeclined from None
