@@ -20,7 +20,9 @@ def render(
 ) -> str:
     """Render the report in the format `name`. The result ends with a newline or is empty.
 
-    `quiet`, `changed` and `paint` apply only to `text`. `accept` is the command that accepts all unknown host keys.
+    `fold` joins node names, as in `web[1-3]`. `accept` is the command to suggest for accepting all unknown host keys.
+    The others apply only to `text`: `paint` colours a word, `quiet` prints nothing if all is well, and `changed` lists
+    only what has changed since the previous run.
     """
     match name:
         case "text":

@@ -1,6 +1,9 @@
 """JSON output of `check`. Fields may be added, but never renamed or removed, so some have a second, older name.
 
 Times are seconds since the epoch, durations are seconds, and metrics have the units of `metrics.METRICS`.
+
+A verdict is a node's health state with its reasons. A "soft" reason is not yet confirmed. The controller is this
+machine. A mute, such as a silence, holds back a node's alerts. `gridtui schema check` describes the fields.
 """
 
 from __future__ import annotations
@@ -66,6 +69,7 @@ def encode_policies(report: CheckReport) -> list[dict[str, Any]]:
 
 
 def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:
+    """Return this machine's entry. It is None unless this machine has a problem, or had one in the previous run."""
     if controller is None:
         return None
     verdict = controller.verdict

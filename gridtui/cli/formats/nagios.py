@@ -3,6 +3,9 @@
 The first line is `GRIDTUI CRITICAL: text | performance data`. One line per problem follows and, after a second `|`, the
 nodes' performance data: `'label'=value[UOM];[warn];[crit];[min];[max]`. `|` cannot be escaped, so it is replaced in
 names and texts.
+
+`fold` joins node names, as in `web[1-3]`. `report.all` is this machine, if it has something to report, and then the
+nodes. A policy judges a group of nodes as a whole; its `matching` nodes are those that have the problem.
 """
 
 from __future__ import annotations
@@ -43,7 +46,10 @@ _BARE = re.compile(r"[A-Za-z0-9_.:-]+", re.ASCII)
 
 
 def render(report: CheckReport, *, fold: Fold = join_names, accept: str = "") -> str:
-    """Return the output of the plugin. `accept` is the command that accepts all unknown host keys."""
+    """Return the output of the plugin, shortened to fit into `_MAX_BYTES`.
+
+    `accept` is the command to suggest for accepting all unknown host keys.
+    """
     fleet_data = " ".join(_format_fleet_data(report))
     first_line = f"GRIDTUI {report.state.name}: {_format_headline(report, fold)} | {fleet_data}"
     used_bytes = len(first_line.encode())
@@ -52,7 +58,7 @@ def render(report: CheckReport, *, fold: Fold = join_names, accept: str = "") ->
     texts = _list_details(report, fold, accept)
     for index, text in enumerate(texts):
         line = _escape(text)
-        used_bytes += len(line.encode()) + 1
+        used_bytes += len(line.encode()) + 1  # with its newline
         if used_bytes > _MAX_DETAIL_BYTES:
             last_line = f"... and {len(texts) - index} more"
             details.append(last_line)
@@ -62,7 +68,7 @@ def render(report: CheckReport, *, fold: Fold = join_names, accept: str = "") ->
 
     node_data = _list_node_data(report, _MAX_BYTES - used_bytes)
     if node_data:
-        # The second `|` must follow a line of text.
+        # The nodes' data begins after a second `|`, which must be at the end of a line of text.
         details = details or ["no problem"]
         details[-1] += f" | {node_data[0]}"
     return "\n".join([first_line, *details, *node_data[1:]]) + "\n"
@@ -72,7 +78,7 @@ def _list_details(report: CheckReport, fold: Fold, accept: str) -> list[str]:
     """Return the lines after the first: policies, problems, reboots and fixes. They are not escaped yet."""
 
     def fold_briefly(names: Iterable[str]) -> str:
-        return clean(fold(names), _MAX_NAMES_CHARS)
+        return clean(fold(names), limit=_MAX_NAMES_CHARS)
 
     lines = [
         f"{policy.state.name} policy {policy.policy.name}: {policy.text}"
@@ -125,7 +131,7 @@ def _name_cause(node: NodeReport) -> str:
     """Return the layer at which a node is down, such as `tcp`, or else the rules of its confirmed problems."""
     if node.down and node.layer:
         return node.layer.value
-    rules = [reason.rule for reason in node.verdict.reasons if not reason.soft]
+    rules = [reason.rule for reason in node.verdict.reasons if not reason.soft]  # soft means unconfirmed
     return ", ".join(dict.fromkeys(rules))  # without duplicates
 
 
@@ -155,7 +161,7 @@ def _format_node_data(node: NodeReport) -> Iterator[str]:
         yield _format_datum(f"{node.name}::{name}", _format_number(value) + unit, warn, crit)
 
     for name, value in node.metrics.items():
-        if name.startswith(f"{CHECK}."):
+        if name.startswith(f"{CHECK}."):  # `check.NAME` is a custom check's exit status, `check.NAME.LABEL` its data
             yield _format_datum(f"{node.name}::{name}", _format_number(value))
 
 
@@ -180,15 +186,15 @@ def _name_state(node: NodeReport) -> str:
     verdict = node.verdict
     if verdict.maintenance:
         return "(maintenance)"
-    if verdict.blamed is not None:
+    if verdict.blamed is not None:  # the machine whose failure makes this node unreachable
         return f"(behind {verdict.blamed})"
-    if verdict.mute is not None:
+    if verdict.mute is not None:  # such as a silence or an acknowledgement
         return f"({verdict.mute.kind})"
     return verdict.state.name
 
 
 def _escape(text: str) -> str:
-    return clean(text, _MAX_LINE_CHARS).replace("|", "¦")
+    return clean(text, limit=_MAX_LINE_CHARS).replace("|", "¦")
 
 
 def _format_number(value: float) -> str:

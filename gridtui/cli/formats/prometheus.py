@@ -14,7 +14,7 @@ __all__ = ["metric_name", "render"]
 
 
 def render(report: CheckReport) -> str:
-    """Return the report's metrics, each family with its HELP and TYPE lines."""
+    """Return the report's metrics. A family is one metric with all its samples, and gets a HELP and a TYPE line."""
     format_labels = cache(_format_labels)  # some 60 families repeat each node's labels
     lines = []
     for family in build_families(report):

@@ -4,6 +4,11 @@
 - A node is "blamed" if it is down only because its parent is, or because of the controller, which is this machine.
 - A mute, such as a silence or an acknowledgement, holds back a node's alerts.
 - A blind spot is something that gridtui cannot measure on a node.
+- A policy judges a group of nodes as a whole. Its `matching` nodes are those that have the problem.
+- A node's `ended` has the texts of problems that an earlier run has reported, and that are over now.
+- A node's `setup_error` is an error that the user must fix, such as an unknown host key. Its hint says how.
+- `report.all` is the controller, if it has something to report, followed by the nodes.
+- `now` is the time from which the ages of problems are computed. With 0, no ages are shown.
 """
 
 from __future__ import annotations
@@ -45,15 +50,15 @@ def summarise(report: CheckReport) -> str:
     spots = sum(len(node.blind_spots) for node in report.nodes)
     if spots:
         parts.append("1 blind spot" if spots == 1 else f"{spots} blind spots")
-    if report.left_out:
+    if report.left_out:  # the inventory files that could not be read
         first_file, *other_files = report.left_out
         more = f" and {len(other_files)} more" if other_files else ""
-        parts.append(f"inventory incomplete: cannot read {clean(first_file, 150)}{more}")
+        parts.append(f"inventory incomplete: cannot read {clean(first_file, limit=150)}{more}")
     return ", ".join(parts)
 
 
 def _is_source_down(report: CheckReport) -> bool:
-    """Whether Prometheus is the source of the samples, and cannot be asked."""
+    """Whether Prometheus is the source of the samples and cannot be asked, which makes the controller UNKNOWN."""
     return report.controller is not None and report.controller.verdict.state is State.UNKNOWN
 
 
@@ -88,7 +93,9 @@ def _count_excused(report: CheckReport) -> list[str]:
 
 
 def distinct_reasons(verdict: Verdict) -> list[Reason]:
-    """Return one reason per problem; a confirmed reason hides a soft one."""
+    """Return one reason per problem. If a confirmed and a soft reason have the same key, such as `mem`, drop the soft
+    one.
+    """
     confirmed_keys = {reason.key for reason in verdict.reasons if not reason.soft}
     return [reason for reason in verdict.reasons if not reason.soft or reason.key not in confirmed_keys]
 
@@ -99,14 +106,15 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
     With `now`, each problem has its age. Hints for the setup are left out, because `list_fixes` has them.
     """
     verdict = node.verdict
+    # A node that is not OK but has neither reasons nor ended problems is explained further down.
     if not verdict.reasons and (node.ended or verdict.state is State.OK):
         return "; ".join(node.ended)
 
     reasons = distinct_reasons(verdict)
-    hint = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
+    hint_suffix = f"; {clean(node.setup_error.hint)}" if node.setup_error else ""
     texts = []
     for reason in reasons:
-        text = clean(reason.text).removesuffix(hint)
+        text = clean(reason.text).removesuffix(hint_suffix)
         text += " (unconfirmed)" if reason.soft else _format_age(now - reason.since)
         if reason.key in verdict.acknowledged:
             text += " (acknowledged)"
@@ -121,6 +129,7 @@ def describe_problem(node: NodeReport, now: float = 0.0) -> str:
 
 
 def _format_age(seconds: float) -> str:
+    """Return a suffix such as `, for 5 min`. It is "" below one second, and so also if `now` was 0."""
     return f", for {duration(seconds)}" if seconds >= 1 else ""
 
 
@@ -133,8 +142,10 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
         text = describe_problem(node)
-        is_up_again = node.ended_keys == (REACH,) and not verdict.reasons
-        if node.down or is_up_again:  # these texts differ by details such as the address
+        only_outage_has_ended = node.ended_keys == (REACH,)  # the rule that a node must be reachable
+        is_up_again = only_outage_has_ended and not verdict.reasons
+        if node.down or is_up_again:
+            # These texts contain details such as the node's address. Mask them, so that equal errors form one group.
             text = generalise_error(text, node.name)
         key = (severity_key(node), verdict.state, verdict.blamed, verdict.maintenance, _describe_mute(verdict), text)
         groups.setdefault(key, []).append(node)
@@ -154,26 +165,33 @@ def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
     lines = []
     for group in group_reboots(report.reboots):
         names = clean(fold([reboot.node for reboot in group]))
-        lines.append((names, describe_reboot(group[0].booted, group[0].clean)))
+        first = group[0]
+        lines.append((names, describe_reboot(first.booted, first.clean)))  # `clean`: whether the shutdown was
     return lines
 
 
 def _keep_confirmed(node: NodeReport) -> NodeReport:
-    """Return a node's report without the problems that are muted, or are only beginning or ending.
+    """Return a node's report as --changed shows it: with only its settled problems, and the state that follows from
+    them.
 
-    Those are reported by another run, when they change.
+    A problem that is not yet confirmed, or that is about to end, is left to a later run. If some problems have ended
+    and the node raises no alert, only those endings are shown.
     """
     verdict = node.verdict
     reasons = tuple(reason for reason in verdict.reasons if not (reason.soft or is_recovering(reason)))
     state = worst(*(reason.state for reason in reasons)) if reasons else verdict.state
-    is_muted = node.ended and not verdict.alert
-    return replace(node, verdict=replace(verdict, state=state, reasons=() if is_muted else reasons))
+    shows_only_endings = node.ended and not verdict.alert
+    shown_reasons = () if shows_only_endings else reasons
+    return replace(node, verdict=replace(verdict, state=state, reasons=shown_reasons))
 
 
 def list_fixes(nodes: Iterable[NodeReport], fold: Fold, accept: str = "") -> list[str]:
-    """Return one line per distinct setup fix. `accept` is the command that accepts all unknown host keys."""
+    """Return a line such as `fix for web[1-2]: HINT` for each distinct hint of the nodes' setup errors.
+
+    `accept` is a command that accepts all unknown host keys. If it is given, it replaces the hints about those.
+    """
     # Group the hints that differ only in their commands, which are between backticks.
-    groups: dict[tuple[str, ...], list[tuple[str, str]]] = {}
+    groups: dict[tuple[str, ...], list[tuple[str, str]]] = {}  # pairs of node and hint, by the text around commands
     for node in nodes:
         error = node.setup_error
         if error is None or not error.hint:
@@ -196,6 +214,7 @@ def _merge_hints(hints: list[str]) -> str:
     """Merge hints that differ only in their commands: "run `a`" and "run `b`" become "run `a; b`"."""
     split_hints = [hint.split("`") for hint in hints]
     merged_pieces = []
+    # `variants` is the same piece of every hint. Text is equal in all of them, so only commands are really joined.
     for variants in zip(*split_hints, strict=True):
         distinct_variants = dict.fromkeys(variants)
         merged_pieces.append("; ".join(distinct_variants))
@@ -214,7 +233,7 @@ def severity_key(node: NodeReport) -> int:
     verdict = node.verdict
     rank = _RANKS[verdict.state]
     if verdict.maintenance or verdict.blamed is not None or verdict.mute is not None:
-        return rank + len(_RANKS)
+        return rank + len(_RANKS)  # after all nodes that raise an alert
     if verdict.state is State.CRITICAL and node.down:
         return 0
     return rank
@@ -311,7 +330,7 @@ def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> _Row:
     verdict = example.verdict
     label, colour = _choose_label(verdict)
 
-    text = text or "resolved"
+    text = text or "resolved"  # with --changed, a node may be listed because it has no problem any more
     if verdict.blamed == CONTROLLER:
         text = f"because of this machine; {text}"
     elif verdict.blamed is not None:
@@ -319,6 +338,7 @@ def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> _Row:
 
     mute_text = _describe_mute(verdict) if verdict.state is not State.OK else ""
     if mute_text:
+        # The acknowledgement is not about the problems that have ended, so do not let it look as if it were.
         shows_only_endings = example.ended and not verdict.reasons
         if label == MuteKind.ACKNOWLEDGED.value and shows_only_endings:
             text += f"; other problems {mute_text}"
