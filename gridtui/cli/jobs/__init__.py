@@ -32,7 +32,8 @@ def open_queue(context: CliContext, *, inventory: str = "") -> Queue:
 def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
     """Open the fleet for a command about these jobs, or about all unfinished ones if `ids` is empty.
 
-    That is the inventory of `-i`. Without that option, it is the inventory of the jobs, if they all have the same.
+    Use the inventory that `-i` names. Without that option, use the owner of the jobs if they all have the same, and
+    otherwise the default inventory.
     """
     if context.sources:
         return context.prompting_fleet()
@@ -40,9 +41,10 @@ def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
     with open_queue(context) as queue:
         records = queue.inventories
         if ids:
+            # For a job of an earlier release, the inventory that has claimed it counts as its owner.
             owners = {records.earlier.find_claim(id.number) or records.find_owner(id.number) for id in ids}
         else:
-            owners = set(records.list_active())
+            owners = set(records.list_active())  # the inventories that have unfinished jobs
         if len(owners) == 1:
             owner = records.get(owners.pop())
             context = replace(context, sources=owner.find_sources())

@@ -3,6 +3,9 @@
 A dispatcher is the process that starts and watches the jobs of one inventory. Only it talks to schedulers such as
 Slurm. Jobs that are handed over wait on the nodes, which start them without a dispatcher. An attempt is one run of a
 job, and it is placed once it has been given to a node or a scheduler.
+
+A job id has the `number` of its submission and, for an element of an array, an `index`. Without an index it stands for
+the whole submission. A submission's owner is the inventory that it was submitted with.
 """
 
 from __future__ import annotations
@@ -84,9 +87,10 @@ def _apply_change(
     as_json: bool,
     everything: bool = False,
 ) -> int:
-    """Change the selected jobs, print them after `label`, and tell their nodes. Return the exit status.
+    """Change the selected jobs in the queue, say which have changed, and tell their nodes. Return the exit status.
 
-    `words` are the job ids on the command line, and `everything` is --all.
+    `change` does what `request` names. `label` begins the message, as in `cancelled: 1 job (12)`. `words` are the job
+    ids on the command line, and `everything` is --all.
     """
     has_ids = bool(words)
     if has_ids == everything:  # both or neither
@@ -108,7 +112,8 @@ def _apply_change(
     status = _tell_nodes(context, request, ids)
     if request in (_Request.CANCEL, _Request.HOLD):
         _report_finished(context, stored.placed)
-        status = max(status, _report_stops(context, set(ids)))
+        stop_status = _report_stops(context, set(ids))
+        status = max(status, stop_status)  # the higher status is the worse one
     return status
 
 
@@ -116,7 +121,8 @@ def _store_change(queue: Queue, change: _Change, ids: Sequence[JobId]) -> _Store
     """Change the jobs in the queue, and look up who has to learn of it."""
     changed = change(queue, ids) if ids else []
     numbers = {id.number for id in changed}
-    is_handed_over = not numbers.isdisjoint(queue.handovers.read())
+    handed_over_numbers = queue.handovers.read()
+    is_handed_over = not numbers.isdisjoint(handed_over_numbers)
     owners = {queue.inventories.find_owner(number) for number in numbers}
     has_dispatchers = all(queue.dispatcher_info(owner) for owner in owners)
 
@@ -165,6 +171,7 @@ def _tell_nodes(context: CliContext, request: _Request, ids: Sequence[JobId]) ->
     """Bring the stored change to the nodes, unless a running dispatcher does that in time. Return the exit status."""
     affects_processes = request in (_Request.CANCEL, _Request.HOLD, _Request.RELEASE)
     changed = ids if affects_processes else ()
+    # Jobs that have a dispatcher are left to it, except for the overdue ones, which it has not dealt with in time.
     overdue = _await_dispatchers(context, set(changed)) if changed else ()
 
     lets_jobs_start = request in (_Request.RETRY, _Request.RELEASE)
@@ -183,9 +190,10 @@ def _report_finished(context: CliContext, ids: Set[JobId]) -> None:
 
 
 def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
-    """Return the submissions that have not ended.
+    """Return the ids for --all: the submissions that have not ended.
 
-    With `-i`, leave out those whose inventory has machines that the named one lacks.
+    With `-i`, keep only those that the named inventory covers, which means that it has all machines of their own
+    inventory. Warn of the others.
     """
     ids = sorted(JobId(submission.number) for submission in queue.active_submissions())
     if not ids or not context.sources:
@@ -219,7 +227,10 @@ def _await_dispatchers(context: CliContext, ids: Set[JobId]) -> set[JobId]:
 
 
 def _report_stops(context: CliContext, ids: Set[JobId]) -> int:
-    """Name the cancelled or held jobs whose processes may still run, and return the exit status."""
+    """Name the cancelled or held jobs whose processes may still run, and return the exit status.
+
+    It is a failure only if a node could not stop a process, not if it has not yet tried.
+    """
     with open_queue(context) as queue:
         warned = _warn_of_survivors(queue, ids)
         running = sorted(_list_pending(queue, ids) - warned)
@@ -235,9 +246,10 @@ def _list_pending(queue: Queue, ids: Set[JobId]) -> set[JobId]:
     """
 
     def is_pending(placed: PlacedAttempt) -> bool:
+        """Whether the job's `state` is not yet what the user has asked for, which `cancelled` and `held` say."""
         if is_scheduler(placed.attempt.engine) or placed.attempt.ended is not None:
             return False
-        if placed.state is JobState.FROZEN:
+        if placed.state is JobState.FROZEN:  # a hold has suspended its processes
             is_released = not placed.held
             return placed.cancelled or is_released
         is_running = placed.state in (JobState.STARTING, JobState.RUNNING)
@@ -255,7 +267,7 @@ def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
             if is_among(attempt.key.id, ids):
                 warned.add(attempt.key.id)
                 reason = attempt.why.removeprefix("cancelled; ")
-                output.warning(clean(f"job {attempt.key.id}: {reason}", 1000))
+                output.warning(clean(f"job {attempt.key.id}: {reason}", limit=1000))
     return warned
 
 
@@ -300,10 +312,11 @@ def _retry(context: CliContext, queue: Queue, ids: Sequence[JobId]) -> Sequence[
     retried = queue.requests.retry(ids)
     numbers = sorted({id.number for id in retried})
     _warn_of_survivors(queue, set(retried))
+    # A job with input files has a snapshot of them, which was taken at its submission.
     if any(queue.spec(number).snapshot for number in numbers):
         output.note("a retry uses the same files as before; to send your edits, submit the job again")
 
-    foreign = formats.ForeignJobs(context, queue)
+    foreign = formats.ForeignJobs(context, queue)  # advises on jobs that belong to another inventory
     for number in numbers:
         advice = foreign.describe(number)
         if advice:
@@ -317,8 +330,10 @@ def hold_command(context: CliContext, **options: Any) -> int:
     """Hold jobs until they are released. Running jobs are frozen and keep their memory."""
 
     def hold(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        if not formats.list_busy_engines(queue):
+        schedulers_with_jobs = formats.list_busy_engines(queue)
+        if not schedulers_with_jobs:
             return queue.requests.hold(ids)  # works without a readable inventory
+        # Not every scheduler can hold jobs. Going through the fleet checks that first.
         with contextlib.closing(context.fleet().jobs) as jobs:
             return jobs.hold(ids)
 

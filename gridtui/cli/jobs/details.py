@@ -2,6 +2,10 @@
 
 A submission holds one job, or an array whose elements are jobs. Its spec says what they run and what they need. An
 attempt is one run of a job. A field is one line of `job show`: a name and a text. Fields without text are not printed.
+
+The engine runs a job: `ssh` is gridtui's own, and the others are schedulers such as Slurm. `notable_engine` and
+`format_engine` name only a scheduler, and return "" for `ssh`. An attempt's `kept` describes the files that it has left
+on its node. A job's `item` is its line of --each, and its `why` the reason for its state.
 """
 
 from __future__ import annotations
@@ -70,13 +74,13 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
             _print_yaml(queue, id.number)
         return exits.OK
 
-    is_current = visits.refresh_states(context, [id])
+    is_current = visits.refresh_states(context, [id])  # on a terminal, this asks the nodes
     with open_queue(context) as queue:
         details = _read_details(queue, id)
         is_unfinished = any(job.state not in ENDED for job in details.jobs)
         if is_unfinished and not is_current:
             formats.note_if_outdated(queue)
-        advice = formats.ForeignJobs(context, queue).describe(id.number)
+        advice = formats.ForeignJobs(context, queue).describe(id.number)  # for a job of another inventory
         if is_unfinished and advice:
             output.note(f"job {id.number}: {advice}")
 
@@ -110,7 +114,7 @@ def _read_details(queue: Queue, id: JobId) -> _JobDetails:
 def _print_json(details: _JobDetails) -> None:
     """Print the document of `job show --json`."""
     spec = details.spec
-    checkout = get_checkout(spec)
+    checkout = get_checkout(spec)  # the state of the project's git repository at submission
     repository = None
     if checkout.commit:
         repository = {"root": checkout.root or spec.project, "commit": checkout.commit, "dirty": checkout.is_dirty}
@@ -169,8 +173,9 @@ def _print_yaml(queue: Queue, number: int) -> None:
     elements = queue.jobs(numbers=[number]) if submission.array else []
 
     indexes = [job.id.index for job in elements if job.id.index is not None]
-    items = [job.item for job in elements]  # the lines of --each
-    output.data(format_yaml(spec, array=indexes, each=items if any(items) else [], after=after))
+    items = [job.item for job in elements]  # all are empty unless the array was made with --each
+    each = items if any(items) else []
+    output.data(format_yaml(spec, array=indexes, each=each, after=after))
 
 
 def _print_summary(details: _JobDetails) -> None:
@@ -186,9 +191,9 @@ def _print_summary(details: _JobDetails) -> None:
             _print_field(f"{name}:", text)
 
     first_line, *other_lines = details.spec.command.rstrip("\n").split("\n")
-    _print_field("command:", clean(first_line, 1000))
+    _print_field("command:", clean(first_line, limit=1000))
     for line in other_lines:
-        _print_field("", clean(line, 1000))
+        _print_field("", clean(line, limit=1000))
 
 
 def _print_field(label: str, text: str) -> None:
@@ -207,12 +212,12 @@ def _list_fields(details: _JobDetails) -> list[tuple[str, str]]:
     else:
         progress = _list_array_fields(details.submission, spec)
     dependencies = ", ".join(_format_dependency(dependency) for dependency in details.dependencies)
-    limits = details.attempts[-1].limits if details.attempts else None
+    limits = details.attempts[-1].limits if details.attempts else None  # those that the last node has enforced
     return [
         *progress,
         ("after", dependencies),
         *_list_spec_fields(spec, details.submission.priority),
-        ("limits", clean(str(limits), 300) if limits else ""),
+        ("limits", clean(str(limits), limit=300) if limits else ""),
     ]
 
 
@@ -278,7 +283,7 @@ def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(file.name for file in spec.inputs))),
-        ("snapshot", spec.snapshot[:12]),
+        ("snapshot", spec.snapshot[:12]),  # the start of the digest of the input files
         ("outputs", clean(", ".join(spec.outputs))),
         ("into", clean(spec.into)),
     ]
@@ -295,7 +300,7 @@ def _format_needs(spec: Spec) -> str:
     if needs.gpus:
         resources.append(format_gpus(needs))
     if needs.gpu_memory:
-        resources.append(f"{size(needs.gpu_memory)} free on each")
+        resources.append(f"{size(needs.gpu_memory)} free on each")  # on each GPU
     if needs.disk:
         resources.append(f"{size(needs.disk)} of disk")
 
@@ -304,19 +309,23 @@ def _format_needs(spec: Spec) -> str:
         text += f" on each of {spec.nodes} nodes"
     if spec.mpi:
         text += ", under MPI"
-    if needs.wall:
+    if needs.wall:  # the time limit
         text += f", {duration(needs.wall)} at most"
     return text
 
 
 def _format_isolation(spec: Spec) -> str:
-    """Describe the job's sandbox: its levels, network, image and mounts. `spec.engine` must be a scheduler or empty."""
+    """Describe the job's sandbox: its levels, network, image and mounts.
+
+    `spec.engine` must be empty for the engine `ssh`. A scheduler decides on the levels and the network by itself.
+    """
     from ...jobs.spec.parsers import format_mount, format_sandbox
 
     sandbox = spec.sandbox
     if spec.engine:
         parts = [f"decided by {spec.engine}"]
     else:
+        # The job accepts a range of levels. It gets the strongest that its node has, unless it asks for the weakest.
         levels = format_sandbox(sandbox.least, sandbox.most)
         if sandbox.weakest:
             levels = f"the weakest of {levels}"
@@ -352,7 +361,7 @@ def _format_commit(spec: Spec) -> str:
 
 
 def _format_dependency(dependency: JobDependency) -> str:
-    """Return the job that is waited for, what is expected of it, and whether that has happened."""
+    """Return the job that is waited for, how it must end, and whether it has: `12:ok (pending)`."""
     if dependency.met is None:
         state = "pending"
     elif dependency.met:
@@ -379,7 +388,7 @@ def _format_attempt(attempt: Attempt) -> tuple[str, ...]:
     """Return an attempt's row in the table. What is not known yet is empty."""
     return (
         str(attempt.key.attempt),
-        ",".join((attempt.node, *attempt.peers)),
+        ",".join((attempt.node, *attempt.peers)),  # peers are the other nodes of a job that runs on several
         format_engine(attempt) or attempt.engine,
         format_timestamp(attempt.placed),
         formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),
@@ -387,7 +396,7 @@ def _format_attempt(attempt: Attempt) -> tuple[str, ...]:
         "" if attempt.memory is None else size(attempt.memory),
         "" if attempt.level is None else attempt.level.word,
         _format_result(attempt),
-        attempt.fetched,
+        attempt.fetched,  # the local directory of the outputs
     )
 
 
@@ -421,7 +430,7 @@ def _print_remaining_files(attempts: Sequence[Attempt]) -> None:
 
 
 def _print_elements(submission: SubmissionProgress, jobs: Sequence[Job]) -> None:
-    """List the notable elements of an array, failed ones first."""
+    """List the elements of an array that are running or have gone wrong, failed and lost ones first."""
     notable = [job for job in jobs if job.state not in (JobState.SUCCEEDED, JobState.QUEUED, JobState.HELD)]
     if not notable:
         return
@@ -478,7 +487,11 @@ def _choose_job_to_explain(queue: Queue, id: JobId) -> Job:
 
 
 def _print_explanations(job: Job, explanations: Sequence[NodeExplanation]) -> None:
-    """Print the job's state, and a table that says for each node whether it can run the job, and why."""
+    """Print the job's state, and a table that says for each node whether it can run the job, and why.
+
+    An answer is `chosen`, `could` or `no`. The node with the highest score is chosen. That column is left out for a
+    scheduler that gives no scores.
+    """
     scheduler = format_engine(job)
     if scheduler:
         reason = f": {job.why}" if job.why else ""

@@ -53,7 +53,9 @@ def dispatch_command(
 
     fleet = context.prompting_fleet()
     context.warn_of_network_state()
-    fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
+    # A lasting dispatcher also runs the health monitor, which records history. With --until-done, that is started only
+    # if the placement of jobs needs it.
+    fleet.job_view.judges_health = not until_done
     return run_and_close(fleet, _dispatch(fleet, until_done, standby))
 
 
@@ -61,14 +63,14 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
     """Dispatch until the work is done or a signal arrives, and report meanwhile. Return the exit status."""
     interrupts = InterruptHandler("running jobs continue", hangup=True)
     stop = interrupts.stop
-    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)  # Ctrl-Z then gives up the lease
     task = asyncio.create_task(_run_dispatcher(fleet, stop, until_done, standby))
 
     def on_warning(text: str) -> None:
         output.progress("")
         output.note(text)
 
-    interrupts.cancel_on_repeat(task)
+    interrupts.cancel_on_repeat(task)  # a second signal does not wait for an orderly stop
     fleet.jobs.on_warning = on_warning
     side_tasks = [
         asyncio.create_task(_show_counts(fleet)),
@@ -78,7 +80,7 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
     try:
         await task
     except asyncio.CancelledError:
-        if not stop.count:
+        if not stop.count:  # something else than a signal has cancelled it
             raise
     finally:
         for side_task in side_tasks:
@@ -88,7 +90,10 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
 
 
 async def _run_dispatcher(fleet: FleetCore, stop: Stop, until_done: bool, standby: bool) -> None:
-    """Run the dispatcher. With `standby`, wait for the lease first."""
+    """Run the dispatcher until it is stopped, or until it is done with `until_done`.
+
+    If another process holds the lease, raise LockedError. With `standby`, say so once instead, and keep trying.
+    """
     has_announced = False
     while not stop.count:
         try:
@@ -117,6 +122,7 @@ async def _follow_inventory(fleet: FleetCore) -> None:
             fleet.jobs.on_warning(f"inventory not reloaded: {error}")
 
     watch = await asyncio.to_thread(InventoryWatch, fleet.inventory)
+    # With `rerun`, a dynamic inventory is also reloaded regularly: its nodes can change while its files do not.
     await watch.follow(lambda: fleet.inventory, reload, rerun=True)
 
 
@@ -128,7 +134,7 @@ def _describe_dispatcher(fleet: FleetCore) -> str:
 
 async def _warn_session_bound(fleet: FleetCore) -> None:
     """Warn once about each node whose jobs do not outlive this process."""
-    reported: set[str] = set()
+    reported: set[str] = set()  # `take_session_warnings` skips these nodes, and adds those that it warns of
     while True:
         for line in fleet.job_system.dispatching.take_session_warnings(reported):
             output.progress("")
@@ -137,7 +143,7 @@ async def _warn_session_bound(fleet: FleetCore) -> None:
 
 
 async def _show_counts(fleet: FleetCore) -> None:
-    """Show job counts on a terminal."""
+    """Keep the numbers of jobs by state on the progress line, until cancelled. Without a terminal, return at once."""
     while output.live():
         counts = fleet.jobs.counts()
         active = {state: count for state, count in counts.items() if state in formats.ACTIVE}

@@ -2,6 +2,9 @@
 
 An attempt is one run of a job. The files that it has written and that nobody has fetched stay on its node. Both
 commands get one `LeftoverResult` for each attempt with such files.
+
+A result's `key` identifies the attempt. `fetched` and `remaining` describe the files that have arrived and those that
+are still on the node, and are None if there are none. `into` is the local directory.
 """
 
 from __future__ import annotations
@@ -90,7 +93,7 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
         output.document({"schema": 1, "attempts": [_encode_result(result) for result in results]}, ascii_only=True)
     if not results:
         named_jobs = " ".join(words)
-        output.note(clean(f"no node has files of {named_jobs}", 200))
+        output.note(clean(f"no node has files of {named_jobs}", limit=200))
         return exits.NOTHING
 
     _print_notes_and_errors(results)
@@ -116,7 +119,11 @@ def _print_notes_and_errors(results: Sequence[LeftoverResult]) -> None:
 
 
 def _print_remaining(results: Sequence[LeftoverResult]) -> None:
-    """Say how to get the files that are still on the nodes. Of an exhausted result, another fetch would get none."""
+    """Say how to get the files that are still on the nodes.
+
+    A result is exhausted if its remaining files were asked for and refused. Another fetch would not help then, so it
+    gets other advice.
+    """
     fetchable = [(result.key.id, result.remaining) for result in results if not result.is_exhausted]
     hint = format_fetch_hint(fetchable)
     if hint:
@@ -169,7 +176,10 @@ def describe_remaining_files(attempt: Attempt) -> dict[str, Any]:
 
 
 def format_fetch_hint(kept: Iterable[tuple[JobId, UnfetchedFiles | None]]) -> str:
-    """Return the number of files left on nodes and the command that fetches them; empty if there are none."""
+    """Return a hint such as `3 files remain on their nodes: gridtui job fetch 12`, or "" if no file remains.
+
+    `kept` has each job with the files that it has left.
+    """
     total = 0
     ids = set()
     for id, unfetched in kept:

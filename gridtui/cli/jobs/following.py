@@ -14,10 +14,10 @@ import signal
 import stat
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from ...errors import EngineError, SshError, UsageError
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, Spec, uses_terminal
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, uses_terminal
 from ...model import clean
 from ...model.engines import features_of, is_scheduler, may_use_runner
 from .. import exits, output
@@ -76,6 +76,7 @@ class _JobFollower:
         self._is_own = is_own
 
         self._board = wait.JobWaitBoard()
+        """Shows the progress while the jobs wait."""
         self._stdout = _make_printer(sys.stdout, raw)
         self._stderr = _make_printer(sys.stderr, raw)
         self._signals: list[int] = []
@@ -84,6 +85,7 @@ class _JobFollower:
         self._tasks: list[asyncio.Task[Any]] = []
 
         self._elements = self._list_elements()
+        # All jobs of a submission have the same spec, so any one will do.
         first_id = self._elements[0].id if self._elements else ids[0]
         self._spec = self._jobs.show(first_id).spec
         if sync and not is_own:  # for its own jobs, the command has checked this before submitting them
@@ -91,6 +93,7 @@ class _JobFollower:
             engine = engine or self._jobs.engine_for(self._spec)
             check_sync(engine, self._spec, hint="omit it; the files arrive when the job ends")
         self._other_jobs = visits.UnattendedJobs(self._jobs, ids)
+        """Other jobs that no dispatcher looks after. Waiting for ours may also fetch the results of those."""
 
     def _list_elements(self) -> Sequence[Job]:
         """Return the array elements that the ids name. If they name none, return all jobs of their submissions."""
@@ -104,15 +107,16 @@ class _JobFollower:
         try:
             try:
                 ended, _ = await asyncio.gather(self._waiting, printing)
-            except BrokenPipeError:
+            except BrokenPipeError:  # the reader of our output has exited, as in `gridtui run … | head`
                 ended = await self._cancel_for_closed_pipe()
-                if not _list_failed(ended):
+                if not _list_failed(ended):  # the jobs had already succeeded, so the closed pipe is the only failure
                     raise
                 _discard_stdout()  # or the last flush would fail too
                 return self._choose_status(ended)
+            # Read what the final report needs from the queue, before that is closed.
             leftovers = self._jobs.leftovers(self._ids)
             self._spec = self._fleet.job_system.queues.own.spec(first_id.number)
-        except asyncio.CancelledError:
+        except asyncio.CancelledError:  # as when `_on_signal` leaves without waiting
             last_signal = self._signals[-1] if self._signals else signal.SIGTERM
             return _SIGNAL_STATUS + last_signal
         except (SshError, EngineError) as error:
@@ -127,7 +131,7 @@ class _JobFollower:
     def _start_tasks(self) -> asyncio.Task[None]:
         """Start waiting, printing, drawing the progress and syncing. Return the task that prints."""
         self._jobs.on_warning = self._note
-        pause_dispatcher_on_suspend(self._fleet.job_system.dispatching)
+        pause_dispatcher_on_suspend(self._fleet.job_system.dispatching)  # after Ctrl-Z, others can still start jobs
         self._waiting = asyncio.create_task(self._jobs.wait(self._ids, self._board.on_progress))
         printing = asyncio.create_task(self._print_output())
         drawing = asyncio.create_task(self._board.tick())
@@ -156,7 +160,7 @@ class _JobFollower:
 
     async def _print_output(self) -> None:
         for job in self._elements:
-            await follow_job(self._jobs, job.id, (self._stdout, self._stderr), self._note, self._on_start)
+            await follow_job(self._jobs, job.id, (self._stdout, self._stderr), note=self._note, on_start=self._on_start)
 
     async def _on_start(self, job: Job, attempt: Attempt) -> None:
         """Before an attempt's output is printed: say where it runs, forward the ports, and give it the terminal."""
@@ -166,26 +170,42 @@ class _JobFollower:
         if self._ports:
             await self._forward_ports(attempt.node)
         if uses_terminal(self._spec) and self._is_own:
-            await shell.enter_job(self._fleet, job.id, self._spec.command, self._waiting)
+            # With --tty, the job only holds the resources. The command runs in an SSH session that enters it.
+            await shell.enter_job(self._fleet, job.id, self._spec.command, job_end=self._waiting)
             self._handle_signals()  # the session has replaced the handler of SIGINT
 
     def _announce(self, job: Job, attempt: Attempt) -> None:
-        """Say if the node imposes a sandbox, once for each node. For a single job, say where and as whom it runs."""
-        wants_no_sandbox = self._spec.sandbox.weakest and not self._spec.sandbox.least
-        if attempt.level and wants_no_sandbox and attempt.node not in self._announced_nodes:
-            text = f"{attempt.node} requires a sandbox: with {attempt.level.word}, the job cannot see its home"
+        """Tell the user what may surprise about the place where an attempt runs."""
+        if attempt.node not in self._announced_nodes:
+            self._announce_sandbox(attempt)
+        self._announce_place(job, attempt)
+        self._announced_nodes.add(attempt.node)
+
+    def _announce_sandbox(self, attempt: Attempt) -> None:
+        """Say so if the node has put the attempt into a sandbox, although the job wanted none."""
+        sandbox = self._spec.sandbox
+        # The job has asked for the weakest level that the node allows, down to PLAIN, which is no sandbox.
+        wants_no_sandbox = sandbox.weakest and sandbox.least == SandboxLevel.PLAIN
+        level = attempt.level
+        if wants_no_sandbox and level is not None and level != SandboxLevel.PLAIN:
+            text = f"{attempt.node} requires a sandbox: with {level.word}, the job cannot see its home"
             self._note(clean(text))
 
-        job_login, own_login = _find_logins(self._fleet, attempt, self._spec)
-        if job.id.index is None and (sys.stderr.isatty() or own_login):
+    def _announce_place(self, job: Job, attempt: Attempt) -> None:
+        """For a job that is not part of an array, say where and as whom it runs.
+
+        Without a terminal, say it only if the job runs in another account than the user's own.
+        """
+        logins = _find_logins(self._fleet, attempt, self._spec)
+        is_single_job = job.id.index is None
+        if is_single_job and (sys.stderr.isatty() or logins.suggested):
             nodes = ", ".join((attempt.node, *attempt.peers))
             text = f"job {job.id} on {nodes}"
-            if job_login:
-                text += f" as {job_login}"
-            if own_login:
-                text += f"; for your own home, add --user {own_login}"
+            if logins.running:
+                text += f" as {logins.running}"
+            if logins.suggested:
+                text += f"; for your own home, add --user {logins.suggested}"
             self._note(output.styled(clean(text), "dim", sys.stderr))
-        self._announced_nodes.add(attempt.node)
 
     async def _forward_ports(self, node: str) -> None:
         """Forward the ports to a node, instead of the node of an earlier attempt."""
@@ -209,9 +229,9 @@ class _JobFollower:
     async def _sync_once(self, reported: set[str]) -> None:
         """Fetch the files of --sync. Print the messages that are not in `reported` yet, and add them to it."""
         system = self._fleet.job_system
-        queue = system.queues.get_owner(self._ids[0].number)
+        queue = system.queues.get_owner(self._ids[0].number)  # that of the inventory with which the jobs were submitted
         async with system.files.open_leftovers(queue) as files:
-            results = await files.fetch_running(self._ids, self._sync_patterns, "")
+            results = await files.fetch_running(self._ids, outputs=self._sync_patterns, into="")  # "": the usual place
             for result in results:
                 text = f"cannot sync: {output.format_error(result.error)}" if result.error else result.note
                 if text and text not in reported:
@@ -229,7 +249,8 @@ class _JobFollower:
         The first step is taken only for Ctrl-C. A closed terminal (SIGHUP) leaves at once, and the jobs go on.
         """
         self._signals.append(number)
-        # Only a project's command gets SIGINT back from the shell that starts it in the background.
+        # A shell makes the commands that it starts in the background ignore SIGINT. gridtui's runner undoes that only
+        # for the command of a project, so no other job can be interrupted.
         can_interrupt = bool(self._spec.project) and may_use_runner(self._spec.engine)
         begins_gently = self._signals[0] == signal.SIGINT and can_interrupt
         steps_before_leaving = 2 if begins_gently else 1
@@ -251,7 +272,7 @@ class _JobFollower:
     async def _cancel_for_closed_pipe(self) -> Sequence[Job]:
         """Cancel the jobs because the reader of their output has exited, as a local command would end. Return them."""
         if not self._signals and not self._waiting.done():
-            self._on_signal(signal.SIGPIPE)
+            self._on_signal(signal.SIGPIPE)  # as the first signal, it cancels the jobs and decides the exit status
         return await self._waiting
 
     def _report_end(self, ended: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
@@ -264,13 +285,15 @@ class _JobFollower:
             wait.print_summary(ended)
         elif failed:
             job = failed[0]
+            # Do not repeat the exit status, or that the job was cancelled if the user has just done that.
             obvious_reasons = (f"exit status {job.exit}", "cancelled" if self._signals else "")
             if job.why not in obvious_reasons:
                 reason = job.why.removeprefix("cancelled; ")
                 self._note(clean(f"job {job.id} {job.state}: {reason}"))
 
         wait.print_leftovers(ended, leftovers)
-        if failed and not self._signals:  # a file that was not sent may be the cause
+        if failed and not self._signals:
+            # Name the files that were not sent to the node again, because one of them may be the cause.
             projects.report_withheld(self._spec, is_repeated=True)
 
     def _choose_status(self, ended: Sequence[Job]) -> int:
@@ -280,7 +303,7 @@ class _JobFollower:
             return exits.OK
         if self._signals:
             return _SIGNAL_STATUS + self._signals[0]
-        return failed[0].exit or exits.FAILED
+        return failed[0].exit or exits.FAILED  # a lost job, for example, has no exit status
 
 
 def _list_failed(ended: Sequence[Job]) -> list[Job]:
@@ -289,9 +312,10 @@ def _list_failed(ended: Sequence[Job]) -> list[Job]:
 
 
 def _make_printer(stream: TextIO, raw: bool) -> LivePrinter:
-    """Return a printer that sanitises the job's output, except for a file, and for a pipe with --raw.
+    """Return a printer for one stream of the jobs' output.
 
-    Output that goes to a file controls no terminal, and may be binary.
+    It always replaces control characters for a terminal, and for a pipe unless `raw` is set. It never does for a
+    regular file, which controls no terminal and may be meant to hold binary data.
     """
     if raw and not stream.isatty():
         return LivePrinter(stream, is_raw=True)
@@ -304,19 +328,28 @@ def _discard_stdout() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> tuple[str, str]:
-    """Return the login that runs a job, or "" if it is unknown, and the user's own login on that node.
+class _Logins(NamedTuple):
+    """The user names that the announcement of a job mentions."""
 
-    The second is "" unless the node runs jobs in a separate account and the user has not chosen a login.
-    """
+    running: str = ""
+    """The login that runs the job, or "" if it is unknown."""
+    suggested: str = ""
+    """The user's own login, to suggest for --user. It is "" unless the job runs in a separate account for jobs."""
+
+
+def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> _Logins:
+    """Look up the logins on an attempt's node. Nothing is suggested if the user has already chosen one with --user."""
     node = fleet.nodes.get(attempt.node)
     if node is None or is_scheduler(attempt.engine):
-        return "", ""
+        return _Logins()
     if spec.user:
-        return spec.user, ""
+        return _Logins(running=spec.user)
 
-    job_login = node.for_jobs().public("user") or ""
+    # `public` gives `<vault>` instead of a name that the inventory has encrypted.
+    job_node = node.for_jobs()  # the same node, with the login for jobs as its `user`
+    job_login = job_node.public("user") or ""
     has_separate_account = node.job_user not in (None, node.user)
     if not has_separate_account:
-        return job_login, ""
-    return job_login, node.public("user") or "LOGIN"
+        return _Logins(running=job_login)
+    own_login = node.public("user") or "LOGIN"  # a placeholder, if the inventory names no user
+    return _Logins(running=job_login, suggested=own_login)

@@ -3,6 +3,9 @@
 A submission holds one job or an array of jobs, and belongs to the inventory that it was submitted with. An attempt is
 one run of a job. The engine runs it: `ssh` is gridtui's own, and the others are schedulers such as Slurm. A dispatcher
 is the process that starts the jobs of one inventory and records their states.
+
+`why` is the reason for a state. A submission's `group` says whether it is waiting, running or has ended. `PLACED` are
+the states in which a job is on a node. `notable_engine` returns the name of a scheduler, and "" for `ssh`.
 """
 
 from __future__ import annotations
@@ -57,7 +60,10 @@ def format_cpus(cpus: float) -> str:
 
 
 def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Iterable[int] = ()) -> None:
-    """Print a table, without its column ENGINE if that names only `ssh`. Right-aligned columns must come before it."""
+    """Print a table that has a column ENGINE. That column is left out unless some row names a scheduler in it.
+
+    `right` has the indexes of the right-aligned columns. They must come before ENGINE, so that they do not shift.
+    """
     engine_column = head.index("ENGINE")
 
     def drop_engine(row: Sequence[str]) -> list[str]:
@@ -89,7 +95,8 @@ class ForeignJobs:
     def describe(self, number: int) -> str:
         """Return advice on continuing a submission, or "" if it has the current inventory or a dispatcher."""
         records = self._queue.inventories
-        # The inventory of a job from an earlier release may be unknown. `claim` is then "" until one has claimed it.
+        # The inventory of a job from an earlier release may be unknown, until an inventory claims the job.
+        # `claim` is the id of that inventory, "" while there is none, and None for a job that needs no claim.
         claim = records.earlier.find_claim(number)
         if claim == "":
             return f"{records.earlier.explain(number)}; to continue it: gridtui -i FILE job wait {number}"
@@ -108,8 +115,12 @@ class ForeignJobs:
         """Return `gridtui -i FILE job wait` for the inventory with this id, or "" if the user needs no such advice."""
         records = self._queue.inventories
         stored = records.get(inventory)
+        # If the queue knows only one inventory and its files are gone, the current one may be the same, in a new place.
         may_have_moved = stored.is_gone and len(records.list_ids()) == 1
-        if may_have_moved or self._queue.dispatcher_info(inventory) or stored.files == self._current_files:
+        if may_have_moved:
+            return ""
+        has_dispatcher = bool(self._queue.dispatcher_info(inventory))
+        if has_dispatcher or stored.files == self._current_files:
             return ""
         return stored.format_command("job wait")
 
@@ -126,7 +137,8 @@ class ForeignJobs:
 def note_if_outdated(whole_queue: Queue) -> None:
     """Tell the user if the stored states of jobs may be outdated, once for each inventory that has active jobs.
 
-    Jobs start and end by themselves, but only a dispatcher records that.
+    Jobs start and end by themselves, but only a dispatcher records that. `whole_queue` has the jobs of all inventories.
+    If there are several, the suggested command names the inventory.
     """
     inventories = whole_queue.inventories.list_ids()
     has_several = len(inventories) > 1
@@ -147,14 +159,14 @@ def _note_outdated_inventory(queue: Queue, command: str) -> None:
 
     dispatcher = queue.dispatcher_info()
     if dispatcher:
-        stall = dispatcher.describe_stall()
+        stall = dispatcher.describe_stall()  # "" unless it has shown no sign of life for a while
         if stall:
             output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
-        elif dispatcher.silent:
+        elif dispatcher.silent:  # nodes that keep the jobs that were handed over to them, but do not answer
             silent_nodes = ", ".join(sorted(dispatcher.silent))
-            output.warning(clean(f"no answer from {silent_nodes}; {WAITS_FOR_NODE}", 1000))
-    elif queue.engines.active():
-        last_heartbeat = queue.lease.read_last_heartbeat()
+            output.warning(clean(f"no answer from {silent_nodes}; {WAITS_FOR_NODE}", limit=1000))
+    elif queue.engines.active():  # some engine has jobs
+        last_heartbeat = queue.lease.read_last_heartbeat()  # when a dispatcher last ran; None if none ever did
         if last_heartbeat is None:
             verdict = "may be outdated"
         else:
@@ -173,7 +185,10 @@ def wait_reason(submission: SubmissionProgress) -> str:
 
 
 def format_reason(job: Job) -> str:
-    """Return the reason for the job's state, in one line."""
+    """Return the reason for the job's state, in one line, or "" if there is nothing to say.
+
+    Without a stored reason, mention that a running job is a repeated attempt, or give a failed exit status.
+    """
     if job.why:
         return job.why
     if job.state in PLACED:
@@ -215,7 +230,8 @@ def _seconds_waited(job: Job, first_start: float | None) -> float:
 
 def usage_hints(spec: Spec, attempt: Attempt) -> list[str]:
     """Report large differences between requested and used resources: `requested 8 CPUs, used 1.1`."""
-    seconds = (attempt.ended or 0.0) - (attempt.started or attempt.placed)  # negative while it runs
+    start = attempt.started or attempt.placed  # `placed` is when it was assigned to its node
+    seconds = (attempt.ended or 0.0) - start  # negative while it runs, so that there are no hints yet
     if seconds < _MIN_HINT_SECONDS:
         return []
 
@@ -223,9 +239,9 @@ def usage_hints(spec: Spec, attempt: Attempt) -> list[str]:
     needs = spec.needs
     if attempt.memory is not None and needs.memory and _differ_much(needs.memory, attempt.memory, least=_GIGABYTE):
         hints.append(f"requested {size(needs.memory)}, used {size(attempt.memory)}")
-    # An idle job may have been frozen, which distorts its CPU use.
+    # A job with `idle` yields to the owner of its node. It may have been frozen for that, which distorts its CPU use.
     if attempt.cpu is not None and not spec.idle:
-        used_cpus = attempt.cpu / seconds
+        used_cpus = attempt.cpu / seconds  # `cpu` is in CPU seconds
         if _differ_much(needs.cpus, used_cpus, least=1.0):
             hints.append(f"requested {format_cpus(needs.cpus)}, used {used_cpus:.1f}")
     return hints

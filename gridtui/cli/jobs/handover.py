@@ -2,6 +2,9 @@
 
 `handover` gives waiting jobs to the nodes, which start them without a dispatcher. `adopt` makes this machine the
 controller of a queue that another machine had, from the copies (replicas) that some nodes keep.
+
+In the result of a handover, `nodes` has the number of jobs that each node has got. `remaining` says for each submission
+that still needs this machine why it does.
 """
 
 from __future__ import annotations
@@ -46,10 +49,12 @@ def handover_command(context: CliContext, as_json: bool) -> int:
 async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
     """Give the waiting jobs to the nodes, close the fleet, print the result, and return the exit status."""
     try:
-        async with open_visit(fleet, "handing the jobs over"):
+        async with open_visit(fleet, activity="handing the jobs over"):  # shows that as progress
             result = await fleet.jobs.hand_over()
+        # A job on several nodes has a rank on each. Without a dispatcher, nothing stops the others if one rank fails.
         placements = fleet.job_system.queues.own.placed()
-        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in placements})
+        submission_numbers = {placed.attempt.key.id.number for placed in placements}
+        warn_of_ranks(fleet, submission_numbers)
     finally:
         await fleet.close()
 
@@ -71,7 +76,7 @@ def _print_remarks(fleet: FleetCore, result: Handover) -> None:
     if len(remaining) > _MAX_LINES:
         output.warning(f"and {len(remaining) - _MAX_LINES:,} more")
 
-    if result.volatile:
+    if result.volatile:  # the nodes that do not resume their jobs after a reboot
         output.note(clean(f"a reboot pauses the jobs on {fleet.fold(result.volatile)}"))
 
     total = sum(result.nodes.values())
@@ -102,8 +107,8 @@ def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -
 
     result, counts = run_and_close(fleet, adopt())
     for text in result.warnings:
-        output.warning(clean(text, 2000))
-    if result.previous:
+        output.warning(clean(text, limit=2000))
+    if result.previous:  # the file to which this machine's own queue was moved
         output.note(clean(f"this machine's previous queue is now {result.previous}"))
 
     if as_json:

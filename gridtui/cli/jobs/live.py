@@ -52,6 +52,7 @@ class LivePrinter:
         """The start of an escape sequence, whose rest should come with the next chunk."""
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
         self.is_mid_line = False
+        """Whether the output so far ends without a newline."""
         self.has_replaced = False
         """Whether any control character has been replaced."""
         self._is_pipe = False
@@ -70,7 +71,7 @@ class LivePrinter:
         content = self._convert(chunk)
         # A pipe that has room takes PIPE_BUF bytes without blocking.
         for start in range(0, len(content), select.PIPE_BUF):
-            _, writable, _ = select.select([], [self._stream], [], 0)
+            _, writable, _ = select.select([], [self._stream], [], 0)  # only looks, without waiting
             if not writable:
                 await self._wait_for_room()
             output.raw(content[start : start + select.PIPE_BUF], self._stream)
@@ -96,6 +97,7 @@ class LivePrinter:
         text = self._pending + self._decoder.decode(chunk, final=is_last)
         self._pending = ""
         if not is_last:
+            # The chunk may end in the middle of an escape sequence. Keep that part until the rest arrives.
             tail_start = max(0, len(text) - _MAX_SEQUENCE_LENGTH)
             if match := _UNFINISHED.search(text, tail_start):
                 self._pending = match[0]
@@ -116,7 +118,7 @@ class LivePrinter:
 def _clean_match(match: re.Match[str]) -> str:
     """Replace the control characters in the matched text, without shortening it."""
     text = match[0]
-    return clean(text, len(text))
+    return clean(text, limit=len(text))
 
 
 async def follow_job(
@@ -131,7 +133,7 @@ async def follow_job(
     `streams` are the printers for standard output and standard error. `on_start` is called before the output of each
     attempt. A progress board is shown only while the job waits.
     """
-    attempt_number = max(1, jobs.show(id).job.attempt)
+    attempt_number = max(1, jobs.show(id).job.attempt)  # attempts count from 1; a job has 0 before its first
     while True:
         details = jobs.show(id)
         job = details.job
@@ -139,16 +141,17 @@ async def follow_job(
         if attempt is None or (attempt.started is None and attempt.ended is None):  # it is still to come
             if job.state in ENDED:
                 return
-            await asyncio.sleep(0.03 if job.state is JobState.STARTING else 0.1)
+            poll_seconds = 0.03 if job.state is JobState.STARTING else 0.1  # look more often when output is near
+            await asyncio.sleep(poll_seconds)
             continue
 
-        if attempt.started is not None:
+        if attempt.started is not None:  # otherwise it has ended without starting, and has no output
             with ProgressBoard.paused():
                 if on_start:
                     await on_start(job, attempt)
                 await _copy_output(jobs, id, attempt_number, streams, note)
             for stream in streams:
-                stream.write(b"")
+                stream.write(b"")  # ends the stream
 
         _report_if_retried(jobs, id, attempt_number, note)
         attempt_number += 1
@@ -166,8 +169,7 @@ async def _copy_output(
 ) -> None:
     """Print what one attempt writes, until it ends."""
     stdout, stderr = streams
-    follow = True
-    async with contextlib.aclosing(jobs.read_streams(id, attempt_number, follow, note)) as chunks:
+    async with contextlib.aclosing(jobs.read_streams(id, attempt_number, follow=True, on_note=note)) as chunks:
         async for is_stderr, chunk in chunks:
             printer = stderr if is_stderr else stdout
             await printer.feed(chunk)
@@ -183,24 +185,31 @@ def _report_if_retried(jobs: Jobs, id: JobId, attempt_number: int, note: Callabl
     assert attempt is not None
 
     why = attempt.why
+    # An attempt has no `cause` if its node has not reported how it ended, as when the node was lost. Its files may then
+    # still be there, and some engines can fetch them.
     has_files_of_interest = details.spec.project or details.spec.checkpoints
     if attempt.cause is None and features_of(attempt.engine).fetches_unfinished and has_files_of_interest:
         why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
-    place = ", ".join((attempt.node, *attempt.peers)) or attempt.engine
+    nodes = ", ".join((attempt.node, *attempt.peers))  # peers are the other nodes of a job that runs on several
+    place = nodes or attempt.engine
     note(_describe_retry(id, attempt_number, place, why))
 
 
 async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str], None]) -> None:
-    """Watch these jobs, and report the first few reasons for which they are queued again, once for each node."""
+    """Watch these jobs, and say why they are queued again. Each reason is reported once for each node.
+
+    This runs until it is cancelled, or has made at least `_MAX_NOTES` reports.
+    """
     numbers = sorted({id.number for id in ids})[:_MAX_WATCHED_SUBMISSIONS]
     reported: set[tuple[str, str]] = set()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
             first_reason, _, _ = job.why.partition("; ")
-            waits_normally = first_reason in ("", SENDING, HANDED_OVER)
-            if not job.attempt or waits_normally or (job.node, job.why) in reported:
+            waits_normally = first_reason in ("", SENDING, HANDED_OVER)  # none of these tells of a failure
+            has_had_attempt = job.attempt > 0
+            if not has_had_attempt or waits_normally or (job.node, job.why) in reported:
                 continue
-            # In a node's backlog or in a scheduler, the job already has its next attempt. So find the last ended one.
+            # A job that waits on a node or in a scheduler already has its next attempt. So find the last ended one.
             ended = [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]
             if ended:
                 reported.add((job.node, job.why))

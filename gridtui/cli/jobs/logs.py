@@ -1,4 +1,8 @@
-"""`gridtui job logs`: print the sanitised output of jobs."""
+"""`gridtui job logs`: print the sanitised output of jobs.
+
+An attempt is one run of a job, and `attempt` is the number of the wanted one, or None for the latest. A dispatcher is
+the process that starts queued jobs and records their states.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
     named_ids = parse_ids(words)
-    visits.refresh_states(context, named_ids)
+    visits.refresh_states(context, named_ids)  # on a terminal, ask the nodes which jobs have started
     ids = _expand_arrays(context, named_ids, follow=follow)
     if len(ids) > 1 and follow:
         raise UsageError("--follow needs a single job", hint=f"specify one, such as {ids[0]}")
@@ -59,7 +63,7 @@ def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -
             queue.spec(id.number)  # raises for an unknown number
             jobs = [queue.job(id)] if id.index is not None else queue.jobs(numbers=[id.number])
             can_wait = follow and len(jobs) == 1
-            job_ids += [job.id for job in jobs if job.attempt or can_wait]
+            job_ids += [job.id for job in jobs if job.attempt or can_wait]  # `attempt` is 0 before the first
     return job_ids
 
 
@@ -72,15 +76,16 @@ async def _print_interruptibly(
 
     jobs = fleet.jobs
     number = ids[0].number
-    queue = fleet.job_system.queues.get_owner(number)
-    # A job that is handed over is started by its node. Only a dispatcher learns of that, and `jobs.wait` is one.
+    queue = fleet.job_system.queues.get_owner(number)  # that of the inventory with which the job was submitted
+    # A job that is handed over is started by its node, and only a dispatcher learns of that start. `jobs.wait` acts as
+    # a dispatcher while it waits.
     must_dispatch = follow and number in queue.handovers.read() and not fleet.settings.guard.read_only
     if must_dispatch:
         tasks.append(asyncio.create_task(jobs.wait(ids)))
     elif follow and not queue.dispatcher_info() and queue.count_waiting(number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
 
-    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)  # after Ctrl-Z, others can still start jobs
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGINT, printing.cancel)
     loop.add_signal_handler(signal.SIGTERM, printing.cancel)
@@ -88,7 +93,7 @@ async def _print_interruptibly(
         finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in finished:
             task.result()  # raises the task's error, if it had one
-        await printing
+        await printing  # if the job has ended first, the rest of its output is still to be printed
     except asyncio.CancelledError:
         return exits.INTERRUPTED
     finally:
@@ -105,7 +110,7 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
     """
     from ...exec.lines import LineSplitter, sanitise_lines
 
-    printer = LivePrinter(sys.stdout, raw)
+    printer = LivePrinter(sys.stdout, is_raw=raw)
 
     def note(text: str) -> None:
         if not raw:
@@ -116,7 +121,7 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
         """Print the output of one job."""
         splitter = LineSplitter()
         needs_title = len(ids) > 1
-        async for chunk in fleet.jobs.logs(id, attempt, follow, note):
+        async for chunk in fleet.jobs.logs(id, attempt, follow, on_unreachable=note):
             if needs_title:  # a job without output gets none
                 output.data(output.styled(f"--- {id}", "bold"))
                 needs_title = False

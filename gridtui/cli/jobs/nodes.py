@@ -5,6 +5,11 @@ resources of a node of the engine `ssh`. An `EngineNode` is a shorter descriptio
 
 A drained node gets no new jobs. Neither does one in quarantine, where a node is put after failures or wrong results.
 The queue stores both as restrictions. A node is session-bound if its jobs end with the dispatcher's connection.
+
+A node's `closed` is the reason why it accepts no jobs, or "" if it does. An offer's `reserved` lists what other queues
+have reserved on that node. A row is the dictionary that `_describe_node` returns.
+
+`fleet.fold` shortens a list of node names, as in `web[1-3]`.
 """
 
 from __future__ import annotations
@@ -41,6 +46,17 @@ _MAX_STEPS = 10_000
 _DAY = 86400
 
 
+class _DrainResult(NamedTuple):
+    """What `job drain` or `job undrain` has achieved."""
+
+    names: list[str]
+    """The selected nodes."""
+    nodes_by_engine: dict[str, list[str]]
+    """For each scheduler, the selected nodes that it now shows in the wanted state."""
+    refusals: Mapping[str, str]
+    """For each node whose scheduler has refused the change, the reason."""
+
+
 @subcommand("drain", changes=True)
 @click.option("--why", default="", metavar="TEXT", help="Record a reason.")
 @as_json
@@ -68,7 +84,7 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
     fleet = context.prompting_fleet()
-    names, nodes_by_engine, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
+    names, nodes_by_engine, refusals = run(_apply_drain(fleet, where, drained, clean(reason, limit=200)))
     if not names:
         output.warning("no nodes selected")
         return exits.NOTHING
@@ -80,31 +96,26 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
         output.document(body)
     else:
         state = "drained" if drained else "undrained"
-        output.note(clean(f"{state}: {fleet.fold(names)}", 100_000))
+        output.note(clean(f"{state}: {fleet.fold(names)}", limit=100_000))
         state_in_engine = "closed" if drained else "open"
         for engine, nodes in nodes_by_engine.items():
             output.note(clean(f"{state_in_engine} in {engine} for all users: {fleet.fold(nodes)}"))
     for line in describe_refusals(refusals, drained, fleet.fold):
         output.warning(clean(line))
 
+    # Nodes may hold waiting jobs that they start by themselves, so they must learn of the change too.
     if drained:
         return deliver_change(context, closed=names)
     return deliver_change(context, opened=names)
 
 
-async def _apply_drain(
-    fleet: FleetCore, where: str, drained: bool, reason: str
-) -> tuple[list[str], dict[str, list[str]], Mapping[str, str]]:
-    """Store the drain or its end in the queue, and ask the schedulers to do the same.
-
-    Return the selected nodes; by scheduler, the nodes that it now shows in the wanted state; and by node, the reason
-    why its scheduler has refused.
-    """
+async def _apply_drain(fleet: FleetCore, where: str, drained: bool, reason: str) -> _DrainResult:
+    """Store the drain or its end in the queue, and ask the schedulers to close or open those nodes too."""
     with contextlib.closing(fleet.jobs) as jobs:
         names = await _select_nodes(fleet, where)
         for name in names:
             change = partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name)
-            await jobs.when_unlocked(change)
+            await jobs.when_unlocked(change)  # waits while another process has locked the queue
         refusals = await jobs.forward_drain(names, drained, reason)
 
         accepted = set(names) - refusals.keys()
@@ -114,7 +125,7 @@ async def _apply_drain(
             is_closed = bool(node.closed)
             if node.name in accepted and is_closed == drained:
                 nodes_by_engine.setdefault(node.engine, []).append(node.name)
-        return names, nodes_by_engine, refusals
+        return _DrainResult(names, nodes_by_engine, refusals)
 
 
 async def _list_scheduler_nodes(fleet: FleetCore) -> Sequence[EngineNode]:
@@ -151,13 +162,14 @@ async def _select_beyond_inventory(fleet: FleetCore, where: str) -> list[str] | 
     from ...inventory import select
 
     known = [node.name for node in await _list_scheduler_nodes(fleet)]
-    known += fleet.jobs.node_restrictions()
-    outside = {name: Node(name, name) for name in known if name not in fleet.nodes}
+    known += fleet.jobs.node_restrictions()  # a mapping, of which this adds the names
+    outside = {name: Node(name, address=name) for name in known if name not in fleet.nodes}
     if not outside:
         return None
 
     wider = replace(fleet.inventory, nodes={**fleet.nodes, **outside})
-    selected = select(where, wider).bind(wider).static
+    matcher = select(where, wider).bind(wider)
+    selected = matcher.static  # the matching names, or None if the selection needs live data
     if selected is None:
         return None
     return [name for name in wider.nodes if name in selected]
@@ -209,9 +221,10 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     nodes = [summarise_offer(offer) for offer in survey.offers.values()]
     nodes += survey.scheduler_nodes
     if not engine:
+        # Also list the nodes that no engine has named, but about which the queue has something to say.
         known_to_queue = {*state.restrictions, *state.jobs, *state.session_bound}
         unlisted = known_to_queue - {node.name for node in nodes}
-        nodes += [EngineNode("", name, "") for name in unlisted]
+        nodes += [EngineNode(engine="", name=name, state="") for name in unlisted]
     nodes.sort(key=lambda node: node.name)
     rows = [_describe_node(node, survey, state, now) for node in nodes]
 
@@ -260,9 +273,10 @@ async def _ask_nodes(fleet: FleetCore, engine: str) -> _NodeSurvey:
             for name in reachable:
                 offers_by_node[name] = replace(offers_by_node[name], closed="", closure=None)
         else:
-            reachable = [offer.node for offer in offers if offer.levels]  # it has named its sandbox levels
+            # A node that has answered has said which levels of sandbox it offers.
+            reachable = [offer.node for offer in offers if offer.levels]
 
-        logins = [fleet.nodes[name].for_jobs() for name in reachable]
+        logins = [fleet.nodes[name].for_jobs() for name in reachable]  # each with the login that runs its jobs
         workspace_bytes = await measure_workspaces(pool, logins)
         return _NodeSurvey(offers_by_node, scheduler_nodes, workspace_bytes)
 
@@ -291,25 +305,26 @@ def _read_queue(context: CliContext, inventory: str) -> _QueueState:
     for placed in running:
         needs = needs_by_number[placed.attempt.key.id.number]
         jobs_by_node.setdefault(placed.attempt.node, []).append(_RunningJob(placed, needs))
-    session_bound = dispatcher.fleeting if dispatcher else {}
+    session_bound = dispatcher.fleeting if dispatcher else {}  # the reason for each such node
     return _QueueState(restrictions, jobs_by_node, session_bound, dispatcher)
 
 
 def _holds_resources(placed: PlacedAttempt) -> bool:
-    """Whether an attempt is on a node, has not ended, and does not merely wait in the node's backlog."""
+    """Whether an attempt is on a node, has not ended, and is not merely waiting there for its turn."""
     return placed.attempt.ended is None and bool(placed.attempt.node) and not placed.is_in_backlog
 
 
 def _describe_node(node: EngineNode, survey: _NodeSurvey, state: _QueueState, now: float) -> dict[str, Any]:
     """Return a node's row: its JSON, from which the table is also made. A node of two engines has two rows."""
     name = node.name
+    # Count only the offer and the jobs of this row's engine. An engine is "" where it is not known.
     offer = survey.offers.get(name)
     if offer and offer.engine != node.engine:
         offer = None
     jobs = state.jobs.get(name, ())
     if node.engine:
         jobs = [job for job in jobs if job.placed.attempt.engine in ("", node.engine)]
-    degraded = offer.degraded if offer else ""
+    degraded = offer.degraded if offer else ""  # why jobs get a weaker sandbox than the node has installed
 
     return {
         "node": name,
@@ -332,9 +347,10 @@ def _restriction_fields(restriction: NodeRestriction | None, now: float) -> dict
     """Return the JSON fields that say whether a node is drained, in quarantine or failing."""
     if restriction is None:
         return {"drained": False, "quarantined_until": None, "failures": 0, "wrong_results": 0, "why": None}
+    quarantine_end = restriction.quarantined
     return {
         "drained": restriction.drained,
-        "quarantined_until": restriction.quarantined if restriction.quarantined > now else None,
+        "quarantined_until": quarantine_end if quarantine_end > now else None,
         "failures": restriction.failures,
         "wrong_results": restriction.wrong_results,
         "why": restriction.why or None,
@@ -358,12 +374,16 @@ def _node_fields(node: EngineNode) -> dict[str, Any]:
 
 
 def _list_cards(jobs: Sequence[_RunningJob], offer: NodeOffer) -> dict[str, str]:
-    """Return for each GPU of a node what holds it, such as `job 12+ann`. If nothing does, return its state."""
+    """Return for each GPU of a node, by name, what holds it, such as `job 12+ann`.
+
+    A GPU with a problem is `broken`. One without a known holder is `integrated`, `free`, or `busy` if no job could use
+    it now.
+    """
     from ...jobs.placement.rules import gpu_fits
 
     cards = {}
     for gpu in offer.gpus:
-        name = name_gpu(gpu.index) if gpu.index >= 0 else "?"
+        name = name_gpu(gpu.index) if gpu.index >= 0 else "?"  # a card that its driver does not list has the index -1
         # The jobs of this queue, the users of other queues, and the users of any process on it.
         holders = [f"job {job.placed.attempt.key.id}" for job in jobs if name in job.placed.attempt.gpus]
         holders += [reservation.user for reservation in offer.reserved if gpu.index in reservation.gpus]
@@ -418,11 +438,12 @@ def _print_table(rows: Sequence[dict[str, Any]], survey: _NodeSurvey, now: float
             size(row["workspace_bytes"]) if row["workspace_bytes"] else "",
             _format_limits(row["limits"]),
             row["engine"] or "",
-            _format_state(row, row["node"] in down, now),
+            _format_state(row, is_down=row["node"] in down, now=now),
             clean(_format_reason(row)),
         ]
         lines.append(cells)
-    formats.print_table(head, lines, right=range(1, 6) if has_resources else (1, 2))
+    number_columns = range(1, 6) if has_resources else (1, 2)  # from JOBS to FREE GPUS, or to CPUS
+    formats.print_table(head, lines, right=number_columns)
 
 
 def _format_resources(row: dict[str, Any]) -> list[str]:
@@ -451,14 +472,14 @@ def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
     """Return the most important thing to know about a node's availability, or "" if there is nothing special."""
     if row["drained"]:
         return "drained"
-    if row["wrong_results"]:
+    if row["wrong_results"]:  # results that other nodes have refuted; this kind of quarantine has no end time
         return "quarantine" if row["wrong_results"] >= MAX_WRONG_RESULTS else "suspect"
     until = row["quarantined_until"]
     if isinstance(until, float):
         return f"quarantine, {duration(until - now)} left"
-    if row["frozen"]:
+    if row["frozen"]:  # the number of its jobs that are suspended
         return f"{row['frozen']} frozen"
-    if row["engine_state"]:
+    if row["engine_state"]:  # in a scheduler's own words, such as `idle`
         return str(row["engine_state"])
     if row["closed"]:
         return "down" if is_down else "closed"
@@ -480,7 +501,7 @@ def _print_cards(rows: Sequence[dict[str, Any]]) -> None:
     for row in rows:
         if row["cards"]:
             cards = ", ".join(f"{name} {holder}" for name, holder in row["cards"].items())
-            output.data(clean(f"GPUs of {row['node']}: {cards}", 2000))
+            output.data(clean(f"GPUs of {row['node']}: {cards}", limit=2000))
 
 
 def _print_remarks(survey: _NodeSurvey, state: _QueueState, now: float) -> None:
@@ -492,7 +513,7 @@ def _print_remarks(survey: _NodeSurvey, state: _QueueState, now: float) -> None:
         if offer.limits and not offer.limits.is_complete:
             nodes_by_limits.setdefault(str(offer.limits), []).append(offer.node)
     for text, names in nodes_by_limits.items():
-        output.note(clean(f"{fold(names)}: {text}", 1000))
+        output.note(clean(f"{fold(names)}: {text}", limit=1000))
 
     for line in session_bound_warnings(state.session_bound, fold):
         output.warning(line)
@@ -561,7 +582,8 @@ def _print_cpu_chart(averages: Sequence[float], start: float, step: float, perio
 
 def _print_gpu_hours(title: str, hours_by_name: Mapping[str, float]) -> None:
     """Print a table of GPU hours, unless there is no name to show. The name "" stands for nodes without an owner."""
-    if not any(name != "" for name in hours_by_name):
+    has_names = any(name != "" for name in hours_by_name)
+    if not has_names:
         return
     rows = [(name or "(none)", f"{hours:.2f}") for name, hours in hours_by_name.items()]
     output.data("")
@@ -573,7 +595,7 @@ def _sum_gpu_hours(
 ) -> tuple[dict[str, float], dict[str, float]]:
     """Sum triples of user, node and hours: by user, and by the owner of the node. The largest sums come first."""
     nodes: Mapping[str, Node] = {}
-    if gpu_hours:
+    if gpu_hours:  # the inventory names the owners; if it cannot be read, all nodes count as having none
         try:
             nodes = context.fleet().nodes
         except InventoryError as problem:

@@ -2,6 +2,10 @@
 
 A submission holds one job, or an array whose elements are jobs. A dispatcher is the process that starts queued jobs.
 A submission that is handed over needs none: its jobs are sent to the nodes, which start them by themselves.
+
+A job id has the `number` of its submission and, for an element of an array, an `index`. A submission's `counts` has the
+number of its jobs in each state, and its `group` says whether it is waiting, running or has ended. `why` is the stored
+reason for a state.
 """
 
 from __future__ import annotations
@@ -52,14 +56,14 @@ def list_command(
     """List jobs, one line per submission. ID is 12, 12.7 for an array element, or a range such as 12.1-10 or 12-15."""
     wanted_states = _parse_states(states)
     ids = parse_ids(words)
-    is_current = visits.refresh_states(context, ids)
+    is_current = visits.refresh_states(context, ids)  # on a terminal, this asks the nodes
 
     with open_queue(context) as queue:
         if not is_current:
             formats.note_if_outdated(queue)
         reasons = _Reasons(queue, formats.ForeignJobs(context, queue))
         numbers = [id.number for id in ids]
-        submissions = _select_submissions(queue, numbers, everything or bool(wanted_states), name)
+        submissions = _select_submissions(queue, numbers, everything=everything or bool(wanted_states), name=name)
 
         names_elements = any(id.index is not None for id in ids)
         lists_each_job = as_json or elements or node or label or names_elements
@@ -87,7 +91,7 @@ def _parse_states(text: str | None) -> tuple[JobState, ...]:
         if not word:
             continue
         if word not in known:
-            similar = difflib.get_close_matches(word, known, 1)
+            similar = difflib.get_close_matches(word, known, n=1)
             hint = f"did you mean {similar[0]}?" if similar else "choose from " + ", ".join(known)
             raise UsageError(f"unknown job state `{word}`", hint=hint)
         states.append(JobState(word))
@@ -102,9 +106,10 @@ def _split_into_pages(numbers: Sequence[int]) -> list[Sequence[int]]:
 def _select_submissions(
     queue: Queue, numbers: Sequence[int], everything: bool, name: str | None
 ) -> list[SubmissionProgress]:
-    """Return the submissions with these numbers, or else all, or else the active and the recently ended ones.
+    """Return the submissions to list, the ended ones first. Raises UsageError for an unknown number.
 
-    `name` is a pattern that filters them. Ended submissions come first. Raises UsageError for an unknown number.
+    These are the ones with `numbers`, if there are any. Otherwise they are all with `everything`, and by default the
+    active and the recently ended ones. `name` is a pattern that filters the result.
     """
     if numbers:
         submissions = []
@@ -143,7 +148,10 @@ def _select_jobs(
 
 
 def _keep_named(jobs: Sequence[Job], ids: Sequence[JobId]) -> list[Job]:
-    """Of an array of which `ids` name only some elements, leave out the other elements."""
+    """Drop the array elements that the user has not asked for.
+
+    For example, with the ids `12.7` and `13`, keep only element 7 of submission 12, but all jobs of submission 13.
+    """
     named_whole = {id.number for id in ids if id.index is None}
     named_in_part = {id.number for id in ids} - named_whole
     return [job for job in jobs if job.id.number not in named_in_part or job.id in ids]
@@ -186,7 +194,10 @@ class _Reasons:
         return self._queue.inventories.find_owner(number) in self._inventories_with_dispatcher
 
     def _describe_job_state(self, job: Job) -> str:
-        """Return the job's own reason. If a queued job has none and no dispatcher, say why nothing starts it."""
+        """Return the reason for a job's state.
+
+        If a queued job has no stored reason and no dispatcher is running for it, say why nothing starts it.
+        """
         if job.id in self._being_cancelled:
             return join_nonempty("being cancelled", job.why)
         reason = formats.format_reason(job)
@@ -208,6 +219,7 @@ class _Reasons:
         queued = submission.counts.get(JobState.QUEUED, 0)
         handover = self._handovers.get(number)
         if handover:
+            # If only some of the queued elements have reached a node, the others need a dispatcher to send them.
             on_no_node = self._queue.count_waiting(number)
             is_partly_sent = 0 < on_no_node < queued
             if is_partly_sent and not self._has_dispatcher(number):
@@ -216,7 +228,7 @@ class _Reasons:
 
         if submission.why or not queued:
             return submission.why
-        # Ready jobs share the submission's reason; a job that waits for a retry has its own.
+        # The submission has no reason, but a single element may have one, as when it waits for a retry.
         examples = self._queue.jobs(numbers=[number], states=[JobState.QUEUED], limit=1)
         return self._describe_job_state(examples[0]) if examples else ""
 
@@ -232,7 +244,9 @@ def _print_submissions(
     if states:
         submissions = [submission for submission in submissions if has_wanted_state(submission)]
     singles = [submission for submission in submissions if not submission.array]
-    single_rows = {job.id.number: _format_job_row(job, reasons) for job in _select_jobs(queue, singles, (), "")}
+    single_rows = {
+        job.id.number: _format_job_row(job, reasons) for job in _select_jobs(queue, singles, states=(), node="")
+    }
 
     rows = []
     for submission in submissions:
@@ -266,7 +280,7 @@ def _format_array_row(queue: Queue, submission: SubmissionProgress, reasons: _Re
     reason = reasons.describe_array(submission)
     has_mixed_states = len(submission.counts) > 1
     counts = format_counts(submission.counts) if has_mixed_states else ""
-    examples = queue.jobs(numbers=[submission.number], states=[state], limit=1)
+    examples = queue.jobs(numbers=[submission.number], states=[state], limit=1)  # one element, to name the engine
     return (
         str(submission.number),
         submission.name,

@@ -65,17 +65,20 @@ def store_stdin(days: float, queue: Queue) -> Input:
         raise UsageError(f"standard input exceeds {_MAX_STDIN_MB} MB", hint="save it, and use --data FILE")
 
     directory = files.ensure_state_dir() / "jobs" / "stdin"
+    # Another process may delete the same old inputs at the same time, so a missing file is no error.
     with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         _delete_old_inputs(directory, days, queue)
 
     path = directory / secrets.token_hex(8)
     files.write(path, content)
-    return Input(str(path), STDIN_INPUT)
+    return Input(str(path), name=STDIN_INPUT)
 
 
 def _delete_old_inputs(directory: Path, days: float, queue: Queue) -> None:
-    """Delete the saved inputs that are older than `days` and than one day, unless an active job needs them."""
+    """Delete the saved inputs that are older than `days`, unless an active job needs them. Keep each for at least a
+    day.
+    """
     oldest = time.time() - max(1, days) * _DAY
     expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
     if not expired:
@@ -101,7 +104,7 @@ def _may_have_input() -> bool:
 
     This reads nothing, because the input may belong to a loop around this command.
     """
-    stdin = 0
+    stdin = 0  # its file descriptor
     status = os.fstat(stdin)
     if stat.S_ISREG(status.st_mode):
         return status.st_size > 0
@@ -131,14 +134,18 @@ def describe_folder(spec: Spec) -> None:
 
     # Only a new project on a local disk is measured.
     root = get_checkout(spec).root or os.path.realpath(spec.project)
-    if network_type(Path(root)) or ProjectRecord(root).read().get("scanned"):
+    is_on_network = bool(network_type(Path(root)))
+    if is_on_network:
+        return
+    was_submitted_before = bool(ProjectRecord(root).read().get("scanned"))  # the time of its last scan
+    if was_submitted_before:
         return
     file_count, sizes = _measure_project(spec, root)
     if sizes.total() > _LARGE_BYTES or file_count > _LARGE_FILES:
         largest_name, largest_size = sizes.most_common(1)[0]
         output.note(
             f"sending up to {size(sizes.total())} in {file_count:,} files,"
-            f" of which {size(largest_size)} in {clean(largest_name, 60)}; .gridtuiignore excludes files"
+            f" of which {size(largest_size)} in {clean(largest_name, limit=60)}; .gridtuiignore excludes files"
         )
 
 
@@ -150,7 +157,7 @@ def _measure_project(spec: Spec, root: str) -> tuple[int, Counter[str]]:
     file_count = 0
     sizes: Counter[str] = Counter()
     with contextlib.suppress(OSError):  # the submission reports it
-        for name, entry in walk_project(root, withheld=spec.data):
+        for name, entry in walk_project(root, withheld=spec.data):  # the paths of --data do not count
             file_count += 1
             if file_count > MAX_ENTRIES:
                 break
@@ -161,12 +168,15 @@ def _measure_project(spec: Spec, root: str) -> tuple[int, Counter[str]]:
         hint = "list some in .gridtuiignore"
         if uses_workspace(spec):
             hint += ", or send only this folder with --project ."
-        raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
+        raise UsageError(f"{clean(root, limit=200)} has more than {MAX_ENTRIES:,} files", hint=hint)
     return file_count, sizes
 
 
 def warn_of_git(spec: Spec) -> None:
-    """Say why a submitted job has no commit, if git has failed."""
+    """Warn if git has failed to tell the project's commit, which is normally recorded with a submitted job.
+
+    That error was not kept, so git is asked again. A project outside of any repository gets no warning.
+    """
     from ...jobs.staging.ignore import is_sent
     from ...jobs.workspaces.git import describe_commit
 
@@ -200,7 +210,10 @@ def warn_of_current_folder(spec: Spec, items: Sequence[str]) -> None:
 
 
 def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
-    """Return the warning about absolute paths into the project, or "" if there is nothing to warn of."""
+    """Return the warning about absolute paths into the project, or "" if there is nothing to warn of.
+
+    `items` are the lines of --each. A project that is not sent, or that is on a network file system, gets no warning.
+    """
     from ..._base.store.filesystem import network_type
     from ...jobs.staging.ignore import is_sent
     from ...jobs.workspaces.paths import MAX_PATHS, describe_project_paths
@@ -243,11 +256,15 @@ def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:
 
     names = ", ".join(os.path.relpath(path) for path in paths[:_MAX_NAMES])
     advice = _suggest_input(spec, paths[0])
-    return clean(f"files of an earlier --secret-file stay here: {names}; {advice}", 1000)
+    return clean(f"files of an earlier --secret-file stay here: {names}; {advice}", limit=1000)
 
 
 def _suggest_input(spec: Spec, path: str) -> str:
-    """Say how to give a file to a job, at its place in the project if an input can have that name."""
+    """Return the advice to send the file `path` with --input, such as `--input ../conf/key:conf/key`.
+
+    The part after the colon is the name in the job. It is added for a file in a subdirectory of the project, so that
+    the file keeps its place.
+    """
     name_in_job = os.path.basename(path)
     if spec.project:
         name_in_job = os.path.relpath(path, os.path.realpath(spec.project))

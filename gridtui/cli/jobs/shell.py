@@ -93,7 +93,7 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
             del command_words[0]
         return run_and_close(fleet, _visit_job(fleet, JobId.parse(id_text), " ".join(command_words)))
 
-    reject_misplaced(context, fleet, words)
+    reject_misplaced(context, fleet, words)  # a selection of nodes that has ended up in the command
     placeholder = _build_placeholder(fleet, values)
     return run(_run_session(fleet, placeholder, " ".join(words)))
 
@@ -108,7 +108,8 @@ def _build_placeholder(fleet: FleetCore, values: dict[str, Any]) -> Submission:
 
     no_sandbox = (SandboxLevel.PLAIN, SandboxLevel.PLAIN)  # the weakest and the strongest level
     values = values | {"name": values["name"] or "shell", "sandbox": no_sandbox}
-    (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
+    unresolved = build_submission(command=SHELL_JOB, values=values, folder=Path.cwd())
+    (submission,) = resolve_sbatch_options(fleet, [unresolved])  # applies any options that were given in Slurm's style
 
     engine = fleet.jobs.engine_for(submission.spec)
     if not features_of(engine).has_terminals:
@@ -137,7 +138,7 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
     numbers = await jobs.submit_all([submission])
     id = JobId(numbers[0])
     job_end = asyncio.create_task(jobs.wait([id], on_progress))
-    drawing = asyncio.create_task(board.tick())
+    drawing = asyncio.create_task(board.tick())  # shows the progress while the job waits for a node
     job_start = asyncio.create_task(is_running.wait())
 
     status = exits.FAILED
@@ -147,8 +148,8 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
         board.clear()
         if job_start.done():
             status = await enter_job(fleet, id, command, job_end)
-            await asyncio.wait({job_end}, timeout=_EXIT_TIMEOUT)
-        else:
+            await asyncio.wait({job_end}, timeout=_EXIT_TIMEOUT)  # the job should end by itself after its shell
+        else:  # the job has ended without running, or the waiting has failed
             await job_end  # raises the error of the wait, if it had one
     finally:
         drawing.cancel()
@@ -183,7 +184,7 @@ async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
         raise UsageError(f"cannot enter job {id}: it is {job.state}", hint=hint)
     if not features_of(job.engine).has_terminals:
         raise UsageError(f"cannot enter job {id}: its engine is {job.engine}", hint=hint)
-    return await enter_job(fleet, id, command, None)
+    return await enter_job(fleet, id, command, job_end=None)
 
 
 async def enter_job(fleet: FleetCore, id: JobId, command: str, job_end: asyncio.Task[Any] | None) -> int:
@@ -195,18 +196,21 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, job_end: asyncio.
     from ...ssh import system
 
     job = fleet.jobs.show(id).job
-    queue = fleet.job_system.ownership.require_reach(id.number, "shell", [job.node])
-    (request,) = queue.dispatch.start_requests([AttemptKey(queue.id, id, job.attempt)])
+    # The job may belong to another inventory. This finds its queue, or raises UsageError if our fleet lacks its node.
+    queue = fleet.job_system.ownership.require_reach(id.number, verb="shell", nodes=[job.node])
+    # The request with which the job's current run (its attempt) was started has its node, folder and variables.
+    attempt_key = AttemptKey(queue.id, id, job.attempt)
+    (request,) = queue.dispatch.start_requests([attempt_key])
 
     async with fleet.access.hold_connections() as pool:
         login, remote_command = await _prepare_session(fleet, pool, request, command, is_owner=job_end is not None)
         argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote_command)
-        await asyncio.to_thread(fleet.audit.add_shell, login.name, "inside a job")
+        await asyncio.to_thread(fleet.audit.add_shell, login.name, "inside a job")  # writes the audit log
 
         with _postpone_messages(fleet) as messages:
             shell = asyncio.create_task(_run_in_foreground(argv))
             heartbeats = None
-            if job_end:
+            if job_end:  # a job that the session owns ends when the heartbeats stop
                 heartbeat_command = installer.build_heartbeat_command(request.key)
                 heartbeats = asyncio.create_task(_send_heartbeats(pool, login, heartbeat_command))
             await _await_session(shell, job_end, heartbeats)
@@ -251,8 +255,9 @@ async def _prepare_session(
 ) -> tuple[Node, str]:
     """Return the login that runs a job, and the command with which ssh enters the job there. Raises UsageError.
 
-    `request` describes the job's running attempt. This connects to the node, so that a passphrase is asked for before
-    the shell starts.
+    `request` describes the job's current run. `is_owner` says whether the session owns the job: either a placeholder,
+    or a job of `gridtui run --tty` (`uses_terminal`). This connects to the node, so that a passphrase is asked for
+    before the shell starts.
     """
     from ...jobs.runner import installer
     from ...jobs.runner.command import build_scripts
@@ -266,16 +271,19 @@ async def _prepare_session(
         return login, installer.build_enter_command(key, command)
 
     # In any other job, the session needs the job's folder and variables. A script on the node sets them up.
-    scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)
-    store_command, enter_command = installer.build_session_commands(key, secrets.token_hex(4), is_owner)
+    # `store_command` saves that script there, and `enter_command` runs it. Only the owner gets the job's secrets.
+    command_or_shell = command or 'exec "${SHELL:-/bin/sh}"'
+    scripts = build_scripts(request, session=command_or_shell, has_secrets=is_owner)
+    session_name = secrets.token_hex(4)
+    store_command, enter_command = installer.build_session_commands(key, session_name, is_owner)
     storing = await connection.run(store_command, input=scripts.extra + b"\n" + scripts.command)
     if storing.exit_status:  # the job has ended
         if is_owner:
-            return login, "exit 1"  # the job's state says why
+            return login, "exit 1"  # the session just fails; the caller then reports why the job has ended
         raise UsageError(f"cannot enter job {key.id}: it has ended")
 
     if not is_owner:
-        sandbox = f", outside its sandbox {request.level.word}" if request.level else ""
+        sandbox = f", outside its sandbox {request.level.word}" if request.level else ""  # the level 0 is no sandbox
         output.note(clean(f"in job {key.id} on {request.node}{sandbox}; it goes on when the shell exits"))
     return login, enter_command
 
@@ -284,7 +292,7 @@ async def _find_login(fleet: FleetCore, pool: Pool, request: StartRequest) -> No
     """Return the job's node, with the user that runs the job there. Raises UsageError."""
     from ...jobs.engines.channels import JobLogins
 
-    async def get_pool() -> Pool:
+    async def get_pool() -> Pool:  # `JobLogins` takes a function that supplies the pool
         return pool
 
     if request.node not in fleet.nodes:
@@ -305,7 +313,7 @@ async def _run_in_foreground(argv: Sequence[str]) -> int:
     """Give a program the terminal, restore the terminal afterwards, and return the status as in `$?`."""
     terminal = sys.stdin.fileno()
     modes = termios.tcgetattr(terminal)
-    group = os.tcgetpgrp(terminal)
+    foreground_group = os.tcgetpgrp(terminal)
     for number in (signal.SIGINT, signal.SIGQUIT):
         asyncio.get_running_loop().add_signal_handler(number, lambda: None)  # these signals are meant for the child
 
@@ -316,7 +324,7 @@ async def _run_in_foreground(argv: Sequence[str]) -> int:
         if process.returncode is None:
             process.terminate()
             await process.wait()
-        _restore_terminal(terminal, modes, group)
+        _restore_terminal(terminal, modes, foreground_group)
 
     if status < 0:  # asyncio reports a signal as its negative number
         return 128 + abs(status)
