@@ -53,7 +53,9 @@ class _RankEngine(Protocol):
     """The part of `SshEngine` that `RankStarter` uses."""
 
     machines: MachineStore
+    """What is known about the nodes, such as which others they cannot reach."""
     progress: dict[AttemptKey, str]
+    """A message for the user about each attempt that is starting."""
 
     def find_login(self, name: str) -> Node: ...
     def open_runner(self, name: str) -> contextlib.AbstractAsyncContextManager[RunnerClient]: ...
@@ -102,6 +104,7 @@ class RankStarter:
         scripts = await self._run_steps(self._engine.prepare(rank) for rank in ranks)
 
         self._engine.progress[ranks[0].key] = "reserving the nodes"
+        # One after the other, and in the same order on all controllers, so that two jobs cannot block each other.
         for index in sorted(indices, key=lambda index: addresses[index].ip):
             launcher, inputs = scripts[index]
             await self._run_step(ranks[index], self._reserve(ranks[index], launcher, inputs))
@@ -140,6 +143,7 @@ class RankStarter:
         try:
             return await step
         except (SshError, StagingError) as error:
+            # A bad input would fail on any nodes. After a refusal, other nodes may work.
             cause = Cause.INVALID if isinstance(error, InputError) else Cause.REFUSED
             raise _build_refusal(rank, str(error), cause) from error
 
@@ -161,7 +165,10 @@ class RankStarter:
         return random.choice(free_ports or PORTS)  # noqa: S311
 
     async def _test_network(self, index: int, addresses: Sequence[Interface], port: int) -> None:
-        """Abort the start if a rank's node cannot reach its partners. Records that, for the choice of nodes."""
+        """Abort the start if a rank's node cannot reach the other nodes (see `_find_blocked`).
+
+        The failed connections are stored, so that later jobs avoid these pairs of nodes.
+        """
         blocked = await self._find_blocked(index, addresses, port)
         if not blocked:
             return
@@ -169,15 +176,17 @@ class RankStarter:
         node = self._nodes[index]
         machines = self._engine.machines
         blocked_names = [self._nodes[partner].name for partner in blocked]
-        # Placement avoids such pairs, so a second failure means that there are no other nodes.
+        # The choice of nodes avoids recorded pairs. So after a second failure there are no other nodes, and the job
+        # fails for good (INVALID) instead of being placed again (REFUSED).
         record = machines.refresh().get(node)
         is_repeated = any(record.cannot_reach(name) for name in blocked_names)
-        change = {"blocked": dict.fromkeys(blocked_names, time.time())}
+        change = {"blocked": dict.fromkeys(blocked_names, time.time())}  # when each connection has failed
         await asyncio.to_thread(machines.update, [(node, change)])
 
         first_blocked = blocked[0]
         target = self._nodes[first_blocked].name
-        if "address" not in self._nodes[first_blocked].encrypted:
+        is_address_secret = "address" in self._nodes[first_blocked].encrypted  # with ansible-vault
+        if not is_address_secret:
             target += f" at {addresses[first_blocked].ip}"
         reason = f"cannot reach {target} port {port}; {FIREWALL_HINT}"
         cause = Cause.INVALID if is_repeated else Cause.REFUSED
@@ -186,7 +195,7 @@ class RankStarter:
     async def _find_blocked(self, index: int, addresses: Sequence[Interface], port: int) -> list[int]:
         """Return the indices of the partners that a rank's node cannot reach.
 
-        Its partners are the first rank and the ranks that follow it, where the first follows the last.
+        Its partners are rank 0 and the next few ranks after its own. The count wraps around after the last rank.
         """
         partners = {0}
         for distance in range(1, _MAX_PARTNERS):
@@ -197,7 +206,7 @@ class RankStarter:
         command = portable(read_stripped_script(_REACH_SCRIPT), str(port), *partner_ips)
         connection = await self._engine.connect(self._nodes[index])
         result = await connection.run(command, timeout=30)
-        blocked_ips = result.stdout.split()
+        blocked_ips = result.stdout.split()  # the script prints the addresses that it cannot reach
         return sorted(partner for partner in partners if addresses[partner].ip.encode() in blocked_ips)
 
     async def _reserve(self, rank: StartRequest, launcher: str, inputs: str) -> None:

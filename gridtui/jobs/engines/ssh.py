@@ -10,6 +10,10 @@
 - A job that is started in a *project* directory runs in a *workspace*, a lasting copy of the project on the node. It
   runs *in place* if the node sees the project's own directory.
 - A node's *backlog* has attempts that were *handed over*: the node starts them by itself when it has room.
+- A *submission* is one job, or an *array* of similar jobs. In an attempt's key, `id.number` is the submission, and
+  `id.index` is the position in the array, or None for a single job. `rank` is 0 for the first or only node.
+- A *checkpoint* is a set of files from which the job's next attempt can resume.
+- The *dispatcher* is the process that works through the queue, and calls this engine.
 
 Each login has one channel to its runner, opened on first use and closed by `disconnect`. An unresponsive node yields no
 report, and the next request opens a new channel.
@@ -150,13 +154,18 @@ class SshEngine:
     # Starting attempts
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
-        """Return the size in bytes of each input by its digest, or nothing if the sizes are unknown."""
+        """Return the size in bytes of each input by its digest, or nothing if the sizes are unknown.
+
+        For a job with a workspace, the keys stand for that workspace, and the values for the bytes that a node saves by
+        having it already.
+        """
         if uses_workspace(spec):
             with contextlib.suppress(GridtuiError):
                 return await self.workspaces.weigh(spec)
             return {}
         if spec.project and spec.late_inputs:
-            return {}  # it probably runs in place, and may be huge
+            # Its files are read only when the job starts. It probably runs in place, and may be huge.
+            return {}
         try:
             manifest = await self._open_stage().manifest(spec.inputs, spec.snapshot)
             return manifest.digests
@@ -180,7 +189,7 @@ class SshEngine:
         except SshError:
             return ()
         except StagingError as error:
-            # If the input is missing on the controller, another node would not help.
+            # REFUSED blames the node, and EXIT the job. If the input is missing here, another node would not help.
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
             return [AttemptReport(request.key, Phase.ENDED, request.node, cause=cause, why=clean(str(error)))]
 
@@ -194,7 +203,7 @@ class SshEngine:
         login = self._choose_login(request)
         self._last_logins[request.key] = login
         self._logins.started[request.key] = login.user
-        if request.spec.user:
+        if request.spec.user:  # the job has asked for a login of its own, with --user
             self._logins.remember_other(login)
 
     def _choose_login(self, request: StartRequest) -> Node:
@@ -210,18 +219,23 @@ class SshEngine:
         return login_key(attempt_login) == login_key(self.find_login(name))
 
     async def send_files(self, request: StartRequest) -> tuple[str, str]:
-        """Like `prepare`, but without assigning the login. So the attempt may still wait on another node."""
-        self._nodes.settings.guard.allow_changes()  # staging has its own connections
+        """Send an attempt's files, and return its launcher and input script. Raises SshError or StagingError.
+
+        Unlike `prepare`, this does not tie the attempt to a login. So the attempt may still wait on another node.
+        """
+        # This raises in read-only mode. Staging has its own connections, so the check of the pool does not cover it.
+        self._nodes.settings.guard.allow_changes()
         staged = await self._stage_or_explain(self._choose_login(request), request)
-        if staged.mounts and request.level:
+        if staged.mounts and _is_sandboxed(request):
             request = _add_mounts(request, staged)
         spec = request.spec
 
         launcher = sandbox.build_launcher(request, request.level)
         input_script = staged.script
         if spec.secrets or spec.secret_files:
-            # A dispatcher that does not have the secrets may repeat the start of another.
+            # Secrets are never stored. So a dispatcher that repeats a start of an earlier dispatcher may lack them.
             input_script = _REQUIRE_SECRETS + input_script
+        # Only rank 0 saves checkpoints. The runner finds their patterns in this shell variable.
         if spec.checkpoints and not request.key.rank:
             globs = quote(format_globs(spec.checkpoints))
             launcher += f"checkpoints={globs}\n"
@@ -233,14 +247,16 @@ class SshEngine:
         async with self._get_channel(login).runner() as runner:
             entry = self.find_entry(request)
             secrets = self.secrets.values.get(request.key.id.number)
-            return await runner.start(request, launcher, inputs, configured_slots(login), entry, secrets)
+            slots = configured_slots(login)  # overrides the node's number of CPUs, if the inventory sets it
+            return await runner.start(request, launcher, inputs, slots, entry, secrets)
 
     # Backlogs
 
     async def store(self, request: StartRequest, launcher: str, inputs: str) -> list[AttemptReport]:
-        """Like `launch`, but the attempt waits in the node's backlog."""
+        """Put an attempt into the node's backlog, with the two scripts that `launch` takes. Return its reports."""
         login = self.find_login(request.node)
         entry = self.find_entry(request) or BacklogEntry()
+        # `is_stored` would tell the node that the attempt waits there already.
         entry = entry._replace(is_stored=False)
         async with self._get_channel(login).runner() as runner:
             return await runner.store(request, launcher, inputs, configured_slots(login), entry)
@@ -256,13 +272,17 @@ class SshEngine:
         return reports
 
     async def control_jobs(self, node: str, requests: Mapping[AttemptKey, str], grace: float) -> bool:
-        """Send `cancel`, `hold`, `release` or `recall` for each attempt. Returns whether the node has confirmed all."""
+        """Send `cancel`, `hold`, `release` or `recall` for each attempt that was handed over to a node.
+
+        `grace` is the seconds between SIGTERM and SIGKILL for `cancel`. Returns whether the node has confirmed all
+        requests. An attempt that still waits in the backlog confirms only a `release`.
+        """
         confirmed: set[AttemptKey] = set()
 
         async def ask(runner: RunnerClient, own_keys: Sequence[AttemptKey]) -> None:
             await runner.terminate([key for key in own_keys if requests[key] == "cancel"], grace)
-            await runner.freeze([key for key in own_keys if requests[key] == "hold"], True)
-            await runner.freeze([key for key in own_keys if requests[key] == "release"], False)
+            await runner.freeze([key for key in own_keys if requests[key] == "hold"], frozen=True)
+            await runner.freeze([key for key in own_keys if requests[key] == "release"], frozen=False)
             await runner.recall([key for key in own_keys if requests[key] == "recall"])
 
             for report in await runner.poll(own_keys):
@@ -302,7 +322,8 @@ class SshEngine:
             if not is_reachable:
                 raise
             self._failed_transfers[key] += 1
-            if error.retry and self._failed_transfers[key] < TRANSFER_TRIES:
+            may_be_temporary = error.retry
+            if may_be_temporary and self._failed_transfers[key] < TRANSFER_TRIES:
                 raise
             del self._failed_transfers[key]
             del self.progress[key]
@@ -323,13 +344,15 @@ class SshEngine:
 
         if has_workspace:
             staged = await self._send_workspace(node, request)
-        elif spec.project and not request.level:
+        elif spec.project and not _is_sandboxed(request):
+            # The job gets only uv, the Python package manager, and only if it needs that.
             staged = await self.workspaces.send_tools(node, request, self._track_progress(request))
         else:
             staged = StagedProject()
 
         script = staged.script
         if is_in_place:
+            # The runner starts the job in the directory that the attempt's file `folder` names.
             folder = quote(spec.project)
             return StagedProject(f"{script}printf %s {folder} >folder")
 
@@ -339,7 +362,7 @@ class SshEngine:
             script += await self._send_checkpoint(node, request)
         script += _build_last_steps(request, has_workspace)
         if script:
-            script += ":\n"  # the status of the last step does not count
+            script += ":\n"  # this command always succeeds, so the status of the last step does not count
         return replace(staged, script=script)
 
     async def _send_workspace(self, node: Node, request: StartRequest) -> StagedProject:
@@ -361,26 +384,30 @@ class SshEngine:
             manifest = await self._send_inputs(node, request, spec.inputs, spec.snapshot)
             script += manifest.text
 
+        # In a subshell, the steps so far cannot affect those that follow. `:` is the command that does nothing.
         has_further_steps = spec.project or spec.checkpoints or request.key.rank
         if has_further_steps:
             script = _run_in_subshell(script or ":")
         if spec.project and not request.key.rank:
-            script += "list_work >sent\n"  # to find out later what the job has changed
+            # The runner lists the files, to find out later what the job has changed. For the other ranks,
+            # `_build_last_steps` adds this step.
+            script += "list_work >sent\n"
         return script
 
     async def _send_checkpoint(self, node: Node, request: StartRequest) -> str:
         """Send the checkpoint of an earlier attempt, if there is one. Return the script that restores it."""
         store = _open_checkpoints(request.key)
         try:
-            files, restore_times = await asyncio.to_thread(store.prepare_restore)
+            files, restore_times_script = await asyncio.to_thread(store.prepare_restore)
         except OSError as error:
             raise InputError(f"cannot read the checkpoint: {error}") from None
 
         restore_sent_files = ""
         if files:
             manifest = await self._send_inputs(node, request, files)
+            # The record allows the job's results to replace these files later.
             await asyncio.to_thread(store.record_restored, manifest.entries)
-            restore_sent_files = _run_in_subshell(manifest.text) + restore_times
+            restore_sent_files = _run_in_subshell(manifest.text) + restore_times_script
         # The runner's restore_checkpoint comes first. It succeeds if the previous attempt has left one on this node.
         return "restore_checkpoint || {\n" + restore_sent_files + ":\n}\n"
 
@@ -400,8 +427,10 @@ class SshEngine:
         if not spec.project or request.level is not SandboxLevel.PLAIN:
             return False
         has_other_inputs = any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
+        # `into` is a separate directory for the outputs.
         if spec.into or spec.checkpoints or has_other_inputs:
             return False
+        # The data sets (--data) must be inside the directory that a workspace would mirror.
         for path in spec.data:
             parent = await asyncio.to_thread(os.path.realpath, os.path.dirname(path))
             if not Path(parent).is_relative_to(get_checkout(spec).root):
@@ -409,9 +438,13 @@ class SshEngine:
         return await self._sees_project(node, request)
 
     async def _build_path_checks(self, node: Node, request: StartRequest) -> str:
-        """Return the script that warns the user about absolute paths, because they lead out of a job's workspace."""
+        """Return the script that warns the user about absolute paths, because they lead out of a job's workspace.
+
+        The script has up to two steps. One warns at once if the job names the project's own path, which this node does
+        not share. The other lets the runner watch the paths, so that the user learns of changes to them.
+        """
         spec = request.spec
-        is_sandboxed = bool(request.level)
+        is_sandboxed = _is_sandboxed(request)
         is_shared = not is_sandboxed and await self._sees_project(node, request)
 
         script = ""
@@ -451,7 +484,8 @@ class SshEngine:
     async def record_resumed(self, key: AttemptKey) -> None:
         """Record that the node itself has given this attempt's checkpoint to the next attempt.
 
-        That allows the next attempt to overwrite these files. If this fails, the files are set aside instead.
+        That allows the next attempt's results to overwrite the local copies of these files. Errors are ignored, because
+        without the record, those copies are only moved to a backup folder first.
         """
         store = _open_checkpoints(key)
         with contextlib.suppress(OSError, GridtuiError):
@@ -465,7 +499,7 @@ class SshEngine:
         login = await self._find_attempt_login(self._get_node(node), key)
         store = _open_checkpoints(key)
         async with self._get_channel(login).runner() as runner:
-            generation = await runner.find_checkpoint(key)
+            generation = await runner.find_checkpoint(key)  # the number of its newest checkpoint, or 0 for none
             attempt_folder = runner.folder(key)
         if not generation:
             return
@@ -475,7 +509,8 @@ class SshEngine:
             if await asyncio.to_thread(store.has, key, generation):
                 return
             await asyncio.to_thread(shutil.rmtree, store.incoming, ignore_errors=True)
-            fetched = await self._open_stage().fetch(login, directory, PROJECT_OUTPUTS, store.incoming)
+            match_all = PROJECT_OUTPUTS
+            fetched = await self._open_stage().fetch(login, directory, match_all, store.incoming)
             if fetched.troubles or not fetched.names:
                 raise EngineError("cannot fetch the checkpoint: " + _summarise_errors(fetched.troubles))
             await asyncio.to_thread(store.commit, key, generation)
@@ -541,6 +576,7 @@ class SshEngine:
         """Return the reservations of other queues. An engine without a queue gets only those of running jobs."""
         reservations = [reservation for reservation in greeting.reserved if reservation.queue != self._queue]
         if not self._queue:
+            # A reservation that is `ahead` is for jobs that still wait.
             reservations = [reservation for reservation in reservations if not reservation.ahead]
         return tuple(reservations)
 
@@ -570,6 +606,7 @@ class SshEngine:
         return channel is not None and channel.is_probing
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
+        """Yield the reports that runners send by themselves. Also drop what a report makes out of date here."""
         while True:
             report = await self._reports.get()
             if report.cause is Cause.REFUSED:
@@ -599,6 +636,7 @@ class SshEngine:
     # Fetching results
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
+        """Return at most `limit` bytes of an attempt's log, from `offset`. Read-only mode bypasses the runner."""
         login = await self._find_attempt_login(self._get_node(node), key)
         if self._nodes.settings.guard.read_only:
             pool = await self._open_pool()
@@ -609,7 +647,10 @@ class SshEngine:
     async def fetch(
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
-        """Fetch the log to the file `log`, and the matching outputs to the directory `into`. Returns their names."""
+        """Fetch the log to the file `log`, and the matching outputs to the directory `into`. Returns their names.
+
+        `limit` is the size in bytes to which the job's log is limited.
+        """
         await self._fetch_log(node, key, log, max_size=limit + LOG_MARGIN)
         if not patterns:
             return ()
@@ -659,11 +700,11 @@ class SshEngine:
         async with self._get_channel(login).runner() as runner:
             directory, written = await runner.list_files(key)
 
-        # A few small files come in the same reply as the list. That reply would ignore a bandwidth limit.
+        # A few small files come "inline": in the same reply as the list. But that would ignore a bandwidth limit.
         is_small = written.files <= MAX_INLINE_FILES and written.bytes <= MAX_INLINE_BYTES
         is_inline = is_small and not login.bwlimit
         command = build_runner_command("results", str(key), "all" if is_inline else "")
-        reply = await self.workspaces.run(login, command, "list the results")
+        reply = await self.workspaces.run(login, command, action="list the results")
 
         # The reply has a line with the size of the list, then the list, and then the inline files as tar files.
         size_line, _, body = reply.partition(b"\n")
@@ -687,7 +728,7 @@ class SshEngine:
         login = await self._find_attempt_login(self._get_node(node), key)
         await self._install_runner(login)
         command = build_runner_command("written", str(key))
-        return await self.workspaces.run(login, command, "list the job's files")
+        return await self.workspaces.run(login, command, action="list the job's files")
 
     async def pin_written(self, node: str, key: AttemptKey, names: Sequence[str]) -> bytes:
         """Make links to files of a running attempt, so that they can be fetched. Raises SshError or StagingError.
@@ -697,12 +738,15 @@ class SshEngine:
         login = await self._find_attempt_login(self._get_node(node), key)
         lines = b"".join(os.fsencode(name) + b"\n" for name in names)
         command = build_runner_command("pin", str(key))
-        return await self.workspaces.run(login, command, "read the job's files", lines)
+        return await self.workspaces.run(login, command, action="read the job's files", content=lines)
 
     async def fetch_written(
         self, node: str, key: AttemptKey, folder: str, names: Sequence[str], into: Path, basis: Path | None
     ) -> Sequence[str]:
         """Fetch files of a running attempt, and return the names of those that have arrived.
+
+        They go from the node's `folder` to the local directory `into`. Of a file that the local directory `basis` has
+        too, only the difference is transferred. The result has no directories.
 
         The job may delete some meanwhile, so this raises StagingError only if none arrive. Also raises SshError.
         """
@@ -710,7 +754,7 @@ class SshEngine:
         fetched = await self._open_stage().fetch_names(login, folder, names, into, basis)
         if not fetched.ok and not fetched.names:
             raise StagingError(f"{node}: " + _summarise_errors(fetched.troubles))
-        return [name for name in fetched.names if not name.endswith("/")]
+        return [name for name in fetched.names if not name.endswith("/")]  # a directory ends with a slash
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         login = await self._find_attempt_login(self._get_node(node), key)
@@ -829,7 +873,8 @@ class SshEngine:
         with contextlib.suppress(SshError):
             node = self._get_node(name)
             keys_by_channel[self._get_channel(node.for_jobs())] = []
-            # A failed search for a login ends this loop. So begin with the attempts that need none.
+            # A failed search for a login ends this loop. So begin with the attempts that need no search, because this
+            # engine has started them.
             for key in sorted(keys, key=lambda key: key not in self._logins.started):
                 login = await self._find_attempt_login(node, key)
                 keys_by_channel.setdefault(self._get_channel(login), []).append(key)
@@ -874,8 +919,13 @@ class SshEngine:
     def _open_stage(self) -> Stage:
         """Return the object that does the staging. It is created on first use."""
         if self._stage is None:
+            # `ask` is not part of `NodeSource`, so only some sources have it.
             self._stage = Stage(self._nodes.settings.ssh, ask=getattr(self._nodes, "ask", None))
         return self._stage
+
+
+def _is_sandboxed(request: StartRequest) -> bool:
+    return request.level != SandboxLevel.PLAIN
 
 
 def _add_mounts(request: StartRequest, staged: StagedProject) -> StartRequest:
@@ -892,7 +942,11 @@ def _run_in_subshell(script: str) -> str:
 
 
 def _build_last_steps(request: StartRequest, has_workspace: bool) -> str:
-    """Return the end of an input script, which runs when all files are in place."""
+    """Return the end of an input script, which runs when all files are in place.
+
+    It calls functions of the runner. `list_work` and `accept_workspace` note the files as they are now, without and
+    with a workspace. `nest_work` moves the working directory down into folders like those above the project.
+    """
     spec = request.spec
     steps = ""
     if request.key.rank:

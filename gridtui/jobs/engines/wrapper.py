@@ -52,13 +52,14 @@ def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False
     spec = first.spec
     if under_slurm:
         first = replace(first, engine="slurm")
+    # The scripts are the same for all requests. The variables differ, so the functions gt_export_N set those.
     scripts = build_scripts(first, variables=False)
 
     variables = {
         "gt_limit": str(spec.output_limit),
         "gt_wall": str(_convert_wall(spec)),
         "gt_project": spec.project,
-        # Only a project's files keep their modification times.
+        # Only a project's files keep their modification times. With `m`, tar gives files the current time.
         "gt_tar": "-xopf" if spec.project else "-xopmf",
         "gt_has_inputs": "1" if spec.inputs else "",
         "gt_cmd_text": scripts.command.decode("utf-8", "surrogateescape"),
@@ -73,7 +74,8 @@ def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False
         lines.append(define_function(f"gt_export_{position}", [export]))
     lines.append(read_stripped_script(RUNNER_FILES_SCRIPT, _WRAPPER_SCRIPT))
 
-    # sbatch rejects a script that contains CRLF. All carriage returns are inside single quotes, so '' can split it.
+    # sbatch rejects a script that contains CRLF. All carriage returns are inside single quotes. So we put '' between
+    # the two characters, which closes and reopens the quotes, and leaves the text the same for the shell.
     text = "\n".join(lines).replace("\r\n", "\r''\n")
     return text.encode("utf-8", "surrogateescape")
 
@@ -93,7 +95,11 @@ def _convert_wall(spec: Spec) -> int:
 
 
 def _build_export(request: StartRequest, under_slurm: bool) -> str:
-    """Return the shell command that exports an attempt's variables. It expects the node's name in `$2`."""
+    """Return the shell command that exports an attempt's variables. It expects the node's name in `$2`.
+
+    With `under_slurm`, the variables with which gridtui imitates Slurm are left out, because Slurm sets the real ones.
+    Only the array index stays ours, since Slurm's may differ from it.
+    """
     variables = dict(pair.split("=", 1) for pair in build_variables(request))
     if under_slurm:
         variables = {name: value for name, value in variables.items() if not name.startswith("SLURM_")}
@@ -116,7 +122,8 @@ def parse_report(key: AttemptKey, node: str, text: bytes) -> AttemptReport:
     prefix = f"{key} ended ".encode()
     report = wire.parse_report(prefix + first_line, node)
     assert report is not None
-    return replace(report, no_output=b" wrote=0 " in first_line)
+    has_printed_nothing = b" wrote=0 " in first_line  # `wrote` counts the bytes of the job's output
+    return replace(report, no_output=has_printed_nothing)
 
 
 def parse_files(text: bytes) -> UnfetchedFiles:

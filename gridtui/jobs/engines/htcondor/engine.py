@@ -3,6 +3,9 @@
 An *attempt* is one run of a gridtui job. The *access point* is the machine with HTCondor's queue. All state is there,
 so any dispatcher can take over. Requests to it are functions of access.sh. A *machine* is a node under HTCondor's name
 for it. A *cluster* is what one call of condor_submit has submitted. HTCondor calls a waiting job *idle*.
+
+A report's `cause` says why an attempt has ended. EXIT is a failure of the job itself, INVALID means that the job can
+never run, and REFUSED that it cannot be taken now.
 """
 
 from __future__ import annotations
@@ -84,15 +87,18 @@ class HtcondorEngine:
         self._queue = queue
         login = nodes.settings.jobs.htcondor.login
         test = "" if login else _build_queue_test()
-        self._login = LoginHost(nodes, self.name, login, "condor_submit", test)
+        self._login = LoginHost(nodes, engine=self.name, names=login, program="condor_submit", test=test)
+        """Finds the access point, and runs scripts on it."""
         self._is_login_pinned = False
 
         self._names: dict[str, str] = {}
         """The inventory's name of each machine that was seen."""
         self._named_at = -math.inf
+        """When those names were last read, by `time.monotonic`."""
         self._obstacles: dict[str, str] = {}
         """Why clusters are idle, the least recently analysed first."""
         self._explained_at = -math.inf
+        """When the last analysis began, by `time.monotonic`."""
 
         self._reports: dict[AttemptKey, AttemptReport] = {}
         """The result of the last query."""
@@ -115,12 +121,13 @@ class HtcondorEngine:
         order = replace(order, spec=replace(order.spec, inputs=()))
         batch = _name_batch()
         files = pack_batch(batch, [order], self._nodes.settings.jobs, names={})
-        await self._ask("check_batch", batch, input=files, queue="check")
+        await self._ask("check_batch", batch, input=files, queue="check")  # a directory apart from the real queues
         if not order.spec.idle:
             return
 
         machines = await self._list_machines()
-        # The policy of gridtui's playbook gives each slot this attribute.
+        # `--idle` runs a job only while the node's owner is away. The policy for that, which gridtui's playbook
+        # installs, gives each slot this attribute.
         has_policy = any("gridtuiowneridle" in slots[0] for slots in machines.values())
         if machines and not has_policy:
             raise UsageError(
@@ -191,7 +198,8 @@ class HtcondorEngine:
     async def _pin_login(self, *, may_change: bool) -> None:
         """Record the user and the access point of this queue in a local file, once.
 
-        If the file names others, this raises EngineError: existing attempts would seem lost, and run again.
+        If the file has another user or access point, this raises EngineError, because the existing attempts would
+        seem lost, and run again.
         With `may_change`, the caller knows that there are no attempts, so the file is overwritten.
         """
         if self._is_login_pinned or not self._queue:
@@ -213,7 +221,7 @@ class HtcondorEngine:
             except TimeoutError:
                 interval = min(interval * 1.3, MAX_INTERVAL)
                 if any(report.phase not in (Phase.ENDED, Phase.LOST) for report in self._reports.values()):
-                    await self.poll("", ())
+                    await self.poll(node="", keys=())  # this sets `_changed` if it finds news
                 continue
 
             self._changed.clear()
@@ -230,7 +238,8 @@ class HtcondorEngine:
             await self._update_names()
             reply = await self._ask("print_status", status.JOB_ATTRIBUTES)
             reports = await asyncio.to_thread(status.parse_status, reply, self._to_node)
-            reports |= await self._explain([report for report in reports.values() if report.awaits_match])
+            idle_reports = [report for report in reports.values() if report.awaits_match]
+            reports |= await self._explain(idle_reports)
             if reports != self._reports:
                 self._changed.set()
             self._reports = reports
@@ -238,7 +247,10 @@ class HtcondorEngine:
             return reports
 
     async def _explain(self, idle: Sequence[AttemptReport]) -> dict[AttemptKey, AttemptReport]:
-        """Return those reports of idle jobs for which we know why they wait, with that reason added."""
+        """Return those reports of idle jobs for which we know why they wait, with that reason added.
+
+        This also forgets the reasons of clusters that no longer wait, and asks for new ones if that is due.
+        """
         # The jobs of a cluster are alike, so one of them stands for all.
         job_ids = {_get_cluster(report): report.engine_id for report in idle}
         self._obstacles = {cluster: text for cluster, text in self._obstacles.items() if cluster in job_ids}
@@ -256,16 +268,18 @@ class HtcondorEngine:
         """Whether the last analysis is old enough. The pause is shorter while some idle clusters have had none."""
         are_all_analysed = len(self._obstacles) == idle_clusters
         interval = EXPLAIN_INTERVAL if are_all_analysed else MIN_INTERVAL
-        # An analysis reads every machine's ad, so large pools get fewer.
+        # An analysis reads the attributes of every machine, so wait one more second for every ten machines.
         interval += len(self._names) / 10
         return time.monotonic() - self._explained_at > interval
 
     async def _analyse(self, job_ids: Mapping[str, str]) -> None:
         """Find out for a few clusters why they are idle, and store that. `job_ids` has one job of each idle cluster."""
         self._explained_at = time.monotonic()
+        # Begin with the clusters that were never analysed, and go on with those whose analysis is the oldest.
         new_clusters = job_ids.keys() - self._obstacles.keys()
         clusters = [*new_clusters, *self._obstacles][:MAX_EXPLAINED]
         try:
+            # `status.OBSTACLE` is the expression with which each machine says why it does not run the job.
             reply = await self._ask("explain_jobs", status.OBSTACLE, *(job_ids[cluster] for cluster in clusters))
             obstacles = status.parse_obstacles(reply)
         except EngineError as error:
@@ -291,9 +305,10 @@ class HtcondorEngine:
         await self._control("forget_jobs", keys)
 
     async def _control(self, function: str, keys: Sequence[AttemptKey]) -> bool:
-        """Call a function of access.sh that reads keys. Raises EngineError if HTCondor rejects the request.
+        """Call a function of access.sh that reads keys from its input. Return whether the call has succeeded.
 
-        After any other failure this returns False, because the dispatcher repeats a request that had no effect.
+        Raises EngineError if HTCondor rejects the request. After any other failure this only returns False, because the
+        dispatcher repeats a request that had no effect.
         """
         if not keys:
             return True
@@ -319,7 +334,9 @@ class HtcondorEngine:
         part = log.with_name(f"{log.name}.part")
         try:
             with part.open("wb") as stream:
-                request = _build_request(key.queue, "read_log", str(key), "0", str(limit + LOG_MARGIN))
+                offset = 0
+                max_size = limit + LOG_MARGIN
+                request = _build_request(key.queue, "read_log", str(key), str(offset), str(max_size))
                 await self._login.transfer(*request, target=stream)
             # A removed attempt's log exists only on this machine, so do not replace it with an empty one.
             if part.stat().st_size or not log.exists():  # noqa: ASYNC240 - quick local calls
@@ -346,12 +363,13 @@ class HtcondorEngine:
         machine = to_host_name(self._to_machine(node))
 
         # HTCondor forgets a drain when the node restarts, so this user's jobs also exclude the machine.
+        # edit_exclusions takes its first argument out of the excluded machines, and then adds the second.
         newly_excluded = machine if drained else ""
         await self._ask("edit_exclusions", machine, newly_excluded)
 
         should_drain = "true" if drained else "false"
         reason = clean(reason, 200) or "gridtui"
-        # This runs as the inventory's login instead of the job login, because it may need sudo.
+        # With `node`, this runs as the inventory's own user instead of the user for jobs, because it may need sudo.
         access_point = await self._login.find()
         result = await self._login.run(_read_script("drain.sh"), machine, should_drain, reason, node=access_point)
         if result.exit_status:
@@ -394,7 +412,7 @@ class HtcondorEngine:
         Raises SshError, EngineError, or UsageError for an invalid submit file.
         """
         if function not in _READING_REQUESTS:
-            self._nodes.settings.guard.allow_changes()
+            self._nodes.settings.guard.allow_changes()  # raises UsageError in read-only mode
         request = _build_request(queue or self._queue, function, *arguments)
         result = await self._login.run(*request, input=input, timeout=timeout)
         if result.exit_status == 0:
@@ -424,18 +442,24 @@ def _read_script(name: str) -> str:
 
 def _build_queue_test() -> str:
     """Return the script that tests whether a machine can be the access point, if the settings name none."""
-    # If this machine has HTCondor, it is the first candidate each time, so other queues do not matter.
+    # The access point must be the same each time, so usually the pool may have only one queue. But if this machine has
+    # HTCondor, it is always the first candidate, and other queues do not matter.
     function = "has_queue" if shutil.which("condor_submit") else "has_only_queue"
     return _read_script("find_queue.sh") + function
 
 
 def _build_request(queue: str, function: str, *arguments: str) -> tuple[str, ...]:
     """Return a script and its arguments that call a function of access.sh, as a user who may submit jobs."""
-    return _read_script("drop_root.sh"), _read_script("access.sh"), "access", queue, function, *arguments
+    # drop_root.sh runs the script in its first argument.
+    script_name = "access"  # it becomes `$0`
+    return _read_script("drop_root.sh"), _read_script("access.sh"), script_name, queue, function, *arguments
 
 
 def _record_login(path: Path, login: str, may_change: bool) -> None:
-    """Write `login` to a file. If that already has another login, raise EngineError instead, unless `may_change`."""
+    """Write `login` (the user and the access point) to a file, if that is missing or `may_change` is true.
+
+    Otherwise, only compare the two, and raise EngineError if they differ.
+    """
     if may_change or not path.exists():
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write(path, login)

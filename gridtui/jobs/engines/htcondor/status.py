@@ -103,7 +103,11 @@ class _UserLog:
     result: bytes = b""
 
     def add(self, line: str) -> None:
-        """Take the next line of the user log into account."""
+        """Take the next line of the user log into account.
+
+        An event begins with a header such as `005 (041.002.000) ...`, and its further lines have details. Once the job
+        has ended, later events no longer change `event`.
+        """
         if match := _EVENT_HEADER.match(line):
             event, cluster, process = map(int, match.groups())
             self.id = f"{cluster}.{process}"
@@ -156,12 +160,13 @@ def parse_status(text: bytes, rename: Callable[[str], str]) -> dict[AttemptKey, 
 
     `rename` returns the inventory's name for a machine.
     """
+    # The JSON of the queued jobs comes first. After a zero byte follow the lines of the attempts' files.
     queue_text, _, files_text = text.partition(b"\0")
     ads = {_get_text(ad, "GridtuiKey"): ad for ad in parse_ads(queue_text)}
     logs = _parse_logs(files_text)
 
     reports = {}
-    for key_text in dict.fromkeys([*ads, *logs]):
+    for key_text in dict.fromkeys([*ads, *logs]):  # each key once, in order
         key = AttemptKey.parse(key_text)
         if key:
             log = logs.get(key_text) or _UserLog()
@@ -292,27 +297,32 @@ def find_addresses(slot: ClassAd) -> list[str]:
 
 
 def describe_machine(name: str, slots: Sequence[ClassAd]) -> EngineNode:
-    """Return a machine's state and resources, from the ads of its static and partitionable slots."""
+    """Return a machine's state and resources, from the ads of its static and partitionable slots.
+
+    A static slot runs one job. A partitionable slot splits off a dynamic slot for each job. Its `Cpus`, `Memory` and
+    `GPUs` are what is left, and its `TotalSlot` attributes are the whole.
+    """
     free_slots = [slot for slot in slots if _get_text(slot, "State") in ("Unclaimed", "Drained", "Owner")]
     busy_slots = [slot for slot in slots if slot not in free_slots]
     # One slot stands for the machine: a busy one, if there is any.
     main_slot = busy_slots[0] if busy_slots else slots[0]
 
     state = _get_text(main_slot, "State") + "/" + _get_text(main_slot, "Activity")
+    # Why the machine takes no jobs, or "" if it takes some.
     closed = _get_text(main_slot, "GridtuiClosed")
     if _get_number(main_slot, "Draining"):
         drain_reason = _get_text(main_slot, "DrainReason")
-        closed = f"drained: {drain_reason}".removesuffix(": ")
+        closed = f"drained: {drain_reason}".removesuffix(": ")  # the reason may be empty
     elif _add_up(slots, "NumDynamicSlots"):  # a partitionable slot stays unclaimed while its parts run jobs
         state = "Claimed"
     elif not closed and all(_get_text(slot, "State") == "Owner" for slot in slots):
         closed = "in use by its owner"
 
     return EngineNode(
-        "htcondor",
-        name,
-        state,
-        closed,
+        engine="htcondor",
+        name=name,
+        state=state,
+        closed=closed,
         cpus=_add_up(slots, "TotalSlotCpus"),
         free_cpus=_add_up(free_slots, "Cpus"),
         memory=_add_up(slots, "TotalSlotMemory") * _MIB,

@@ -51,6 +51,7 @@ def pack_batch(batch: str, requests: Sequence[StartRequest], settings: JobSettin
     commands = build_commands(requests[0], settings, names)
     submit_file = "".join(f"{name} = {value}\n" for name, value in commands.items())
     # access.sh copies the lines of `keys` to `items`, except for the attempts that HTCondor already has.
+    # HTCondor queues one job for each line `POSITION KEY` of `items`.
     submit_file += f"queue gridtui_position, gridtui_key from {batch}/items\n"
     keys = "".join(f"{position} {request.key}\n" for position, request in enumerate(requests))
     files = {
@@ -70,7 +71,11 @@ def pack_batch(batch: str, requests: Sequence[StartRequest], settings: JobSettin
 
 
 def _build_run_script(request: StartRequest, names: Mapping[str, str]) -> str:
-    """Return run.sh, after the variables and functions that its head asks for."""
+    """Return the script that runs in the job's slot: run.sh, preceded by a variable and two functions that it uses.
+
+    `gt_list_machines` tells it the inventory's name of each machine whose name differs; `names` has those names.
+    `gt_pack_outputs` packs the outputs that the job has declared, and does nothing if there are none.
+    """
     spec = request.spec
     level = "container" if spec.sandbox.image else "plain"
     machines = ["gt_match_machine " + quote(machine, node) for machine, node in names.items() if machine != node]
@@ -90,6 +95,8 @@ def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[
     """Return the submit commands with their values. `names` has the inventory's name of each machine.
 
     The options in the settings and of the job override our own commands. Raises UsageError.
+
+    In HTCondor's expressions, TARGET is the machine, MY is the job, and `=!=` means "is not".
     """
     spec = request.spec
     options = _check_options(settings.htcondor.options) | _check_options(spec.engine_options)
@@ -111,12 +118,12 @@ def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[
         user_condition = options.pop("require_gpus", "true")
         commands["require_gpus"] = f"GlobalMemoryMb >= {mebibytes} && ({user_condition})"
 
-    if spec.pack:
+    if spec.pack:  # fill one node before the next
         commands["rank"] = "-TARGET.Cpus"  # prefer the machine with the fewest free CPUs
     if request.allowed:
         commands["my.GridtuiAllowed"] = _list_machines(request.allowed, names)
         requirements.append("stringListIMember(TARGET.Machine, MY.GridtuiAllowed)")
-    if spec.idle:
+    if spec.idle:  # run only while the node's owner is away
         commands |= _translate_idle(spec.idle)
         requirements.append("TARGET.GridtuiOwnerIdle =!= undefined")
     commands["requirements"] = " && ".join(requirements)
@@ -131,10 +138,11 @@ def _build_common_commands(request: StartRequest, settings: JobSettings) -> dict
     input_files = "run.sh, job.sh, inputs.tar" if spec.inputs else "run.sh, job.sh"
     job_name = spec.name[:60] or "gridtui"
     batch_name = re.sub(r"[^\w.-]+", "_", f"{job_name}-{key.id.number}", flags=re.ASCII)
-    grace = spec.idle.grace if spec.idle else settings.grace
+    grace = spec.idle.grace if spec.idle else settings.grace  # seconds between SIGTERM and SIGKILL
     return {
         "executable": "/bin/sh",
         "transfer_executable": False,
+        # `$(...)` comes from the job's line in `items` (see `pack_batch`), and `$$(...)` from the chosen machine.
         "arguments": "run.sh $(gridtui_position) $$(Machine)",
         "initialdir": "$(gridtui_key)",
         "log": "events",
@@ -160,7 +168,7 @@ def _translate_needs(needs: Needs) -> dict[str, object]:
     if needs.gpu_share or needs.gpu_id:
         raise UsageError("htcondor cannot share or choose a GPU", hint="use --gpus 1")
     commands: dict[str, object] = {}
-    # Sites may demand units.
+    # A pool may be configured to reject sizes without a unit.
     if needs.memory:
         mebibytes = math.ceil(needs.memory / _MIB)
         commands["request_memory"] = f"{mebibytes}MB"
@@ -210,11 +218,12 @@ def _translate_sandbox(sandbox: Sandbox) -> dict[str, object]:
     """Return the submit commands that choose between a plain job and a container. Raises UsageError."""
     for mount in sandbox.mounts:
         # Without a container, the job sees all directories, but only under their own paths.
-        if sandbox.image or mount.inside not in ("", mount.path):
+        has_other_path = mount.inside not in ("", mount.path)
+        if sandbox.image or has_other_path:
             raise UsageError("htcondor cannot mount directories", hint="use --input")
 
     if not sandbox.image:
-        if sandbox.least > SandboxLevel.PLAIN:
+        if sandbox.least > SandboxLevel.PLAIN:  # `least` is the weakest isolation that the job accepts
             raise UsageError(f"htcondor has no sandbox {sandbox.least.word}", hint="omit --sandbox, or use --image")
         return {"universe": "vanilla"}
 
@@ -223,7 +232,7 @@ def _translate_sandbox(sandbox: Sandbox) -> dict[str, object]:
         raise UsageError(f"invalid image name {shown_name!r}")
     if sandbox.network:
         return {"universe": "container", "container_image": f"docker://{sandbox.image}"}
-    # HTCondor cannot take the network from an Apptainer job.
+    # The universe `container` may use Apptainer, whose network HTCondor cannot turn off. So demand Docker.
     return {"universe": "docker", "docker_image": sandbox.image, "docker_network_type": "none"}
 
 
@@ -241,7 +250,7 @@ def _translate_idle(idle: Idle) -> dict[str, object]:
 
     # The hours are minutes since midnight in our time zone, and may span midnight. HTCondor's time() is in UTC.
     length = (idle.hours.end - idle.hours.begin) % _MINUTES_PER_DAY
-    if length:
+    if length:  # otherwise the hours are the whole day
         utc_offset = time.localtime().tm_gmtoff // 60
         begin = (idle.hours.begin - utc_offset) % _MINUTES_PER_DAY
         attributes["my.GridtuiIdleHours"] = f"(time() / 60 - {begin}) % {_MINUTES_PER_DAY} < {length}"

@@ -3,6 +3,8 @@
 lightkube supplies TLS and authentication, except for credential plug-ins. Requests use its HTTP client directly,
 because its typed client cannot delete by label, hides the end of a watch, and blocks the event loop on the files of
 an exec.
+
+A *watch* is a request whose reply streams the changes of objects. An *exec* runs a command in a pod, over a WebSocket.
 """
 
 from __future__ import annotations
@@ -163,7 +165,7 @@ def _create_session(config: Json, context: str, namespace: str) -> ApiSession:
         raise ValueError(f"invalid namespace {namespace!r}")
 
     http = _create_client(context, cluster, user)
-    return ApiSession(http, context, namespace, {"sni_hostname": cluster.get("tls-server-name")})
+    return ApiSession(http, context, namespace, extensions={"sni_hostname": cluster.get("tls-server-name")})
 
 
 def _create_client(context: str, cluster: Json, user: Json) -> httpx2.AsyncClient:
@@ -216,7 +218,7 @@ class ApiClient:
                 return old_session
 
             # The context and the namespace never change, even if the kubeconfig has another default by now.
-            target = old_session or self._settings
+            target = old_session or self._settings  # both have `context` and `namespace`
             session = await asyncio.to_thread(open_session, self._settings.kubeconfig, target.context, target.namespace)
             self._session = session
             self._expired = False
@@ -238,7 +240,11 @@ class ApiClient:
             raise self._translate_error(error, session, path) from None
 
     def _translate_error(self, error: Exception, session: ApiSession, path: str) -> Exception:
-        """Return the ConnectError, EngineError or OutputError for an exception during a request."""
+        """Return the ConnectError, EngineError or OutputError for an exception during a request for `path`.
+
+        An exception of gridtui's own stays as it is, and one with an HTTP response is translated by its status. Any
+        other means that the server cannot be reached.
+        """
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         if isinstance(error, ConnectError | EngineError | OutputError):
@@ -250,7 +256,11 @@ class ApiClient:
         return ConnectError(f"cannot reach Kubernetes at {session.http.base_url.host}: {reason}")
 
     def _translate_status(self, code: int, text: str) -> ConnectError | ApiRefusal:
-        """Return the exception for an HTTP status that is no success. `text` is a message, or JSON that has one."""
+        """Return the exception for an HTTP status that is no success. `text` is a message, or JSON that has one.
+
+        ApiRefusal means that the request itself is at fault, and ConnectError that it may work later. After a rejected
+        login, this also makes the next request read the kubeconfig again.
+        """
         with contextlib.suppress(ValueError, KeyError, TypeError):
             text = str(json.loads(text)["message"])
         if code == HTTPStatus.UNAUTHORIZED:
@@ -295,7 +305,7 @@ class ApiClient:
         items: list[Json] = []
         paging = {"limit": PAGE_SIZE}
         while True:
-            page = await self.call("GET", path, None, **params, **paging)
+            page = await self.call("GET", path, body=None, **params, **paging)
             items += page.get("items") or ()
             next_page = page["metadata"].get("continue")
             if not next_page:
@@ -324,7 +334,7 @@ class ApiClient:
                         version = item["metadata"]["resourceVersion"]
                         if kind != "BOOKMARK":  # a bookmark only advances the version
                             yield kind, item
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.2)  # the server has ended this watch, so pause before the next
 
     def _parse_event(self, line: bytes) -> tuple[str, Json]:
         """Return the kind and the object of an event of a watch. If the event is an error, raise that."""
@@ -345,9 +355,13 @@ class ApiClient:
         stdout: IO[bytes] | None = None,
         limit: int = 0,
     ) -> None:
-        """Run a command in a container. It may print at most `limit` bytes, and never sees the end of `stdin`.
+        """Run a command in a container of a pod, with the file `stdin` as its input and `stdout` for its output.
 
-        Raises EngineError if the command fails, and OutputError if `stdout` cannot be written.
+        The command may print at most `limit` bytes, so by default nothing. It gets no end-of-file after the input, and
+        must know how much to read.
+
+        Raises EngineError if the command fails, ConnectError if it could not be run, and OutputError if `stdout` cannot
+        be written.
         """
         params: Json = {
             "container": container,

@@ -1,8 +1,9 @@
 """Create, mark and delete the Kubernetes Jobs of a queue. They are the record of which attempts exist.
 
 An *attempt* is one run of a gridtui job, and its *key* names it. A *batch* is one indexed Job, and a *position* is an
-attempt's index in it. Annotations of the Job *mark* positions as cancelled or forgotten. A batch's *dependants* are
-its ConfigMap and its NetworkPolicy. `number` is the number of a gridtui submission.
+attempt's index in it. Annotations of the Job *mark* positions as cancelled, or as *forgotten* once gridtui has removed
+the attempt. `batch.keys` has the key at each position that is not forgotten. A batch's *dependants* are its ConfigMap
+and its NetworkPolicy. `number` is the number of a gridtui submission, which is one job or an array of jobs.
 
 A new Job gets the next sequence number of its submission, and only keys that the listed Jobs lack. So a concurrent or
 delayed request collides with it by name, and no key gets into two Jobs.
@@ -40,7 +41,10 @@ PERMISSIONS = {
 
 
 def _build_script(requests: Sequence[StartRequest]) -> tuple[Sequence[StartRequest], bytes]:
-    """Return as many of the first requests as fit into a ConfigMap, and their script. Raises UsageError for none."""
+    """Return the first requests whose common script fits into a ConfigMap, and that script.
+
+    The requests are halved until it fits. Raises UsageError if it is too large even for one request.
+    """
     while True:
         script = build_wrapper(requests)
         if len(script) <= MAX_CONFIG:
@@ -105,7 +109,7 @@ async def _is_permitted(api: ApiClient, namespace: str, verb: str, path: str) ->
 async def _try_job(api: ApiClient, job: Json) -> None:
     """Let the server check a Job in a dry run. Raises ApiRefusal, or UsageError if the server is too old."""
     accepted_job = await api.call("POST", "jobs", job, dryRun="All")
-    # An old server silently drops this field.
+    # We set this field to 0, which forbids retries. An old server silently drops it.
     if accepted_job["spec"].get("backoffLimitPerIndex") != 0:
         raise UsageError("this cluster would run failed jobs again", hint="use Kubernetes 1.29 or newer")
 
@@ -118,6 +122,7 @@ class BatchStore:
         self._settings = settings
         self._queue = queue
         self.local = LocalFiles(queue)
+        """The queue's directory on this machine."""
         self.batches: dict[str, JobBatch] = {}
         """The batches by their id."""
         self._lock = asyncio.Lock()
@@ -127,8 +132,8 @@ class BatchStore:
     async def _pin_target(self, *, record: bool = False) -> None:
         """Raise ConnectError if the queue's Jobs are in another context or namespace than the session's.
 
-        That happens after `kubectl config use-context`. The Jobs would then seem lost, and run again.
-        A local file says where they are. With `record`, it is written if it does not exist.
+        That happens after `kubectl config use-context`. The Jobs would then seem lost, and run again. The local file
+        `target` says where they are. If it does not exist, nothing is raised, and with `record` it is created.
         """
         session = await self._api.connect()
         target = f"context {session.context}, namespace {session.namespace}"
@@ -205,6 +210,8 @@ class BatchStore:
         """Create Jobs for those requests of one submission that have none.
 
         `template` is one of the requests, with the cluster's labels for its allowed and excluded nodes.
+
+        Each pass of the loop creates one Job. After `MAX_TRIES` conflicts of names, this returns and leaves the rest.
         """
         number = template.key.id.number
         conflicts = 0
@@ -237,6 +244,7 @@ class BatchStore:
         files = {"wrapper": script}
         if template.spec.inputs:
             max_bytes = MAX_CONFIG - len(script)
+            # If the archive is too large, `pack` stores it on this machine, and returns None.
             inputs = await asyncio.to_thread(self.local.pack, template.spec, number, batch_id, max_bytes)
             if inputs:
                 files["inputs.tar"] = inputs
@@ -289,6 +297,7 @@ class BatchStore:
         """Ask the server for the pods at these positions. Of two at one position, prefer one that is not deleted."""
         items, _ = await self._api.list_all("pods", labelSelector=_select_pods(batch, positions))
         pods = [parse_pod(item) for item in items]
+        # Only a pod that is being deleted has a deadline.
         deleted_pods = {pod.position: pod for pod in pods if pod.deadline}
         other_pods = {pod.position: pod for pod in pods if not pod.deadline}
         return deleted_pods | other_pods
@@ -313,11 +322,11 @@ class BatchStore:
         await self.refresh()
         # The last batch of a submission takes all its dependants along, even those that interrupted requests left.
         is_last = [other.id for other in self._list_batches(batch.number)] == [batch.id]
-        await self._delete_dependants(batch.number, "" if is_last else batch.id)
+        await self._delete_dependants(batch.number, batch_id="" if is_last else batch.id)
 
         options = {"propagationPolicy": "Background", "preconditions": {"uid": batch.uid}}
         async with self._lock:
-            with tolerate(HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
+            with tolerate(HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):  # it is gone, or another Job has its name now
                 await self._api.call("DELETE", f"jobs/{batch.name}", options)
             self.batches.pop(batch.id, None)
             if not self.batches:
@@ -332,7 +341,7 @@ class BatchStore:
             selector = self._build_selector(number)
             inputs_pattern = f"{number}-*.inputs"
         for resource in ("configmaps", "networkpolicies"):
-            with tolerate(HTTPStatus.FORBIDDEN):
+            with tolerate(HTTPStatus.FORBIDDEN):  # the rights for policies are optional; see `PERMISSIONS`
                 await self._api.call("DELETE", resource, labelSelector=selector)
         await asyncio.to_thread(self.local.remove, inputs_pattern)
 

@@ -1,7 +1,8 @@
 """Follow the pods of a queue with one list and one watch, and the names of the cluster's nodes.
 
 A *batch* is an indexed Job. It has a pod for each attempt (one run of a gridtui job), and a *position* is that pod's
-index in the Job.
+index in the Job. A pod's *place* is the id of its batch and its position. A pod has a `deadline` while it is being
+deleted, and is `gone` afterwards. A *resource version* is a point in the server's history of changes.
 """
 
 from __future__ import annotations
@@ -54,16 +55,16 @@ class PodWatch:
     async def synchronize(self, batches: Collection[JobBatch]) -> None:
         """Make sure that the watch runs, and drop the deleted pods that these batches no longer need."""
         async with self._lock:
-            is_finished_by_place = {}
+            needed_places = set()
+            finished_places = set()
             for batch in batches:
-                for position in batch.keys:
-                    is_finished_by_place[batch.id, position] = position in batch.finished
-            self.pods = {
-                place: pod for place, pod in self.pods.items() if place in is_finished_by_place or not pod.gone
-            }
+                for position in batch.keys:  # the positions whose attempts have not been removed
+                    needed_places.add((batch.id, position))
+                    if position in batch.finished:
+                        finished_places.add((batch.id, position))
+            self.pods = {place: pod for place, pod in self.pods.items() if place in needed_places or not pod.gone}
 
             # A finished position without a pod would count as lost. List the pods again, in case the watch lags.
-            finished_places = [place for place, is_finished in is_finished_by_place.items() if is_finished]
             lacks_finished_pod = any(place not in self.pods for place in finished_places)
             if not self._is_current or lacks_finished_pod:
                 await self.close()
@@ -90,7 +91,10 @@ class PodWatch:
         return version
 
     def _store(self, pod: PodState) -> None:
-        """Store a pod's state, if it is new. Another pod at the same position is replaced only if it is deleted."""
+        """Store a pod's state and call `on_change`, unless that state is already known.
+
+        If a different pod has the same place, that one stays, unless it is deleted or being deleted.
+        """
         old = self.pods.get((pod.batch, pod.position))
         if old == pod:
             return
@@ -115,7 +119,7 @@ class PodWatch:
                 pass  # the next poll reports it
             finally:
                 self._is_current = False
-                version = ""
+                version = ""  # so that the next pass lists the pods first
             await asyncio.sleep(delay)
             delay = min(2 * delay, MAX_BACKOFF)
 
@@ -127,6 +131,7 @@ class ClusterNodes:
         self._api = api
         self._source = source
         self.names = NodeNames({}, {})
+        """Translates between the names of nodes in the inventory and in the cluster (the "scheduler")."""
         self._hostnames: dict[str, str] = {}
         """The host name label of each node; empty without the right to list nodes."""
         self._valid_until = 0.0
@@ -153,13 +158,17 @@ class ClusterNodes:
             await self._load()
 
     async def list_all(self) -> Sequence[EngineNode]:
-        """Return the cluster's nodes. A login with rights only in its namespace gets those that run pods of it."""
+        """Return the cluster's nodes, with their state and resources.
+
+        If the login may not list nodes, it gets only the names of those that run pods of its namespace. If it may not
+        list the pods of all namespaces, the free resources are unknown.
+        """
         nodes = await self._load()
         if not nodes:
             own_pods, _ = await self._api.list_all("pods", fieldSelector=_ACTIVE)
             names = {clean(pod["spec"].get("nodeName", "")) for pod in own_pods}
             names.discard("")
-            return [EngineNode("kubernetes", name, "unknown") for name in sorted(names)]
+            return [EngineNode(engine="kubernetes", name=name, state="unknown") for name in sorted(names)]
 
         pods = None
         with tolerate(HTTPStatus.FORBIDDEN):
@@ -168,7 +177,11 @@ class ClusterNodes:
         return [replace(node, name=self.names.to_inventory(node.name)) for node in engine_nodes]
 
     async def translate(self, request: StartRequest) -> StartRequest:
-        """Return the request with host name labels in place of the inventory's names for nodes. Raises UsageError."""
+        """Return the request with the cluster's host name labels for its allowed and excluded nodes.
+
+        The request has the inventory's names, and no allowed nodes means that all are. Raises UsageError if it allows
+        only nodes that are not in the cluster.
+        """
         if request.allowed and not self._to_labels(request.allowed):
             await self._load()  # the nodes may be new
         elif request.allowed or request.excluded:

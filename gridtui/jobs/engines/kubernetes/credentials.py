@@ -26,6 +26,7 @@ class PluginAuth(httpx2.Auth):
     """Authenticates requests with the token or the client certificate that a credential plug-in prints.
 
     A token goes into each request, a certificate into new connections. Both are renewed when the server rejects them.
+    `plugin` is the section `exec` of a kubeconfig's user, and `tls` is the context that the HTTP client uses.
     """
 
     def __init__(self, plugin: dict[str, Any], tls: ssl.SSLContext) -> None:
@@ -45,11 +46,11 @@ class PluginAuth(httpx2.Auth):
             if login is None or login is rejected_login or _has_failed(login):
                 login = asyncio.create_task(self._log_in())
                 self._login = login
-            token = await asyncio.shield(login)
+            token = await asyncio.shield(login)  # other requests may wait for it, so never cancel it
             if token:
                 request.headers["Authorization"] = f"Bearer {token}"
 
-            response = yield request
+            response = yield request  # httpx sends it, and resumes us with the response
             if response.status_code != HTTPStatus.UNAUTHORIZED:
                 return
             rejected_login = login
@@ -85,7 +86,10 @@ class PluginAuth(httpx2.Auth):
         return output
 
     def _load_certificate(self, certificate: str, key: str) -> None:
-        """Use a client certificate for new connections. `ssl` reads only files, so it gets some that have no name."""
+        """Use a client certificate and its key, both as PEM text, for new connections.
+
+        `ssl` reads them only from files. So it gets temporary files without a name, through /dev/fd.
+        """
         with platform.open_unnamed_file() as certificate_file, platform.open_unnamed_file() as key_file:
             for file, text in ((certificate_file, certificate), (key_file, key)):
                 file.write(text.encode())

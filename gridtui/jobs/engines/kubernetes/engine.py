@@ -3,6 +3,10 @@
 An *attempt* is one run of a gridtui job. A *batch* is an indexed Job with a pod for each of its attempts, and a
 *position* is an attempt's index in it. Annotations of the Job *mark* positions as cancelled, or as forgotten once the
 attempt is removed. A pod has the container `job`, and the helpers `inputs` and `files`; see pod.sh.
+
+`batch.keys` has the attempt at each position that is not forgotten. A pod has a `deadline` while it is being deleted,
+and is `gone` afterwards. It has `started` once its container `job` has. While the helper `inputs` runs, the pod waits
+for us to upload its inputs.
 """
 
 from __future__ import annotations
@@ -80,12 +84,14 @@ class KubernetesEngine:
         """The batches and positions that `changes` has yet to report, in order."""
         self._has_changes = asyncio.Event()
         self._pod_tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
-        """Running uploads and deletions, by kind and pod."""
+        """The running background work, by `("upload", POD_UID)` or `("delete", BATCH_ID)`."""
         self._upload_slots = asyncio.Semaphore(MAX_UPLOADS)
         self._upload_errors: dict[str, str] = {}
         """Why the last upload to a pod failed, by its uid."""
         self._removals: set[asyncio.Task[None]] = set()
+        """The work of `keep` and `remove` that is in progress."""
         self._to_remove: dict[BatchStore, set[AttemptKey]] = defaultdict(set)
+        """The attempts that wait for `_removal_lock` in order to be removed."""
         self._removal_lock = asyncio.Lock()
 
     def _get_store(self, queue: str) -> BatchStore:
@@ -109,12 +115,13 @@ class KubernetesEngine:
 
     def capabilities(self, node: str) -> NodeCapabilities | None:
         has_answered = self._last_error == ""
-        return NodeCapabilities(frozenset({SandboxLevel.CONTAINER})) if has_answered else None
+        return NodeCapabilities(levels=frozenset({SandboxLevel.CONTAINER})) if has_answered else None
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
 
     async def validate(self, order: StartRequest) -> None:
+        """Raise UsageError if the cluster would never accept the job. A full quota does not count, as it can change."""
         try:
             request = await self._nodes.translate(order)
             await check_request(self._api, self._settings.jobs, request)
@@ -148,11 +155,12 @@ class KubernetesEngine:
     async def _submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
         """Submit requests of one submission. Return a report for each that was rejected."""
         try:
-            template = await self._nodes.translate(requests[0])
+            template = await self._nodes.translate(requests[0])  # with the cluster's names for the nodes
             await self._store.submit(requests, template)
         except (UsageError, ApiRefusal, InputError, OutputError) as error:
             cause = Cause.REFUSED if _is_temporary(error) else Cause.INVALID
             why = clean(str(error), 500)
+            # Those that have got a Job before the error are not rejected.
             rejected_keys = [request.key for request in self._store.find_new(requests)]
             return [AttemptReport(key, Phase.ENDED, cause=cause, why=why, no_output=True) for key in rejected_keys]
         return []
@@ -176,7 +184,10 @@ class KubernetesEngine:
         return list(reports.values())
 
     def _report_batch(self, listed: JobBatch) -> dict[AttemptKey, AttemptReport]:
-        """Report the attempts of a batch that was listed before the pods were. Return none if it is deleted by now."""
+        """Report the attempts of a batch. Return no reports if its Job has been deleted meanwhile.
+
+        `listed` is the batch as `poll` has seen it before it updated the pods. The store may have a newer version.
+        """
         current = self._store.batches.get(listed.id)
         if not current:
             return {}
@@ -208,10 +219,12 @@ class KubernetesEngine:
         pod = self._watch.pods.get((batch.id, position))
         report = build_report(batch, position, pod, self._warnings)
         if pod and report.phase is Phase.WAITING and pod.get_state("inputs", "running"):
+            # The pod waits for its inputs. If their upload has failed, that says more.
             report = replace(report, why=self._upload_errors.get(pod.uid, report.why))
         return replace(report, node=self._nodes.names.to_inventory(report.node))
 
     def _on_pod_change(self, pod: PodState) -> None:
+        """Report a pod's new state, and start the background work that it needs."""
         self._announce(pod.batch, pod.position)
         self._start_pod_tasks(pod)
         if pod.started or pod.gone:
@@ -275,7 +288,8 @@ class KubernetesEngine:
         except (ConnectError, EngineError, OSError) as error:
             self._upload_errors[pod.uid] = clean(f"cannot send the inputs: {error}", 300)
         else:
-            # The pod's status lags. While this task runs, no other sends the inputs again.
+            # For a moment, the pod's status still says that it waits for inputs. Keep this task alive meanwhile, so
+            # that `_spawn` starts no second upload.
             await asyncio.sleep(5)
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
@@ -288,7 +302,10 @@ class KubernetesEngine:
             await asyncio.gather(*(self._stop_job(pod, grace, slots) for pod in running_pods))
 
     async def _cancel(self, batch: JobBatch, positions: Sequence[int]) -> list[PodState]:
-        """Mark attempts as cancelled, and keep those from starting that have not. Return the pods that run a job."""
+        """Mark attempts as cancelled. If their jobs have not started yet, make sure that they never do.
+
+        Returns the pods whose job is running, which the caller has to stop.
+        """
         pods = await self._store.list_pods(batch, positions)
         waiting = [position for position in positions if position not in pods or not pods[position].started]
         await self._store.prevent_start(batch, waiting)
@@ -301,13 +318,17 @@ class KubernetesEngine:
         return [pod for pod in pods.values() if pod.get_state("job", "running")]
 
     async def _stop_job(self, pod: PodState, grace: float, slots: asyncio.Semaphore) -> None:
-        """Send SIGTERM to the job in a pod, and SIGKILL after `grace` seconds."""
+        """Send SIGTERM to the job in a pod, and SIGKILL after `grace` seconds.
+
+        `slots` limits how many of these calls reach the cluster at the same time.
+        """
         # After an error, either the job has ended, or the dispatcher repeats `terminate`.
         with contextlib.suppress(ConnectError, EngineError, TimeoutError):
             async with slots, time_limit(SIGNAL_TIMEOUT):
                 await self._api.execute(pod.name, "job", [*SCRIPT, "stop_job", str(math.ceil(grace))])
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
+        """Refuse to hold jobs, which this engine cannot do. While the cluster fails, do nothing instead."""
         if frozen and not self._last_error:
             raise EngineError("the engine kubernetes cannot hold a job that it has accepted")
 
@@ -337,6 +358,7 @@ class KubernetesEngine:
         """
         store = self._get_store(key.queue)
         pod_files = await self._find_pod_files(key)
+        # `available`: the helper runs, and serves all files. `released`: it has ended, because there was only a log.
         if pod_files and (pod_files.available or pod_files.released):
             await pod_files.save_log(log, limit + LOG_MARGIN)
             if patterns and pod_files.available:
@@ -351,18 +373,18 @@ class KubernetesEngine:
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         """List the files that a job has written. This also copies them to this machine, if they fit."""
         local = self._get_store(key.queue).local
-        kept = await asyncio.to_thread(local.list_kept, key)
-        if kept:
-            return kept
+        already_copied = await asyncio.to_thread(local.list_kept, key)
+        if already_copied:
+            return already_copied
         pod_files = await self._find_pod_files(key)
         if pod_files and pod_files.available:
             return await pod_files.save_written(local, key)
         return UnfetchedFiles()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
-        """Copy the files of attempts to this machine, and delete their pods. If a copy fails, the pod stays.
+        """Copy the files of attempts to this machine, and delete their pods.
 
-        Such an attempt is reported again.
+        If an attempt's files cannot be copied, its pod stays, and `poll` goes on reporting the attempt.
         """
 
         async def keep_attempt(key: AttemptKey) -> None:
@@ -388,9 +410,9 @@ class KubernetesEngine:
         await self._run_until_close(remove_attempts())
 
     async def _run_until_close(self, work: Coroutine[None, None, None]) -> None:
-        """Run a removal and wait for it. If the caller is cancelled, it goes on, and `close` waits for it.
+        """Run a removal and wait for it. If the caller is cancelled, the removal goes on, and `close` waits for it.
 
-        That happens when the dispatcher ends with its last job.
+        The caller is cancelled when the dispatcher ends with its last job.
         """
         task = asyncio.create_task(work)
         self._removals.add(task)
@@ -411,7 +433,7 @@ class KubernetesEngine:
         """Mark attempts of one batch as forgotten, and delete their pods."""
         pods = {position: self._watch.pods.get((batch.id, position)) for position in positions}
         without_pod = [position for position in positions if not pods[position]]
-        # Cancelled attempts are already kept from starting.
+        # The Job may still create their pods, which must not run. For cancelled attempts, `_cancel` has seen to that.
         await store.prevent_start(batch, [position for position in without_pod if position not in batch.cancelled])
         await store.mark(batch, positions, FORGOTTEN)
 

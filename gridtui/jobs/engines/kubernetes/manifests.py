@@ -86,7 +86,10 @@ def _parse_options(texts: Mapping[str, str]) -> Options:
 
 
 def _parse_values(name: str, text: str) -> list[tuple[str, ...]]:
-    """Return the fields of each value in the text of one option. A missing field is "". Raises UsageError."""
+    """Return the fields of each value in the text of one option. A missing field is "". Raises UsageError.
+
+    For `claim=a:/x,b:/y:rw`, these are `("a", "/x", "")` and `("b", "/y", ":rw")`.
+    """
     syntax = _OPTIONS[name]
     is_list = syntax.form.endswith("...")
     values = text.split(",") if is_list else [text]
@@ -116,7 +119,7 @@ def _reject_unsupported(spec: Spec) -> None:
         reject("--gpu-id", "use --gpus")
     if spec.needs.gpu_memory:
         reject("--gpu-memory", "use --engine-option node-selector=LABEL=VALUE")
-    if spec.sandbox.most < SandboxLevel.CONTAINER:
+    if spec.sandbox.most < SandboxLevel.CONTAINER:  # `most` is the strongest isolation that the job accepts
         reject(f"--sandbox {spec.sandbox.most.word}", "jobs run in containers")
 
 
@@ -146,7 +149,10 @@ def _get_single_value(options: Options, name: str) -> str:
 
 
 def _build_volumes(spec: Spec, options: Options, batch: str) -> tuple[list[Json], list[Json]]:
-    """Return the pod's volumes, and the mounts of the job's container. Helpers need only the first two mounts."""
+    """Return the pod's volumes, and the mounts of the job's container. `batch` is the batch's id.
+
+    The first two mounts are the attempt's directory and the ConfigMap. Helpers get only these, so the order matters.
+    """
     volumes: dict[str, Json] = {}
     mounts = []
 
@@ -222,7 +228,7 @@ def _build_helper(image: str, mounts: list[Json], *, is_root: bool) -> Json:
     return {
         "image": image,
         "workingDir": "/gridtui/job",
-        "volumeMounts": mounts[:2],
+        "volumeMounts": mounts[:2],  # the attempt's directory and the ConfigMap; see `_build_volumes`
         "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}},
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": dropped_capabilities}},
     }
@@ -231,7 +237,7 @@ def _build_helper(image: str, mounts: list[Json], *, is_root: bool) -> Json:
 def _build_job_container(spec: Spec, options: Options, default_image: str, mounts: list[Json]) -> Json:
     """Return the fields in which the job's container differs from a helper."""
     env: list[Json] = [{"name": "GRIDTUI_NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]
-    if not spec.needs.gpus:  # CUDA images ask the runtime for all GPUs
+    if not spec.needs.gpus:  # CUDA images ask the runtime for all GPUs, and `void` withdraws that
         env.append({"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"})
     has_outputs = "1" if spec.outputs else "0"
     return {
@@ -241,7 +247,7 @@ def _build_job_container(spec: Spec, options: Options, default_image: str, mount
         "env": env,
         "volumeMounts": mounts,
         "resources": _build_resources(spec, options),
-        "terminationMessagePath": "/gridtui/message",
+        "terminationMessagePath": "/gridtui/message",  # Kubernetes shows this file's text in the pod's status
     }
 
 
@@ -301,7 +307,10 @@ def build_pod(request: StartRequest, settings: JobSettings, batch: str, *, uploa
 
 
 def build_job(requests: Sequence[StartRequest], name: str, pod: Json) -> Json:
-    """Return a Job that runs each attempt at most once, whatever happens to the others."""
+    """Return a Job that runs each attempt at most once, whatever happens to the others.
+
+    Each request gets one index of the Job. `pod` is the template from `build_pod`.
+    """
     keys = " ".join(str(request.key) for request in requests)
     annotations = {KEYS: keys, "gridtui/name": clean(requests[0].spec.name, 200)}
     return {
@@ -312,7 +321,7 @@ def build_job(requests: Sequence[StartRequest], name: str, pod: Json) -> Json:
             "completionMode": "Indexed",
             "completions": len(requests),
             "parallelism": len(requests),
-            "backoffLimitPerIndex": 0,
+            "backoffLimitPerIndex": 0,  # no retries
             "podReplacementPolicy": "Failed",
             "template": pod,
         },

@@ -3,6 +3,9 @@
 An *attempt* is one run of a gridtui job. A *batch* is an indexed Job with a pod for each of its attempts, and a
 *position* is an attempt's index in it. In a pod, the container `job` runs the job. The helper `inputs` comes before it
 and waits for large inputs, and the helper `files` stays until the results are fetched; see pod.sh.
+
+A report's `cause` says why an attempt has ended. EXIT is the job's own end. INVALID means that the job can never run,
+BROKEN that its container has failed to start, and REFUSED that the node has rejected it.
 """
 
 from __future__ import annotations
@@ -105,7 +108,7 @@ def parse_job(job: Json) -> JobBatch | None:
     batch_id = metadata["labels"].get(BATCH, "")
     keys = [AttemptKey.parse(text) for text in annotations.get(KEYS, "").split()]
     name_match = _JOB_NAME.fullmatch(metadata["name"])
-    has_valid_keys = keys and all(keys)
+    has_valid_keys = keys and all(keys)  # an invalid key is parsed as None
     if not name_match or not has_valid_keys or not _BATCH_ID.fullmatch(batch_id):
         return None
 
@@ -141,7 +144,7 @@ def parse_job(job: Json) -> JobBatch | None:
 def _parse_ranges(text: str, count: int) -> frozenset[int]:
     """Return the numbers in a text such as `1,3-5`, as far as they are below `count`."""
     numbers: set[int] = set()
-    for first, last in re.findall(r"(\d+)(?:-(\d+))?", text):
+    for first, last in re.findall(r"(\d+)(?:-(\d+))?", text):  # `last` is "" for a single number
         end = int(last or first) + 1
         numbers.update(range(int(first), min(end, count)))
     return frozenset(numbers)
@@ -191,12 +194,13 @@ def build_report(batch: JobBatch, position: int, pod: PodState | None, warnings:
         # A pod succeeds only if its helper has ended, which means that the job has left no files.
         report = replace(_end(report, Cause.EXIT, "the pod was deleted before its log was fetched"), exit=0)
     elif pod and (pod.started or not is_cancelled):
+        # The usual case. Only an attempt that was cancelled before its job started ignores its pod.
         report = _report_pod(report, pod, is_cancelled, warnings.get(pod.uid, ""))
     elif is_cancelled:
         report = replace(_end(report, Cause.CANCELLED), no_output=True)
     elif position in batch.finished:
         report = replace(report, phase=Phase.LOST, why="the pod was deleted")
-    elif batch.suspended:
+    elif batch.suspended:  # a suspended Job creates no pods
         report = replace(report, why="Suspended")
     else:
         report = replace(report, why=warnings.get(batch.uid, "Pending: no pod yet"))
@@ -214,6 +218,7 @@ def _end(report: AttemptReport, cause: Cause, why: str = "") -> AttemptReport:
 
 def _report_pod(report: AttemptReport, pod: PodState, is_cancelled: bool, warning: str) -> AttemptReport:
     """Fill in an attempt's report, which says WAITING so far, from its pod. `warning` is the latest about the pod."""
+    # Kubernetes sets this condition on a pod that it ends itself, for example to make room for another.
     disruption = _find_condition(pod.status, "DisruptionTarget")
     has_failed = pod.status.get("phase") == "Failed"
     is_ended_by_cluster = has_failed and (pod.status.get("reason") or disruption)
@@ -247,7 +252,7 @@ def _report_waiting(report: AttemptReport, pod: PodState, warning: str) -> Attem
     if waiting.get("reason") in ("InvalidImageName", "ErrImageNeverPull"):
         return _end(report, Cause.INVALID, describe(waiting))
 
-    details = waiting or _find_condition(pod.status, "PodScheduled", "False")
+    details = waiting or _find_condition(pod.status, "PodScheduled", value="False")
     if details.get("message"):
         return replace(report, why=describe(details))
     # A warning says more than a bare reason such as ContainerCreating.
@@ -259,6 +264,7 @@ def _report_removal(report: AttemptReport, pod: PodState, disruption: Json) -> A
 
     `disruption` is the pod's condition DisruptionTarget, or {} if it has none.
     """
+    # A reason in the pod's own status takes precedence over the condition.
     reason = pod.status.get("reason", "")
     why = describe(pod.status if reason else disruption)
     if reason == "Evicted" and _DISK_LIMIT.search(why):
@@ -271,7 +277,7 @@ def _report_removal(report: AttemptReport, pod: PodState, disruption: Json) -> A
         return replace(report, phase=Phase.LOST, why=why or "the pod was deleted")
     if disruption or reason == "Evicted":
         return _end(report, Cause.EVICTED, why)
-    return _end(report, Cause.REFUSED, why)
+    return _end(report, Cause.REFUSED, why)  # such as OutOfcpu, with which a node rejects a pod
 
 
 def _report_exit(report: AttemptReport, pod: PodState, ended: Json, is_cancelled: bool) -> AttemptReport:
@@ -289,8 +295,8 @@ def _report_exit(report: AttemptReport, pod: PodState, ended: Json, is_cancelled
         return replace(report, phase=Phase.LOST, why=describe(ended))
 
     report_line = message.removeprefix(_RELEASED).encode(errors="replace")
-    job_report = parse_report(report.key, "", report_line)
-    has_job_report = job_report.phase is Phase.ENDED
+    job_report = parse_report(report.key, node="", text=report_line)
+    has_job_report = job_report.phase is Phase.ENDED  # any other text is parsed as LOST
     if exit_code == _EXIT_UNFIT_IMAGE and message and not has_job_report:
         return _end(report, Cause.INVALID, clean(message.strip(), 100))
 
@@ -304,7 +310,8 @@ def _report_exit(report: AttemptReport, pod: PodState, ended: Json, is_cancelled
     if ended.get("reason") == "OOMKilled" and exit_code:
         return _end(report, Cause.MEMORY)
     if report.cause is Cause.CANCELLED and not is_cancelled:
-        # The SIGTERM has come from inside the pod, since the helper still runs.
+        # The job's report says CANCELLED after any SIGTERM. We have sent none, and the cluster would have ended the
+        # helper too. So it has come from inside the pod.
         return replace(_end(report, Cause.EXIT, "terminated by SIGTERM"), exit=report.exit or _EXIT_TERMINATED)
     if is_cancelled and not has_job_report:
         return _end(report, Cause.CANCELLED)
@@ -316,7 +323,8 @@ def _report_unavailable_results(
 ) -> AttemptReport | None:
     """Report an ended job whose results cannot be fetched from the helper `files`. Return None if they can be.
 
-    With `is_released`, the job has left only a log, which is available once the helper has printed it and ended.
+    Usually they can be fetched while the helper runs. With `is_released`, the job has left only a log, which is
+    available once the helper has printed it and ended with status 0. `elapsed` is the job's run time in seconds.
     """
     helper_end = pod.get_state("files", "terminated")
     if helper_end:
@@ -360,7 +368,7 @@ def _count_requests(spec: Json) -> Counter[str]:
         for container in spec.get(group, ()):
             requests = _count_resources(container.get("resources", {}).get("requests", {}))
             peak |= running + requests  # `|` takes the maximum of each count
-            keeps_running = group == "containers" or container.get("restartPolicy") == "Always"
+            keeps_running = group == "containers" or container.get("restartPolicy") == "Always"  # a sidecar
             if keeps_running:
                 running += requests
     return peak
@@ -381,15 +389,16 @@ def build_nodes(nodes: Sequence[Json], pods: Sequence[Json] | None) -> list[Engi
 
 def _build_node(node: Json, used: Counter[str] | None) -> EngineNode:
     """Describe one node. `used` has the resources that its pods reserve, in thousandths, or is None if unknown."""
+    # A taint keeps pods off a node, unless they tolerate it. One that is only a preference does not count.
     all_taints = node.get("spec", {}).get("taints", ())
     taints = [clean(taint["key"]) for taint in all_taints if taint["effect"] != "PreferNoSchedule"]
     state, closed = _describe_node_state(node, taints)
     total = _count_resources(node.get("status", {}).get("allocatable", {}))
     engine_node = EngineNode(
-        "kubernetes",
-        clean(node["metadata"]["name"]),
-        state,
-        closed,
+        engine="kubernetes",
+        name=clean(node["metadata"]["name"]),
+        state=state,
+        closed=closed,
         cpus=total["cpu"] / 1000,
         memory=total["memory"] // 1000,
         gpus=total["gpu"] // 1000,
@@ -404,7 +413,10 @@ def _build_node(node: Json, used: Counter[str] | None) -> EngineNode:
 
 
 def _describe_node_state(node: Json, taints: Sequence[str]) -> tuple[str, str]:
-    """Return a node's state as kubectl shows it, and why it takes no jobs. That reason is "" if it takes some."""
+    """Return a node's state as kubectl shows it, and why it takes no jobs. That reason is "" if it takes some.
+
+    `taints` are the keys of the node's taints, such as `node.kubernetes.io/disk-pressure`.
+    """
     is_ready = bool(_find_condition(node.get("status", {}), "Ready"))
     state = "Ready" if is_ready else "NotReady"
     if node.get("spec", {}).get("unschedulable"):

@@ -2,6 +2,8 @@
 
 A pod reserves its resources while it holds files. So files that the job did not declare as outputs are *kept*: they
 wait on this machine for `gridtui job fetch`. An *attempt* is one run of a job, and a *batch* is one Kubernetes Job.
+
+`[*SCRIPT, FUNCTION, ARGUMENT...]` is the command that calls a function of pod.sh in a container.
 """
 
 from __future__ import annotations
@@ -80,7 +82,11 @@ class LocalFiles:
                 (directory / f"{key}.{suffix}").unlink(missing_ok=True)
 
     def pack(self, spec: Spec, number: int, batch: str, max_bytes: int) -> bytes | None:
-        """Pack a job's inputs. Return the archive if it has at most `max_bytes`. Otherwise store it and return None."""
+        """Pack a job's inputs as a tar file, and return its content if that has at most `max_bytes`.
+
+        Otherwise return None, and leave the archive in this directory for later uploads. It is named after the `number`
+        of the submission and the id of the `batch`.
+        """
         path = self.path(f"{number}-{batch}.inputs")
         with _create_atomically(path) as stream:
             pack_inputs(spec, stream)
@@ -145,7 +151,8 @@ class PodFiles:
         stream = await asyncio.to_thread(lambda: path.open("rb"))
         with stream:
             size = os.fstat(stream.fileno()).st_size
-            await self._api.execute(self._pod.name, "inputs", [*SCRIPT, "receive_inputs", str(size)], stdin=stream)
+            command = [*SCRIPT, "receive_inputs", str(size)]
+            await self._api.execute(self._pod.name, container="inputs", command=command, stdin=stream)
 
     async def _copy(self, name: str, offset: int, limit: int, stream: IO[bytes]) -> None:
         """Write at most `limit` bytes of a file in the pod to `stream`, after skipping `offset` bytes."""
@@ -153,7 +160,11 @@ class PodFiles:
         await self._api.execute(self._pod.name, "files", command, stdout=stream, limit=limit)
 
     async def _read_printed_log(self, offset: int, limit: int) -> bytes:
-        """Return a part of the job's log from the helper's own output. That has it in base64, followed by a dot."""
+        """Return at most `limit` bytes of the job's log, after `offset` bytes, when the helper `files` has ended.
+
+        Before it ends, the helper prints the log in base64, and then a line with a dot. Kubernetes keeps that output.
+        Raises EngineError if it is incomplete.
+        """
         path = f"pods/{self._pod.name}/log"
         reply = await self._api.call("GET", path, container="files", limitBytes=_MAX_PRINTED_BYTES)
         text = reply["text"]
@@ -182,13 +193,14 @@ class PodFiles:
         """Write the first `limit` bytes of the job's output to a file, atomically."""
         with _create_atomically(path) as stream:
             if self.available:
-                await self._copy("log", 0, limit, stream)
+                await self._copy("log", offset=0, limit=limit, stream=stream)
             else:
-                log = await self.read_log(0, limit)
+                log = await self.read_log(offset=0, limit=limit)
                 await asyncio.to_thread(stream.write, log)
 
     async def save_outputs(self, patterns: Sequence[str], into: Path) -> Sequence[str]:
         """Fetch the job's matching files to the directory `into`, and return their names."""
+        # The job has run in work/. Without that directory, there are no outputs.
         command = ["/bin/sh", "-c", "cd work || exit 0\n" + build_pack_script(patterns)]
         # The archive goes to the destination's file system, because that is the one that is known to have space.
         temporary_directory = await asyncio.to_thread(_find_existing_directory, into)
@@ -199,7 +211,7 @@ class PodFiles:
     async def save_written(self, local: LocalFiles, key: AttemptKey) -> UnfetchedFiles:
         """List the files that the job wrote, and copy them to this machine if they fit."""
         report = io.BytesIO()
-        await self._copy("report", 0, MAX_REPORT_BYTES, report)
+        await self._copy("report", offset=0, limit=MAX_REPORT_BYTES, stream=report)
         written = parse_files(report.getvalue())
         if not written.files or not await asyncio.to_thread(local.make_room, written.bytes):
             return written

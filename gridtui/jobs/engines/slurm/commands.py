@@ -1,6 +1,7 @@
 """Run Slurm's programs on the login host, which is the machine from which jobs are submitted.
 
-The shell functions that the scripts here call are in commands.sh. A *task* is our record of one Slurm job.
+The shell functions that the scripts here call are in commands.sh. A *task* is our record of one Slurm job. The
+*login profile* is the environment that the user's login shell sets up.
 """
 
 from __future__ import annotations
@@ -99,7 +100,9 @@ class SlurmCommands:
         self._nodes = nodes
         self._settings = nodes.settings.jobs.slurm
         test = read_stripped_script(_SCRIPT) + "clear_slurm_variables\ntest_login_node"
-        self.login = LoginHost(nodes, "slurm", self._settings.login, "sbatch", test, failover=True)
+        self.login = LoginHost(
+            nodes, engine="slurm", names=self._settings.login, program="sbatch", test=test, failover=True
+        )
         self._profiles: dict[str, dict[str, str]] = {}
         """The variables that we use of the login profile, for each login host."""
         self._cluster: SlurmCluster | None = None
@@ -132,11 +135,15 @@ class SlurmCommands:
             if name != "PATH":
                 assignment = quote(f"{name}={value}")
                 preamble += f"export {assignment}\n"
+        # The profile's PATH is used only if sbatch cannot be found without it.
         profile_path = quote(profile.get("PATH", "/bin"))
         return preamble + f"command -v sbatch >/dev/null || PATH={profile_path}:$PATH\n"
 
     async def _run(self, script: str, *arguments: str, node: Node | None = None) -> bytes:
-        """Run a script after the preamble, and return its output. Raises EngineError if it fails."""
+        """Run a script after the preamble, and return its output. Raises EngineError if it fails.
+
+        It runs on the login host, as the user for jobs. With `node`, it runs on that node, as that node's user.
+        """
         preamble = await self._build_preamble()
         result = await self.login.run(preamble + script, *arguments, node=node)
         if result.exit_status:
@@ -155,7 +162,11 @@ class SlurmCommands:
             return self._cluster
 
     def _parse_cluster(self, login: str, output: bytes) -> SlurmCluster:
-        """Parse what `describe_cluster` has printed on the host `login`."""
+        """Parse what `describe_cluster` has printed on the host `login`.
+
+        The output has lines `NAME = VALUE`, and then sinfo's lines about the nodes. Most of the values are Slurm's
+        configuration. The script adds `User` and `Home`, and `Managed` if gridtui's playbook has set up the cluster.
+        """
         text = output.decode("utf-8", "replace")
         config = defaultdict(str, _SETTING.findall(text))
         array_limits = [int(limit) for limit in _ARRAY_LIMIT.findall(text)]
@@ -172,7 +183,7 @@ class SlurmCommands:
             name=clean(full_name),
             login=login,
             user=clean(config["User"], 100),
-            directory=posixpath.join(config["Home"], directory),
+            directory=posixpath.join(config["Home"], directory),  # an absolute `directory` stays as it is
             max_array=min(array_limits, default=0),
             accounting="slurmdbd" in config["AccountingStorageType"],
             nodes=nodes,
@@ -198,6 +209,7 @@ class SlurmCommands:
 
         Raises UsageError or SlurmBusyError if Slurm rejects the job. After other errors, the job may exist.
         """
+        # Merge an option --exclude into the other excluded nodes.
         excluded_names = sorted(excluded)
         arguments = []
         for option in options:
@@ -212,7 +224,7 @@ class SlurmCommands:
         if exclusion:
             header += f"#SBATCH --exclude={exclusion}\n"
 
-        # At MaxJobCount, sbatch would retry for two minutes.
+        # Without `timeout`, sbatch would retry for two minutes when the cluster has reached its MaxJobCount.
         command = 'exec timeout 40 sbatch --parsable --ignore-pbs --export=NONE --chdir=/ --output=/dev/null "$@"'
         preamble = await self._build_preamble()
         result = await self.login.run(preamble + command, *arguments, input=header.encode() + body)
@@ -235,7 +247,10 @@ class SlurmCommands:
         await self.apply_to_ids(ids, *commands)
 
     async def apply_to_ids(self, ids: Sequence[str], *commands: str) -> None:
-        """Run each command for each job id, which becomes its last argument. It is no error if a job has moved on."""
+        """Run each command for each job id, which becomes its last argument. Raises EngineError if a command fails.
+
+        A command that comes too late, for example because the job has already ended, does not count as a failure.
+        """
         if not ids:
             return
         command_list = "".join(f"{command};" for command in commands)
@@ -249,7 +264,7 @@ class SlurmCommands:
     async def update_node(self, name: str, *values: str) -> None:
         """Change a node in Slurm, with values such as `state=drain`.
 
-        This runs as the inventory's login instead of the job login, and with sudo if that is no Slurm operator.
+        This runs as the inventory's own user instead of the user for jobs. If Slurm does not allow it, sudo is tried.
         """
         login_host = await self.login.find()
         await self._run('update_node "$@"', f"nodename={name}", *values, node=login_host)
@@ -264,7 +279,7 @@ def _format_job_id(array: int, indices: Sequence[int]) -> str:
 
 
 def explain_rejection(status: int, stderr: bytes) -> EngineError | UsageError:
-    """Return the exception for a failure of sbatch.
+    """Return the exception for a failure of sbatch, from its exit status and its standard error.
 
     SlurmBusyError means that the job may be accepted later. Another EngineError means that Slurm has not answered.
     UsageError is permanent. It is also used for unknown messages, because sites reject jobs in their own words.

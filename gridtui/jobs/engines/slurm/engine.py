@@ -2,6 +2,12 @@
 
 An *attempt* is one run of a gridtui job. A *task* is our record of it in the journal, and a *job* is Slurm's record.
 In a *round*, the tracker asks squeue once about all jobs.
+
+A task's state is `open` while gridtui wants reports about it, `kept` while it only has files to fetch, and `forgotten`
+until its files are removed. A cancelled task has the time `kill_at`, after which a round kills its job.
+
+Jobs are submitted on hold, and released once the journal has their id. The journal's `abandon` deletes the tasks that
+still lack such an id, so that their jobs can never run. It returns the keys that have no task afterwards.
 """
 
 from __future__ import annotations
@@ -57,6 +63,7 @@ class SlurmEngine:
         self._tracker = TaskTracker(queue, settings.lost_after, self._commands, self._journal, self._files, uploader)
         self._last_change = time.monotonic()
         self._submit_error = ""
+        """Why the last submission failed, or ""."""
         self._is_outdated = False
         """Whether a hold or release has followed the last round."""
 
@@ -70,7 +77,7 @@ class SlurmEngine:
         return self._tracker.last_error or self._submit_error
 
     async def validate(self, order: StartRequest) -> None:
-        with contextlib.suppress(SlurmBusyError):
+        with contextlib.suppress(SlurmBusyError):  # Slurm may take the job later
             await self._submitter.validate(order)
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
@@ -87,7 +94,7 @@ class SlurmEngine:
         keys = [request.key for request in orders]
         if not await self._release_submitted(keys):
             return rejections
-        await self._tracker.wait_for_results(keys)
+        await self._tracker.wait_for_results(keys)  # of the jobs that have already ended
         reports = self._tracker.build_reports()
         return rejections + [reports[key] for key in keys if key in reports]
 
@@ -111,7 +118,8 @@ class SlurmEngine:
             return default
         # Cancelled jobs are only killed during rounds.
         cancelled_keys = [key for key, task in self._tracker.tasks.items() if task.kill_at is not None]
-        if self._tracker.select(cancelled_keys):
+        still_active = self._tracker.select(cancelled_keys)
+        if still_active:
             return min(interval, CANCEL_INTERVAL)
         return interval
 
@@ -123,9 +131,10 @@ class SlurmEngine:
         self._is_outdated = False
         if not await self._tracker.refresh(max_age):
             return ()
-        if not untracked_keys:
+        if not untracked_keys:  # no attempt still waits to be submitted
             self._submit_error = ""
 
+        # UNKNOWN makes the dispatcher send a request again, so an unconfirmed earlier one must never run.
         unknown_keys = await self._journal.abandon(untracked_keys)
         for task in await self._journal.find(keys):
             if task.state != "open":
@@ -158,12 +167,13 @@ class SlurmEngine:
 
         timeout = None  # without tasks, no round is due
         if tracker.tasks:
-            timeout = max(0.1, tracker.refreshed + interval - time.monotonic())
+            next_round = tracker.refreshed + interval
+            timeout = max(0.1, next_round - time.monotonic())
         try:
             async with time_limit(timeout):
                 await tracker.changed.wait()
         except TimeoutError:
-            await tracker.refresh(interval)
+            await tracker.refresh(max_age=interval)
         tracker.changed.clear()
 
     async def terminate(self, node: str, keys: Sequence[AttemptKey], *, grace: float) -> None:
@@ -171,6 +181,7 @@ class SlurmEngine:
         await self._journal.abandon(keys)
         if not await self._refresh():
             return
+        # The attempts that are waiting or running, and are not cancelled yet.
         chosen = [(task, job) for task, job in self._tracker.select(keys) if task.kill_at is None]
 
         kill_times = {}
@@ -178,6 +189,7 @@ class SlurmEngine:
             delay = grace if job.on_node else 0
             kill_times[task.key] = time.time() + delay
         await self._journal.update("kill_at", kill_times)
+        # Give the tracker the changed tasks at once, without waiting for a round.
         chosen_keys = list(kill_times)
         self._tracker.tasks |= {task.key: task for task in await self._journal.find(chosen_keys)}
         self._tracker.changed.set()
@@ -187,7 +199,7 @@ class SlurmEngine:
         running = [task for task, job in chosen if job.state in ("RUNNING", "STOPPED")]
         with contextlib.suppress(SshError, EngineError):  # the tracker kills them in any case
             await self._commands.apply(waiting, "scancel")
-            await self._commands.apply(frozen, *_RESUME)
+            await self._commands.apply(frozen, *_RESUME)  # a stopped job could not react to SIGTERM
             await self._commands.apply(running, "scancel --batch --signal=TERM")
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
@@ -199,7 +211,7 @@ class SlurmEngine:
             if frozen:
                 waiting = [task for task, job in chosen if job.phase is Phase.WAITING]
                 running = [task for task, job in chosen if job.state == "RUNNING"]
-                await self._commands.apply(waiting, "scontrol uhold")
+                await self._commands.apply(waiting, "scontrol uhold")  # a hold that the user may release
                 await self._commands.apply(running, *_FREEZE)
             else:
                 held = [task for task, job in chosen if job.phase is Phase.HELD]
@@ -237,8 +249,8 @@ class SlurmEngine:
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._set_state(keys, "kept")
         for key in keys:
-            self._files.drop(key)
-        await self._tracker.clean_up(())
+            self._files.drop(key)  # forgets on which host the files are
+        await self._tracker.clean_up(tasks=())  # removes only the inputs that no task needs any longer
 
     async def remove(self, node: str, keys: Sequence[AttemptKey]) -> None:
         """Remove attempts and their files. Active ones are killed, and a later round removes their files."""
@@ -250,11 +262,11 @@ class SlurmEngine:
         tasks = {task.key: task for task in await self._journal.find(keys)}
         ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
         await self._set_state(list(ended), "forgotten")
-        removals = await self._tracker.clean_up(list(ended.values()))
+        removals = await self._tracker.clean_up(list(ended.values()))  # they run in the background
 
         active_keys = list(tasks.keys() - ended.keys())
         if active_keys and await self._refresh():
-            # The time 0 has passed, so the next round kills them.
+            # A `kill_at` of 0 is in the past, so the round below kills them.
             await self._journal.update("kill_at", dict.fromkeys(active_keys, 0))
             await self._set_state(active_keys, "forgotten")
             await self._refresh()
@@ -274,7 +286,8 @@ class SlurmEngine:
         return [replace(node.summary, name=cluster.names.to_inventory(name)) for name, node in cluster.nodes.items()]
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:
-        self._guard.allow_changes()
+        """Close a node for new jobs, or open it again. `node` is the inventory's name for it."""
+        self._guard.allow_changes()  # raises UsageError in read-only mode
         cluster = await self._commands.describe(max_age=0)
         name = cluster.names.to_scheduler(node)
         if name not in cluster.nodes:

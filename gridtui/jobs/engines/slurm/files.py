@@ -3,6 +3,9 @@
 An *attempt* is one run of a job, and a *task* is our record of its Slurm job. A directory has the same path everywhere.
 With a shared file system the login node sees it; otherwise only the compute node does. A *host* is either of them, by
 its name in the inventory. The shell functions that run there are in files.sh.
+
+An *array* is what one call of sbatch has submitted, and its `root` is the directory that contains those of its
+attempts. A task's `node` is where it has last run, or "". The *report* is a file that says how the job has ended.
 """
 
 from __future__ import annotations
@@ -79,6 +82,7 @@ class AttemptFiles:
     def is_reachable(self, name: str, user: str) -> bool:
         """Whether the inventory has a login for the node that can read this user's files."""
         node = self._nodes.nodes.get(name)
+        # A login without a user name is left to SSH's default, so assume that it is the right one.
         return node is not None and node.for_jobs().user in (None, user)
 
     def list_reachable(self, cluster: SlurmCluster) -> list[str]:
@@ -89,7 +93,8 @@ class AttemptFiles:
     async def connect(self, host: str) -> Node:
         """Connect to a host, and return it with the user that runs jobs.
 
-        A name outside the inventory means the login host. This does not wait through a long pause between tries.
+        A name outside the inventory means the login host. Raises ConnectError after `CONNECT_TIMEOUT`, so that we do
+        not wait through a long pause between two tries to connect.
         """
         node = self._nodes.nodes.get(host) or await self._login.find()
         job_login = node.for_jobs()
@@ -130,6 +135,7 @@ class AttemptFiles:
         array = tasks[0].array
         node = tasks[0].node
         is_node_reachable = bool(node) and self.is_reachable(node, array.user)
+        # The most likely host comes first. `array.login` is the login host from which the array was submitted.
         hosts = [self._likely_hosts.get(node, ""), self.current_login, array.login]
         if is_node_reachable:
             hosts.append(node)
@@ -161,7 +167,10 @@ class AttemptFiles:
             await asyncio.gather(*pending, return_exceptions=True)
 
     async def _scan(self, host: str, search: _DirectorySearch) -> None:
-        """Ask one host for the directories, and add its answer or its error to the search."""
+        """Ask one host for the directories, and add its answer or its error to the search.
+
+        This also remembers the host for each directory that it has, so that later calls go there directly.
+        """
         try:
             output = await self.call(host, "scan_attempts", search.root, tasks=search.tasks)
         except (SshError, EngineError) as error:
@@ -172,7 +181,8 @@ class AttemptFiles:
             key = search.keys_by_text.get(key_text)
             if key is None:
                 continue
-            # A requeued job leaves a directory without a report on its earlier node. That must not replace another.
+            # If Slurm has started a job again, its earlier node has a stale directory, without a report. So replace a
+            # directory that was found before only with one that has a report, or is on the job's last node.
             if report or host == search.node or key not in search.directories:
                 node = parse_node_name(node_text.decode())
                 search.directories[key] = AttemptDirectory(host, node, base64.b64decode(log), report)
@@ -181,7 +191,11 @@ class AttemptFiles:
 
     @contextlib.asynccontextmanager
     async def _visit(self, task: SlurmTask) -> AsyncIterator[str]:
-        """Yield a host that sees the task's directory, or "" if there is none. Notes since when SSH fails for it."""
+        """Yield the name of a host that sees the task's directory, or "" if a search finds none.
+
+        If SSH fails, in the search or in the caller's block, the host is forgotten and `unreachable_since` is set. A
+        block that succeeds clears that time.
+        """
         try:
             if task.key not in self._hosts and task.node:
                 directories, error = await self.locate([task])
@@ -199,6 +213,7 @@ class AttemptFiles:
         async with self._visit(task) as host:
             if not host:
                 return b""
+            # tail counts the bytes from 1.
             script = 'tail -c "+$2" "$1/log" 2>/dev/null | head -c "$3"'
             return await self.run(host, script, task.directory, str(offset + 1), str(limit))
 
@@ -219,7 +234,7 @@ class AttemptFiles:
         """
         async with self._visit(task) as host:
             if not host:
-                if patterns and task.node:
+                if patterns and task.node:  # a task without a node has never run, so nothing is missing
                     raise EngineError(f"the files of job {task.key.id} are no longer on {task.node}")
                 return ()
             job_login = await self.connect(host)

@@ -70,10 +70,12 @@ class InputUploader:
     ) -> tuple[str, set[str] | None]:
         """Make a job's inputs available on the host `login` and on `nodes`. Raises InputError, StagingError, SshError.
 
-        Returns a shell command that creates `inputs.tar`, and the hosts on which it works. None means all nodes.
+        `root` is the queue's directory on those hosts. Returns a shell command that creates `inputs.tar`, and the hosts
+        on which that command works. None in place of the hosts means all nodes.
         """
         if not request.spec.inputs:
-            return ":", None
+            return ":", None  # the shell command that does nothing
+        # `snapshot` is a digest of the inputs at submission. Without one, they may differ each time.
         archive_id = request.spec.snapshot or secrets.token_hex(8)
         destination = _Destination(root, f"{root}/inputs.{request.key.id.number}", f"{archive_id}.tar")
 
@@ -85,6 +87,7 @@ class InputUploader:
                         return await asyncio.to_thread(_embed, archive), None
                     self._large_archives.add(destination.name)
 
+                # Record the hosts first, so that even a failed upload is removed later.
                 await self._journal.add_uploads(request.key, (login, *nodes), destination.folder)
                 answers = {login: await self._ask(login, destination)}
                 answers |= await self._ask_all([node for node in nodes if node != login], destination)
@@ -102,6 +105,7 @@ class InputUploader:
         output = await self._files.call(
             host, "identify_file_system", destination.root, destination.folder, host, destination.name
         )
+        # The first line names the file system. A line `missing` follows if the folder lacks the archive.
         file_system, _, _ = output.partition(b"\n")
         return _HostAnswer(file_system, lacks_archive=output.endswith(b"\nmissing\n"))
 
@@ -116,7 +120,7 @@ class InputUploader:
         pending = {asyncio.create_task(ask(host)) for host in hosts}
         try:
             while pending:
-                timeout = STRAGGLER_WAIT if answers else None
+                timeout = STRAGGLER_WAIT if answers else None  # wait without a limit for the first answer
                 done, pending = await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if not done:
                     break
@@ -136,7 +140,7 @@ class InputUploader:
     ) -> set[str]:
         """Upload the archive to each file system that lacks it, and return the hosts that have it then.
 
-        A failed upload raises an error only for the file system of the host `login`.
+        `answers` has the hosts to supply. A failed upload raises an error only for the file system of the host `login`.
         """
         hosts_by_file_system: dict[bytes, list[str]] = defaultdict(list)
         for host, answer in answers.items():
@@ -176,7 +180,10 @@ class InputUploader:
 
 
 def _is_shared_by_all(answers: dict[str, _HostAnswer], login: str, nodes: Sequence[str]) -> bool:
-    """Whether we may assume that all nodes share the file system of the login host, even those without an answer."""
+    """Whether we may assume that all nodes share the file system of the login host, even those without an answer.
+
+    `login` is the login host, `nodes` are the compute nodes that were asked, and `answers` has all that replied.
+    """
     file_systems = {answer.file_system for answer in answers.values()}
     if len(file_systems) != 1:
         return False

@@ -98,7 +98,7 @@ class SlurmJournal:
     async def _write(self, *statements: tuple[str, Sequence[Sequence[object]]]) -> None:
         """Run statements in one transaction. Each is its SQL and the rows of parameters to run it with.
 
-        This does nothing if the first statement has no rows.
+        If the first statement has no rows, there is nothing to change, so none of the statements runs.
         """
 
         def write(database: Database) -> None:
@@ -111,7 +111,7 @@ class SlurmJournal:
             await self._call(write)
 
     async def _select(self, condition: str, values: Sequence[str]) -> list[SlurmTask]:
-        """Return the tasks for which an SQL condition holds, with any of `values` as its one parameter."""
+        """Return the tasks that meet an SQL condition with one `?`. The query runs once for each of `values`."""
 
         def select(database: Database) -> list[SlurmTask]:
             tasks: list[SlurmTask] = []
@@ -150,6 +150,7 @@ class SlurmJournal:
 
     async def abandon(self, keys: Sequence[AttemptKey]) -> list[AttemptKey]:
         """Drop the unconfirmed arrays of these keys. Return the keys that now have no task, and so cannot run."""
+        # `id` is 0 until the array is confirmed. Deleting an array deletes its tasks too.
         sql = "DELETE FROM array WHERE NOT id AND name = (SELECT name FROM task WHERE key = ?)"
         await self._write((sql, [(str(key),) for key in keys]))
         known = {task.key for task in await self.find(keys)}
@@ -178,6 +179,7 @@ class SlurmJournal:
 
     async def list_unused_uploads(self, queue: str) -> list[tuple[int, str, str]]:
         """Return (submission, host, path) of inputs that no open task needs."""
+        # An attempt's key begins with `QUEUE.NUMBER.`, where NUMBER is its submission.
         sql = (
             "SELECT number, host, path FROM upload WHERE queue = ? AND NOT EXISTS"
             " (SELECT 1 FROM task WHERE state = 'open' AND key LIKE queue || '.' || number || '.%')"

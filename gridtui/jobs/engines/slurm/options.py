@@ -1,4 +1,8 @@
-"""Translate a job's specification into options of sbatch(1)."""
+"""Translate a job's specification into options of sbatch(1).
+
+A job's *needs* are the resources that it asks for in gridtui's own terms. Its *engine options* are options of sbatch
+that the user has given directly.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +42,7 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     _reject_unsupported(spec)
     job_options = spec.engine_options
     processes = _count_tasks(job_options)
+    # An MPI job gets gridtui's number of processes, unless the user has chosen one.
     if spec.mpi and not any(name.startswith("ntasks") for name in job_options):
         processes = count_processes(spec)
         job_options = {"ntasks-per-node": str(processes), **job_options}
@@ -51,7 +56,7 @@ def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     _add_needs(options, spec, job_options, processes)
     options.update(job_options)
     _add_gpus(options, spec, job_options)
-    if "requeue" not in options:
+    if "requeue" not in options:  # gridtui does the retries itself
         options["no-requeue"] = ""
 
     for name, value in options.items():
@@ -76,6 +81,7 @@ def _add_needs(options: dict[str, str], spec: Spec, job_options: Mapping[str, st
     """
     needs = spec.needs
     options["cpus-per-task"] = str(max(1, math.ceil(needs.cpus / processes)))
+    # --cpus-per-gpu excludes --cpus-per-task, which we can do without if it is only 1.
     if "cpus-per-gpu" in job_options and needs.cpus <= processes:
         del options["cpus-per-task"]
 
@@ -90,7 +96,7 @@ def _add_needs(options: dict[str, str], spec: Spec, job_options: Mapping[str, st
 
     if needs.disk:
         options["tmp"] = _format_size(needs.disk)
-    if needs.wall is not None:
+    if needs.wall is not None:  # the time limit, in seconds
         minutes = max(1, math.ceil(needs.wall / 60))
         options["time"] = str(minutes)
 
@@ -100,7 +106,7 @@ def _add_gpus(options: dict[str, str], spec: Spec, job_options: Mapping[str, str
     job_resources = job_options.get("gres", "")
     has_gpu_option = "gpu" in job_resources or any(name in job_options for name in _GPU_OPTIONS)
     if spec.needs.gpus and not has_gpu_option:
-        options["gres"] = f"gpu:{spec.needs.gpus},{job_resources}".rstrip(",")
+        options["gres"] = f"gpu:{spec.needs.gpus},{job_resources}".rstrip(",")  # the job may have no others
 
 
 def _format_size(size: int) -> str:
@@ -117,7 +123,7 @@ def _reject_unsupported(spec: Spec) -> None:
 
     if spec.sandbox.image:
         reject("--image", "start the container in the job's command")
-    if spec.sandbox.least > SandboxLevel.PLAIN:
+    if spec.sandbox.least > SandboxLevel.PLAIN:  # `least` is the weakest isolation that the job accepts
         reject("--sandbox", "use --engine ssh")
     if any(mount.inside not in ("", mount.path) for mount in spec.sandbox.mounts):
         reject("--mount with another path", "Slurm's jobs see all directories of their node")
@@ -144,7 +150,7 @@ def _check_option(name: str, value: str) -> None:
     for reserved, hint in _RESERVED.items():
         if reserved.startswith(name):  # sbatch accepts abbreviations
             raise UsageError(f"cannot set Slurm's option {reserved}", hint=hint)
-    if name.startswith("sig"):
+    if name.startswith("sig"):  # --signal, or an abbreviation of it
         # In a value such as `B:USR1@60`, the flag B sends the signal to the batch shell, which is gridtui's.
         flags, _, _ = value.upper().rpartition(":")
         if "B" in flags:

@@ -2,6 +2,9 @@
 
 We ask these programs for fields that are separated by `|`, because their JSON changes with every release.
 An *attempt* is one run of a gridtui job. The *wrapper* is the script that runs it on the node, and writes its report.
+
+A report's `cause` says why an attempt has ended. EXIT is the job's own end. BROKEN blames the node, and INVALID means
+that the job can never run.
 """
 
 from __future__ import annotations
@@ -169,9 +172,10 @@ def parse_nodes(output: bytes) -> dict[str, SlurmNode]:
     nodes: dict[str, SlurmNode] = {}
     for fields in _split_lines(output, field_count=len(_NodeRow._fields)):
         row = _NodeRow(*fields)
-        if not parse_node_name(row.name) or row.cpus.count("/") != 3:
+        has_four_cpu_counts = row.cpus.count("/") == 3
+        if not parse_node_name(row.name) or not has_four_cpu_counts:
             continue
-        # The default partition ends with a star, so splitting there also gives "".
+        # The default partition ends with a star. `main*` becomes ("main", ""), where "" stands for the default.
         partitions = tuple(row.partition.split("*"))
         if row.name in nodes:
             partitions = nodes[row.name].partitions + partitions
@@ -186,7 +190,7 @@ def _summarise_node(row: _NodeRow, partitions: tuple[str, ...]) -> EngineNode:
     memory = _parse_size(row.memory)
     gpus = _count_gpus(row.resources)
 
-    closed = ""
+    closed = ""  # why the node takes no jobs
     if _CLOSED.search(row.state):
         closed = _drop_placeholder(row.reason) or row.state
     labels = {
@@ -194,9 +198,9 @@ def _summarise_node(row: _NodeRow, partitions: tuple[str, ...]) -> EngineNode:
         "features": _drop_placeholder(row.features),
     }
     return EngineNode(
-        "slurm",
-        row.name,
-        row.state,
+        engine="slurm",
+        name=row.name,
+        state=row.state,
         closed=closed,
         cpus=_parse_number(total_cpus),
         free_cpus=_parse_number(idle_cpus),
@@ -225,7 +229,9 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
     if cause is None:
         return _report_lost(report, job)
 
-    report = replace(report, phase=Phase.ENDED, cause=cause, no_output=not began, files=None if began else 0, why="")
+    # The wrapper has left no report, so use Slurm's record. A job that never began has neither output nor files.
+    file_count = None if began else 0  # None means unknown
+    report = replace(report, phase=Phase.ENDED, cause=cause, no_output=not began, files=file_count, why="")
     if job and began:
         report = replace(report, elapsed=job.elapsed)
     if job is None or cause is not Cause.EXIT:
@@ -236,7 +242,10 @@ def explain_end(report: AttemptReport, job: SlurmJob | None, *, began: bool, can
 
 
 def _complete_report(report: AttemptReport, job: SlurmJob | None, cause: Cause | None) -> AttemptReport:
-    """Add to the wrapper's report what only Slurm knows: why a signal has ended the job. `cause` is Slurm's."""
+    """Correct the wrapper's report with what only Slurm knows: why a signal has ended the job.
+
+    `cause` is the reason according to Slurm, or CANCELLED if the job is known to be cancelled, or None if unknown.
+    """
     if report.cause is not Cause.CANCELLED:
         # The wrapper has seen no SIGTERM. But Slurm signals all processes, so the job may have ended first.
         has_failed = report.cause is Cause.EXIT and report.exit
@@ -244,6 +253,7 @@ def _complete_report(report: AttemptReport, job: SlurmJob | None, cause: Cause |
             return replace(report, cause=cause)
         return report
 
+    # The wrapper says CANCELLED after any SIGTERM, because it cannot know why that was sent.
     if cause not in (None, Cause.EXIT):
         return replace(report, cause=cause)
     if job and job.state in _LOST:

@@ -3,6 +3,9 @@
 A *start request* asks for one attempt (one run of a job). A *submission* is what one `gridtui job submit` has added, so
 its requests have the same specification. An *array* is what one call of sbatch submits. Nodes have Slurm's names here,
 unless something else is said.
+
+The journal records each array before it is submitted, and *confirms* it with the id from sbatch. Its `abandon` deletes
+the unconfirmed arrays of some attempts, which then never run. It returns the keys that have no confirmed array.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ MAX_SCRIPT = 3 << 20
 """The most bytes in a batch script. Slurm's default limit is 4 MB."""
 MIN_UPLOADS = 8
 """Without a shared file system, large inputs go to this many nodes, or to one per element if that is more."""
+_MAX_CLUSTER_AGE = 2
+"""Seconds for which the description of the cluster is reused, if no interval for polling applies."""
 _BATCH_SCRIPT = Path(__file__).with_name("batch.sh")
 _NODE_OPTIONS = (
     "constraint",
@@ -50,6 +55,7 @@ _RESERVATION_NOT_BEGUN = re.compile(
 )
 """What `sbatch --test-only` says about a job for a reservation that is not usable yet."""
 _NO_NODES = re.compile(r"node (configuration is )?not available|nodes are busy")
+"""What sbatch says if no node can run the job now: `Requested node configuration is not available`, for example."""
 
 
 class _SubmissionPlan(NamedTuple):
@@ -87,17 +93,19 @@ class ArraySubmitter:
     async def validate(self, request: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
         """Let Slurm test a job without submitting it. Raises UsageError or SlurmBusyError.
 
-        Returns the cluster, the options for sbatch, and the nodes on which the job may run.
+        Returns the cluster, the options for sbatch, and the nodes on which the job may run. A job that only has to wait
+        for its reservation, or for nodes that are busy or down, passes the test.
         """
         options = build_options(request.spec, self._settings)
-        cluster = await self._commands.describe(max_age=self._commands.poll_interval or 2)
-        if cluster.partition:
+        cluster = await self._commands.describe(max_age=self._commands.poll_interval or _MAX_CLUSTER_AGE)
+        if cluster.partition:  # the default of the user's login profile
             options.setdefault("partition", cluster.partition)
         allowed = _find_allowed_nodes(request, cluster)
 
         try:
             arguments = ["--test-only", *format_options(options)]
-            await self._commands.submit(arguments, excluded=cluster.nodes.keys() - allowed, body=b":\n")
+            empty_script = b":\n"
+            await self._commands.submit(arguments, excluded=cluster.nodes.keys() - allowed, body=empty_script)
         except UsageError as error:
             if "reservation" in options and _RESERVATION_NOT_BEGUN.search(error.message):
                 return cluster, options, allowed  # sbatch accepts the job, but cannot say when it starts
@@ -108,7 +116,8 @@ class ArraySubmitter:
             cluster = await self._commands.describe(max_age=0)
             allowed &= cluster.nodes.keys()
             nodes = [cluster.nodes[name] for name in allowed]
-            if "configuration" in error.message and not _could_fit_closed_node(nodes, request.spec, options):
+            is_about_size = "configuration" in error.message  # as opposed to nodes that are only busy
+            if is_about_size and not _could_fit_closed_node(nodes, request.spec, options):
                 options_with_values = {name: value for name, value in options.items() if value}
                 wanted = " ".join(format_options(options_with_values))
                 raise UsageError(error.message, hint=f"compare {wanted} with: sinfo -Nl") from None
@@ -127,6 +136,7 @@ class ArraySubmitter:
             try:
                 await self._submit_all(unsent)
             except (UsageError, StagingError, SlurmBusyError) as error:
+                # INVALID fails the job for good. After REFUSED, it may be tried again.
                 cause = Cause.INVALID if isinstance(error, UsageError | InputError) else Cause.REFUSED
                 why = clean(str(error))
                 rejected_keys = await self._journal.abandon([request.key for request in unsent])
@@ -138,8 +148,8 @@ class ArraySubmitter:
 
         If an array is too large for a script, or for what Slurm takes now, this tries half of it.
         """
-        plan = await self._prepare(unsent[0], len(unsent))
-        size = max(1, plan.cluster.max_array)
+        plan = await self._prepare(unsent[0], count=len(unsent))
+        size = max(1, plan.cluster.max_array)  # the limit is 0 on a cluster without arrays
         while unsent:
             requests = unsent[:size]
             indices = choose_indices(requests, plan.cluster.max_array)
@@ -163,10 +173,14 @@ class ArraySubmitter:
             del unsent[:size]
 
     async def _prepare(self, request: StartRequest, count: int) -> _SubmissionPlan:
-        """Choose the nodes for `count` requests like this one, and deliver their inputs."""
+        """Choose the nodes for `count` requests like this one, and deliver their inputs.
+
+        A node is *allowed* if gridtui lets the job run there, and *suitable* if it is also large enough. Raises
+        SlurmBusyError if no suitable node can be used now. On a cluster that hides its nodes, Slurm alone chooses.
+        """
         cluster, options, allowed = await self.validate(request)  # Slurm does not check held jobs
         suitable = {name for name in allowed if could_fit(cluster.nodes[name], request.spec, options)}
-        if not suitable:
+        if not suitable:  # Slurm has accepted the job in the test, so trust that more than our own estimate
             suitable = set(allowed)
 
         allowed -= _find_nodes_to_exclude(request, cluster)
@@ -174,6 +188,7 @@ class ArraySubmitter:
             raise SlurmBusyError("all suitable nodes are drained, quarantined or in maintenance")
 
         root = f"{cluster.directory}/gridtui-{request.key.queue}"
+        # Create the directory, with a file by which compute nodes recognise that they share it.
         try:
             await self._files.call(cluster.login, "mark_root", root)
         except EngineError as error:
@@ -182,6 +197,7 @@ class ArraySubmitter:
         targets = self._choose_targets(cluster, suitable & allowed, options, count)
         write_inputs, supplied = await self._uploader.deliver(request, root, cluster.login, targets)
         reachable = {cluster.names.to_scheduler(name): name for name in self._files.list_reachable(cluster)}
+        # `supplied` has the nodes that have got the inputs, and is None if all nodes can get them.
         if supplied is not None:
             allowed -= {name for name, inventory_name in reachable.items() if inventory_name not in supplied}
             if cluster.nodes and suitable.isdisjoint(allowed):
@@ -191,10 +207,13 @@ class ArraySubmitter:
     async def _submit_array(
         self, plan: _SubmissionPlan, requests: Sequence[StartRequest], indices: Sequence[int | None], script: bytes
     ) -> None:
-        """Record an array in the journal, submit it on hold, and record the id that Slurm has given it."""
+        """Record an array in the journal, submit it on hold, and record the id that Slurm has given it.
+
+        `indices` has Slurm's array index for each request, or is `[None]` for a single job.
+        """
         cluster = plan.cluster
         array = SlurmArray(_make_name(requests[0]), cluster.name, cluster.login, cluster.user, plan.root)
-        options = plan.options | {"hold": "", "job-name": array.name}
+        options = plan.options | {"hold": "", "job-name": array.name}  # an empty value makes a flag
         ranges = format_ranges(index for index in indices if index is not None)
         if ranges:
             options["array"] = ranges
@@ -210,11 +229,12 @@ class ArraySubmitter:
     ) -> list[str]:
         """Return the nodes that get large inputs for `count` jobs, by inventory name. The least busy come first."""
         nodes = [cluster.nodes[name].summary for name in usable]
+        # `closed` is the reason why a node takes no jobs. It is "" for an open node, which therefore sorts first.
         nodes.sort(key=lambda node: (-(node.free_cpus or 0), node.closed, node.name))
         names = [cluster.names.to_inventory(node.name) for node in nodes]
         reachable = [name for name in names if self._files.is_reachable(name, cluster.user)]
         if any(name in options for name in _NODE_OPTIONS):
-            return reachable
+            return reachable  # we cannot tell which of them Slurm would choose
         return reachable[: max(count, MIN_UPLOADS)]
 
 
@@ -250,7 +270,7 @@ def choose_indices(requests: Sequence[StartRequest], limit: int) -> Sequence[int
     Slurm's indices must be below `limit`, and 0 forbids arrays. If possible, they are the jobs' own indices, so that
     squeue shows those.
     """
-    own_indices = [request.key.id.index for request in requests]
+    own_indices = [request.key.id.index for request in requests]  # None for a job that is not in an array
     if not limit or own_indices == [None]:
         return [None]
     valid_indices = {index for index in own_indices if index is not None and index < limit}
@@ -296,6 +316,7 @@ def _needs_own_array_id(requests: Sequence[StartRequest]) -> bool:
     first = requests[0]
     if first.key.id.index is None:
         return False
+    # This variable has the size of the user's whole array.
     has_all_elements = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(requests))
     return not has_all_elements or bool(first.spec.retries)
 

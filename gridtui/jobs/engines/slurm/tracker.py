@@ -4,6 +4,9 @@ An *attempt* is one run of a gridtui job. A *task* is our record of it in the jo
 An *array* is what one call of sbatch has submitted. A *round* calls squeue once, and acts on its answer. A task is
 *open* while gridtui wants reports about it, and *forgotten* once only its files remain to be removed.
 
+The *wrapper* is the script that runs an attempt on its node. At the end, it writes a *report* into the attempt's
+directory. A task's *result* combines that with Slurm's record. Only a cancelled task has a time `kill_at`.
+
 Work that needs compute nodes runs in the background, so that a dead node delays only its own attempts.
 """
 
@@ -63,6 +66,7 @@ class TaskTracker:
     ) -> None:
         self._queue = queue
         self._lost_after = lost_after
+        """Seconds after which a task whose files are unreachable counts as lost."""
         self._commands = commands
         self._journal = journal
         self._files = files
@@ -77,13 +81,15 @@ class TaskTracker:
         self.foreign: list[SlurmTask] = []
         """Tasks of another cluster. They would seem lost, so rounds fail until they are forgotten."""
         self.changed = asyncio.Event()
+        """Set whenever the reports may have changed. The engine waits for it, and clears it."""
         self.refreshed = -math.inf
-        """When the last round began."""
+        """When the last round began, by `time.monotonic`. After a failure, it is when the next round may begin."""
         self._missing: dict[AttemptKey, _MissingResult] = {}
         self._lock = asyncio.Lock()
         self._background: dict[Hashable, asyncio.Task[None]] = {}
         """The running background work, by the name that `_spawn` got."""
         self._retry_at: dict[Hashable, float] = {}
+        """When background work that has failed may run again, by the same name."""
 
     async def refresh(self, max_age: float = 0) -> bool:
         """Run a round, unless one began within the last `max_age` seconds. Return whether Slurm answered."""
@@ -99,7 +105,7 @@ class TaskTracker:
                 self.last_error = str(error)
                 # Slurm's programs retry for many seconds. So callers that are waiting now share this failure.
                 self.refreshed = time.monotonic() + FAILURE_PAUSE
-                # This machine may be offline, which says nothing about compute nodes.
+                # Perhaps this machine is offline. So restart the timers after which unreachable results count as lost.
                 self._missing.clear()
                 self._files.unreachable_since.clear()
             else:
@@ -135,7 +141,7 @@ class TaskTracker:
 
     def _check_cluster(self, tasks: Sequence[SlurmTask], cluster: SlurmCluster) -> None:
         """Raise EngineError if open tasks were submitted to another cluster, and store those in `foreign`."""
-        # It is the same cluster if at least one controller is the same.
+        # A cluster's name has one word for each of its controllers. It is the same cluster if one word is the same.
         controllers = set(cluster.name.split())
         open_tasks = [task for task in tasks if task.state == "open"]
         self.foreign = [task for task in open_tasks if controllers.isdisjoint(task.array.cluster.split())]
@@ -154,8 +160,11 @@ class TaskTracker:
         confirmed_arrays = {(task.array.name, task.array.id) for task in tasks}
         held_arrays = {(job.name, job.array) for job in listed_jobs if job.phase is Phase.HELD}
         for name, array_id in held_arrays - confirmed_arrays:
-            is_ours = f".gridtui-{self._queue}-" in name
-            if is_ours and not await self._journal.confirm(name, array_id):
+            is_ours = f".gridtui-{self._queue}-" in name  # as in `train.12.gridtui-QUEUE-RANDOM`
+            if not is_ours:
+                continue
+            may_run = await self._journal.confirm(name, array_id)
+            if not may_run:
                 await self._commands.apply_to_ids([str(array_id)], "scancel")
 
     async def _release_new_arrays(self, tasks: Sequence[SlurmTask], jobs: dict[AttemptKey, SlurmJob]) -> None:
@@ -187,11 +196,14 @@ class TaskTracker:
 
         await self._journal.update("node", new_nodes)
         for key in new_nodes:
-            self._files.drop(key)
+            self._files.drop(key)  # forgets on which host its files were
         return current_tasks
 
     async def release(self, keys: Sequence[AttemptKey]) -> bool:
-        """Release what sbatch has just accepted, without a round. Return False if a round is needed after all."""
+        """Release the held jobs that sbatch has just accepted for these attempts, and track them without asking squeue.
+
+        Returns False if a round is needed after all: an attempt is not newly submitted, or the command has failed.
+        """
         async with self._lock:
             tasks = [task for task in await self._journal.find(keys) if task.key not in self.tasks]
             for task in tasks:
@@ -206,7 +218,9 @@ class TaskTracker:
             await self._journal.mark_released({task.array.name for task in tasks})
             for task in tasks:
                 self.tasks[task.key] = task
-                self.jobs[task.key] = SlurmJob(task.array.name, task.array.id, task.index, "PENDING")
+                self.jobs[task.key] = SlurmJob(
+                    name=task.array.name, array=task.array.id, task=task.index, state="PENDING"
+                )
             self.changed.set()
             return True
 
@@ -216,7 +230,7 @@ class TaskTracker:
         running = []
         for task, job in self.select(self.tasks):
             is_overdue = task.kill_at is not None and task.kill_at <= time.time()
-            if not is_overdue or job.state == "COMPLETING":
+            if not is_overdue or job.state == "COMPLETING":  # Slurm is already ending it
                 continue
             if job.on_node:
                 running.append(task)
@@ -263,6 +277,7 @@ class TaskTracker:
         if job and job.active:
             return _build_report(task, job.phase, node="", why=f"{job.state} {job.reason}".strip())
         if task.key in self._missing:
+            # It has ended, but stays in its last phase until the result appears or is given up.
             phase = Phase.RUNNING if task.node else Phase.WAITING
             return _build_report(task, phase, task.node, why=self._missing[task.key].why)
         return None
@@ -287,16 +302,19 @@ class TaskTracker:
         `jobs` are the records that squeue still has. `is_array_known` says whether it has any element of the array.
         """
         array = tasks[0].array
+        # If the cluster keeps a history (slurmdbd), look there for the jobs that squeue has forgotten.
         if cluster.accounting and any(task.key not in jobs for task in tasks):
             with contextlib.suppress(EngineError):  # slurmdbd only adds detail
                 history = await self._commands.list_history(array.id)
                 jobs = _match_jobs(tasks, history) | jobs
+                # Slurm's history has a cancellation in this array, which can explain elements that have no record.
                 if any(job.name == array.name and job.state == "CANCELLED" for job in history):
                     is_array_known = True
 
         # A task that squeue no longer lists may have run anywhere while no dispatcher was watching.
         unseen_keys = {task.key for task in tasks if task.key not in self.jobs and task.kill_at is None}
         other_hosts = self._files.list_reachable(cluster) if unseen_keys else []
+        # `error` is from a host that has not answered, but may have the directories that were not found.
         directories, error = await self._files.locate(tasks, other_hosts)
 
         results = {}
@@ -336,6 +354,7 @@ class TaskTracker:
         """Return the final report of an ended task, or None while we wait for its wrapper's report to appear.
 
         `report` is the wrapper's report as far as we have it. `job` and `directory` are None if they were not found.
+        `is_array_known` says whether Slurm still has a record of some element of the task's array.
         """
         is_cancelled = task.kill_at is not None
         may_be_late = not is_cancelled and _expects_report(job, directory)
@@ -347,7 +366,10 @@ class TaskTracker:
         return explain_end(report, job, began=bool(directory), cancelled=is_cancelled)
 
     def _should_wait_for_files(self, key: AttemptKey, seconds: float, reason: str) -> bool:
-        """Note that a task's result is missing. Return whether it has been missing for less than `seconds`."""
+        """Return whether a task's result has been missing for less than `seconds`.
+
+        The first call for a task starts that clock, and stores `reason`, which its reports show meanwhile.
+        """
         if key not in self._missing:
             self._missing[key] = _MissingResult(time.monotonic(), f"ended; waiting for the result: {reason}")
         return time.monotonic() - self._missing[key].since < seconds
@@ -358,9 +380,9 @@ class TaskTracker:
         for group in _group_tasks(tasks):
             keys = frozenset(task.key for task in group)
             removals.append(self._spawn(keys, partial(self._remove_tasks, group)))
-        for upload in await self._journal.list_unused_uploads(self._queue):
-            remove_upload = partial(self._uploader.remove_unused, self._queue, *upload)
-            removals.append(self._spawn(upload, remove_upload))
+        for submission, host, path in await self._journal.list_unused_uploads(self._queue):
+            remove_upload = partial(self._uploader.remove_unused, self._queue, submission, host, path)
+            removals.append(self._spawn((submission, host, path), remove_upload))
         return [removal for removal in removals if removal]
 
     async def _remove_tasks(self, tasks: Sequence[SlurmTask]) -> None:
@@ -405,6 +427,7 @@ class TaskTracker:
 
 def _match_jobs(tasks: Iterable[SlurmTask], jobs: Iterable[SlurmJob]) -> dict[AttemptKey, SlurmJob]:
     """Return the job of each task that has one among `jobs`. Slurm reuses ids, so the name must match too."""
+    # `job.task` is Slurm's word for the index in the array.
     jobs_by_identity = {(job.name, job.array, job.task): job for job in jobs}
     matches = {}
     for task in tasks:
@@ -453,6 +476,8 @@ def _read_report(task: SlurmTask, node: str, directory: AttemptDirectory | None)
     if directory is None or not directory.report:
         return AttemptReport(task.key, Phase.UNKNOWN, node, engine_id=task.id)
     report = replace(parse_report(task.key, node, directory.report), engine_id=task.id)
+    # `directory.log` is only the start of the log, and `report.output` is the log's size. A log that is complete goes
+    # into the report, so that it need not be fetched.
     has_whole_log = len(directory.log) == report.output
     if has_whole_log:
         return replace(report, tail=directory.log)
@@ -465,8 +490,8 @@ def _expects_report(job: SlurmJob | None, directory: AttemptDirectory | None) ->
         return False
     if directory and directory.host == directory.node:  # the node that has run the job sees its own files at once
         return False
-    if job is None:
+    if job is None:  # Slurm has forgotten the job, so only a directory shows that it has run
         return directory is not None
-    # The wrapper writes a report, unless it is killed or batch.sh has failed before it.
+    # The wrapper writes a report, unless it is killed. The two statuses mean that batch.sh has failed earlier.
     has_exited = job.state in ("COMPLETED", "FAILED") and job.exit < _SIGNAL_STATUS
     return has_exited and job.exit not in (EXIT_UNSHARED, EXIT_UNWRITABLE)
