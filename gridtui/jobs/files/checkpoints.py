@@ -32,6 +32,7 @@ class CheckpointStore:
 
     def __init__(self, directory: Path) -> None:
         self.incoming = directory / "incoming"
+        """Where a new checkpoint is fetched to, before `commit`."""
         self._directory = directory
 
     def find_newest(self) -> Path | None:
@@ -45,7 +46,10 @@ class CheckpointStore:
         return newest is not None and _parse_name(newest.name) >= (key.attempt, generation)
 
     def commit(self, key: AttemptKey, generation: int) -> None:
-        """Replace the stored checkpoint with `incoming`."""
+        """Make the directory `incoming` the stored checkpoint, named after this attempt and generation.
+
+        Its files are flushed to disk first, so that a crash cannot lose both the old checkpoint and the new one.
+        """
         for path in self.incoming.rglob("*"):
             if not path.is_symlink():
                 handle = os.open(path, os.O_RDONLY)
@@ -69,18 +73,19 @@ class CheckpointStore:
         newest = self.find_newest()
         if newest is None:
             return [], ""
-        dated = sorted((path.lstat().st_mtime, str(path.relative_to(newest))) for path in newest.rglob("*"))
+        oldest_first = sorted((path.lstat().st_mtime, str(path.relative_to(newest))) for path in newest.rglob("*"))
         commands = []
-        for mtime, name in dated[-_MAX_DATED:]:
-            quoted_path = quote(f"work/{name}")
+        for mtime, name in oldest_first[-_MAX_DATED:]:
+            quoted_path = quote(f"work/{name}")  # the job runs in work/
             commands.append(f"touch -c -d @{mtime:.6f} {quoted_path} 2>/dev/null\n")
-        inputs = [Input(str(path), path.name) for path in sorted(newest.iterdir())]
+        inputs = [Input(path=str(path), name=path.name) for path in sorted(newest.iterdir())]
         return inputs, "".join(commands)
 
     def record_restored(self, entries: Sequence[InputEntry]) -> None:
-        """Note the files that the current attempt starts with.
+        """Record the checkpoint files that the current attempt starts with.
 
-        The job may replace these. If the record cannot be written, more files are set aside than needed.
+        The job's results may later overwrite local files with this content. A failure to write the record is ignored,
+        because it only means that such files are moved to a backup folder first (see replacement.py).
         """
         rows = [(file.name, file.mode, file.digest, file.size) for file in entries if isinstance(file, InputFile)]
         links = [(link.name, link.target) for link in entries if isinstance(link, InputSymlink)]

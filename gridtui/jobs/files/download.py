@@ -63,21 +63,25 @@ class JobDownload:
 async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, attempt: int | None = None) -> JobDownload:
     """Save the log of a job, or of each job of an array, as `job-ID.log` in the directory `into`.
 
-    `into` may have placeholders. With `files`, also fetch the files that are still on nodes. Raises GridtuiError.
+    `into` may have placeholders such as `{id}`. With `files`, also fetch the files that are still on nodes. `attempt`
+    chooses one run of the job, and None means the latest. A failure to get one log or file goes into the result's
+    `errors`, and other failures raise GridtuiError.
     """
     result = JobDownload()
     slots = asyncio.Semaphore(MAX_OPEN_LOGS)
 
     async def save_logs(node: str, node_jobs: Sequence[Job]) -> None:
         result.nodes.add(node)
-        for job in sorted(node_jobs, key=lambda job: job.state in PLACED):  # stored logs need no node
+        # The jobs that are still on the node (PLACED) come last. The logs of the others are stored on this machine, so
+        # they are saved even if the node turns out to be unreachable.
+        for job in sorted(node_jobs, key=lambda job: job.state in PLACED):
             path = expand_placeholders(into, job.id, job.name) / f"job-{job.id}.log"
             try:
                 async with slots:
                     saved = await _save_log(jobs.logs(job.id, attempt), path)
             except GridtuiError as error:
                 result.errors[node] = str(error)
-                if isinstance(error, SshError):
+                if isinstance(error, SshError):  # the node's other logs would fail too
                     return
             else:
                 result.logs += 1
@@ -96,7 +100,7 @@ async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, atte
 async def _group_by_node(jobs: DownloadSource, id: JobId) -> dict[str, list[Job]]:
     """Return the job `id`, or all jobs of the array `id`, by node. Jobs that have never started are left out."""
     elements: list[Job] = []
-    if id.index is None:
+    if id.index is None:  # a whole array, or a single job
         while page := jobs.list(numbers=[id.number], limit=PAGE_SIZE, skip=len(elements)):
             elements += page
             await asyncio.sleep(0)  # let other tasks run
@@ -104,7 +108,7 @@ async def _group_by_node(jobs: DownloadSource, id: JobId) -> dict[str, list[Job]
         elements.append(jobs.show(id).job)
     groups: dict[str, list[Job]] = {}
     for job in elements:
-        if job.attempt:
+        if job.attempt:  # 0 until the job is started
             groups.setdefault(job.node, []).append(job)
     return groups
 

@@ -89,10 +89,11 @@ class LeftoverFiles:
     async def fetch_running(self, ids: Sequence[JobId], outputs: Sequence[str], into: str) -> list[LeftoverResult]:
         """Fetch what running jobs have written so far.
 
-        This skips the jobs of schedulers, and results that have to be verified first.
+        The arguments are those of `fetch`. This skips the jobs of schedulers, and results that must be verified first.
         """
 
         async def fetch(attempt: Attempt) -> LeftoverResult:
+            # `unguarded` is the engine itself, which has more methods than the protocol of all engines.
             engine = cast("SshEngine", self._engines.get(SSH_ENGINE).unguarded)
             try:
                 async with self._slots:
@@ -100,8 +101,11 @@ class LeftoverFiles:
             except GridtuiError as error:
                 return LeftoverResult(attempt.key, attempt.node, error=error)
             directory = str(early.directory)
-            return LeftoverResult(attempt.key, attempt.node, directory, early.moved, error=early.error, note=early.note)
+            return LeftoverResult(
+                attempt.key, attempt.node, into=directory, fetched=early.moved, error=early.error, note=early.note
+            )
 
+        # A placed job is one that is on a node now.
         attempts = [placed.attempt for placed in self._queue.placed() if is_among(placed.attempt.key.id, ids)]
         fetchable = [attempt for attempt in attempts if self._allows_early_fetch(attempt)]
         running = [attempt for attempt in fetchable if attempt.started and not attempt.ended]
@@ -116,7 +120,7 @@ class LeftoverFiles:
         """Delete the files that these ended jobs have on nodes."""
 
         async def discard(attempt: Attempt, on_node: UnfetchedFiles) -> LeftoverResult:
-            await self._record_remaining(attempt, None)
+            await self._record_remaining(attempt, remaining=None)
             return LeftoverResult(attempt.key, attempt.node)
 
         return await self._for_each_attempt(ids, discard)
@@ -142,6 +146,7 @@ class LeftoverFiles:
                         self._unreachable[attempt.engine, attempt.node] = error
                     return LeftoverResult(attempt.key, attempt.node, remaining=attempt.kept, error=error)
 
+        # The queue does not know the files of stranded attempts yet. Record them first, so that they are found below.
         inquiries = []
         for key, node in self._queue.engines.list_stranded().items():
             if is_among(key.id, ids) and self._queue.job(key.id).state in ENDED:
@@ -159,7 +164,7 @@ class LeftoverFiles:
             reports = await engine.poll(node, [key])
             if any(report.key == key and report.phase in (Phase.RUNNING, Phase.FROZEN) for report in reports):
                 raise StagingError(f"the lost attempt {key.attempt} still runs on {node}", hint="gridtui job dispatch")
-            await engine.keep(node, [key])
+            await engine.keep(node, [key])  # the node stops reporting the attempt, but keeps its files
             self._queue.results.set_remaining_files(key, await engine.files(node, key))
         except GridtuiError as error:
             return LeftoverResult(key, node, error=error)
@@ -174,15 +179,20 @@ class LeftoverFiles:
     async def _fetch(
         self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str
     ) -> LeftoverResult:
-        """Fetch files of one ended attempt, and record which ones remain. `on_node` is what its node has now."""
+        """Fetch files of one ended attempt, and record which ones remain on its node.
+
+        `on_node` is what the node has now, and `outputs` and `into` are as in `fetch`. Without `outputs`, this asks for
+        the recorded files by name, or for all files if the record does not name them all.
+        """
         key = attempt.key
         node = attempt.node
         kept = attempt.kept or on_node
         if not on_node.files:
-            await self._record_remaining(attempt, None)
+            await self._record_remaining(attempt, remaining=None)
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))
 
         spec = self._queue.spec(key.id.number)
+        # The destination may have placeholders such as `{number}`.
         template = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
         directory = expand_placeholders(template, key.id, spec.name)
         takes_everything = not outputs and not _are_all_names_known(kept)
@@ -192,30 +202,39 @@ class LeftoverFiles:
             wanted = _ALL_FILES
         else:
             wanted = [f"./{glob.escape(name)}" for name in kept.names]
+
+        # The files first arrive in a temporary directory. The engine fetches the log with them.
         arrived = incoming_directory(directory, key)
-        fetched = await self._engines.get(attempt.engine).fetch(
-            node, key, wanted, arrived, self._logs.prepare(key), spec.output_limit
-        )
+        engine = self._engines.get(attempt.engine)
+        log_path = self._logs.prepare(key)
+        fetched = await engine.fetch(node, key, wanted, arrived, log_path, spec.output_limit)
         if not fetched:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
             return _report_nothing_fetched(attempt, kept, outputs)
 
+        # The guard protects the user's files. It may replace those that were fetched early, while the job ran.
         guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
-        counted = 0
-        if takes_everything:
-            counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files)
+        output_count = 0
+        if takes_everything:  # unchanged inputs have come too, which `on_node` does not count
+            output_count = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files)
         async with self._rename_lock:
-            taken = find_taken(directory, key, guard)
-            moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, taken, guard)
+            check_conflicts = find_taken(directory, key, guard)
+            moved = await asyncio.to_thread(move_into_place, directory, key, fetched, wanted, check_conflicts, guard)
 
-        remaining = subtract_fetched(on_node if takes_everything else kept, fetched, counted)
+        remaining = subtract_fetched(on_node if takes_everything else kept, fetched, output_count)
         await self._record_remaining(attempt, remaining)
         has_asked_by_name = not outputs and not takes_everything
-        return LeftoverResult(key, node, str(directory), moved, remaining, is_exhausted=has_asked_by_name)
+        return LeftoverResult(
+            key, node, into=str(directory), fetched=moved, remaining=remaining, is_exhausted=has_asked_by_name
+        )
 
 
 def _are_all_names_known(kept: UnfetchedFiles) -> bool:
-    """Whether the files can be fetched by their names. Sanitising may have changed a name that is not ASCII."""
+    """Whether the files can be fetched by their names.
+
+    `kept.files` counts all files, but `kept.names` has only the first few. These names were sanitised for display,
+    which may have changed one that is not ASCII.
+    """
     return len(kept.names) >= kept.files and all(name.isascii() for name in kept.names)
 
 

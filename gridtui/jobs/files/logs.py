@@ -6,6 +6,8 @@
 <state>/jobs/<queue>/<number>/<index or ->.delivered.json      the files that a project has got back
 
 An attempt is one try to run a job. A job that runs on several nodes at once has one numbered rank on each.
+`<number>` is the submission, and `<index>` is a job's position in an array; it is None for a single job. A job is
+`PLACED` while it is on a node. Its *project* is a local folder that it runs in a copy of.
 """
 
 from __future__ import annotations
@@ -57,7 +59,11 @@ class JobLogStore:
         return self._path(key, ".log")
 
     def outputs(self, key: AttemptKey, spec: Spec) -> Path:
-        """Return the directory for an attempt's outputs."""
+        """Return the directory for an attempt's outputs.
+
+        That is the directory that the user has chosen with `into`, or else the job's project, or else one in this
+        store. If the project's files were not sent to the node, the outputs go to a new folder in the project.
+        """
         if spec.into:
             return expand_placeholders(spec.into, key.id, spec.name)
         if not spec.project:
@@ -69,7 +75,7 @@ class JobLogStore:
 
     def checkpoints(self, key: AttemptKey) -> Path:
         """Return the directory of a job's checkpoints, `<index>.checkpoint`. All its attempts share it."""
-        return self.log(key).with_suffix("").with_suffix(".checkpoint")
+        return self.log(key).with_suffix("").with_suffix(".checkpoint")  # drops `.log`, and replaces `.<attempt>`
 
     def delivered(self, key: AttemptKey) -> Path:
         """Return the file that lists what a job's attempts have delivered to its project."""
@@ -86,9 +92,10 @@ class JobLogStore:
             write_json(self.early(key), {"schema": 1})
 
     def read_tail(self, key: AttemptKey) -> bytes:
-        """Return the end of a stored log, if there is one."""
+        """Return the last 4 kB of a stored log, or b"" if there is none."""
         with contextlib.suppress(OSError), self.log(key).open("rb") as stream:
-            stream.seek(max(0, stream.seek(0, os.SEEK_END) - 4096))
+            log_size = stream.seek(0, os.SEEK_END)
+            stream.seek(max(0, log_size - 4096))
             return stream.read()
         return b""
 
@@ -122,6 +129,7 @@ class JobLogStore:
         """
         if not spec.log:
             return ""
+        # The copy has the logs of all ranks, one after the other.
         logs = [(self.log(key.of_rank(rank)), reader) for rank, reader in enumerate(_build_readers(spec))]
         logs = [(log, reader) for log, reader in logs if log.exists()]
         if not logs:
@@ -136,7 +144,7 @@ class JobLogStore:
                 _concatenate_logs(logs, part)
                 # The copy of an earlier attempt's log may be replaced, because that log remains in the store.
                 if not self._has_earlier_log(key):
-                    guard.make_room(part, path)
+                    guard.make_room(part, path)  # moves a file of the user to a backup folder
                 os.replace(part, path)
             finally:
                 part.unlink(missing_ok=True)
@@ -156,6 +164,7 @@ class JobLogStore:
                 shutil.rmtree(self._root / str(number))
 
     def _path(self, key: AttemptKey, suffix: str) -> Path:
+        """Return a path of an attempt, as the module's docstring shows them. The key may be of another queue."""
         index = "-" if key.id.index is None else key.id.index
         rank = f"-{key.rank}" if key.rank else ""
         directory = self._root.with_name(key.queue) / str(key.id.number)
@@ -184,8 +193,12 @@ def _concatenate_logs(logs: Iterable[tuple[Path, _Reader]], path: Path) -> None:
 
 
 def _build_readers(spec: Spec) -> list[_Reader]:
-    """Return a reader for each log of an attempt, in the order of the ranks."""
-    has_log_per_rank = features_of(spec.engine).uses_runner
+    """Return a reader for each log of an attempt, in the order of the ranks.
+
+    The lines of ranks get the rank's number as a label. In the log of a project's job, markers tell standard error from
+    standard output. Any other log counts as standard output.
+    """
+    has_log_per_rank = features_of(spec.engine).uses_runner  # true for gridtui's own engine, but not for schedulers
     if spec.has_ranks and (spec.mpi or has_log_per_rank):
         log_count = spec.nodes if has_log_per_rank else 1
         return [RankLabeller(rank, spec.mpi).feed for rank in range(log_count)]
@@ -218,7 +231,7 @@ async def read_streams(
         async for chunk in read_log(queue, logs, engines, id, number, follow, on_unreachable, rank):
             for piece in readers[rank](chunk):
                 yield piece
-        for piece in readers[rank](b""):
+        for piece in readers[rank](b""):  # the end of the log, which flushes the reader
             yield piece
 
     if len(readers) == 1 or not follow:
@@ -277,25 +290,28 @@ async def read_log(
     finished = 0  # the last attempt that was read to its end
     while True:
         job = queue.job(id)
-        if number is None and (current or 0) > job.attempt:  # it was taken back from a node's backlog
+        # `job.attempt` is the job's latest attempt. It goes down if one that still waited on a node was taken back.
+        if number is None and (current or 0) > job.attempt:
             current = None
         attempt = _find_attempt(queue, id, current or job.attempt)
         if attempt is None or attempt.key.attempt == finished:
             if not follow or job.state in ENDED:
                 return
-            await asyncio.sleep(MIN_INTERVAL)  # not placed yet
+            await asyncio.sleep(MIN_INTERVAL)  # the next attempt is not on a node yet
             continue
 
         current = attempt.key.attempt
-        if rank:
+        if rank:  # the attempt itself is rank 0, and `peers` has the nodes from rank 1 on
             attempt = replace(attempt, key=attempt.key.of_rank(rank), node=attempt.peers[rank - 1])
         position.rewind_if_requeued(attempt)
-        is_stored = current != job.attempt or (job.state not in PLACED and attempt.ended is not None)
-        if is_stored:
+        is_earlier_attempt = current != job.attempt
+        has_left_node = job.state not in PLACED and attempt.ended is not None
+        if is_earlier_attempt or has_left_node:  # so its log is in the store
             for chunk in _read_stored(logs, attempt, position.offset):
                 yield chunk
             if number is not None or not follow:
                 return
+            # Go on with the next attempt, if the job gets one.
             position.reset()
             finished = current
             current = None
@@ -330,10 +346,12 @@ class _LogPosition:
         self._output_limit = queue.spec(id.number).output_limit
         self._clock = asyncio.get_running_loop().time
         self._requeues = 0
+        """How often a scheduler has started the attempt again, as far as we have noticed."""
         self.offset = 0
         """The number of bytes that were read."""
         self._delay = MIN_INTERVAL
         self._failing_since: float | None = None
+        """When the reads began to fail, or None if they work."""
 
     def reset(self) -> None:
         """Prepare for the log of the next attempt."""
@@ -362,11 +380,16 @@ class _LogPosition:
         """Tell the user if the log stops growing with the chunk that was just read."""
         limit = self._output_limit
         head_size = limit - limit // 16  # the node keeps the last sixteenth for the end of the output
-        if self._on_notice and self.offset - chunk_size < head_size <= self.offset:
+        has_just_filled_head = self.offset - chunk_size < head_size <= self.offset
+        if self._on_notice and has_just_filled_head:
             self._on_notice(f"the log has reached --output-limit {size(limit)}; its end follows after the job")
 
     def tolerate_failure(self, error: Exception, attempt: Attempt) -> bool:
-        """Return whether to try again after a failed read. If so, tell the user about the first failure in a row."""
+        """Return whether to try again after a failed read. If so, tell the user about the first failure in a row.
+
+        We try again only while following, and only if the user can be told. After `FOLLOW_TIMEOUT`, we give up, unless
+        the job runs on several nodes.
+        """
         if not self._follow or self._on_notice is None:
             return False
         waits_for_ever = bool(attempt.peers)  # the dispatcher starts a job with ranks again elsewhere

@@ -9,6 +9,8 @@ These terms are used here:
   There, a name has `PARENT` in place of `..`; `locate_arrival` translates it. A directory's name ends with a slash.
 - The guard protects the user's files, and "sets aside" those that must make room (replacement.py). `guard.sent` has
   the files that the job got. An "early" file was fetched while the job was running.
+- `is_sent(directory)` says whether a directory may go to nodes and get files back. The home and its parents may not.
+- A file's ctime changes with every write. So an unchanged ctime shows that nobody has touched it since its delivery.
 """
 
 from __future__ import annotations
@@ -59,7 +61,11 @@ from .results import has_new_time, incoming_directory, move_into_place
 
 
 def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) -> Spec:
-    """Add the inputs, outputs and sandbox that a project implies. Raises UsageError."""
+    """Add the inputs, outputs and sandbox that a project implies. Raises UsageError.
+
+    With `has_workspace`, the job's engine can keep a workspace, so this also chooses its root. Without patterns of its
+    own, the job returns all files that it changes.
+    """
     if not os.path.isdir(spec.project):
         raise UsageError(f"the project {clean(spec.project, 200)} is not a directory")
 
@@ -76,8 +82,9 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
         inputs=tuple(inputs),
         outputs=spec.outputs or PROJECT_OUTPUTS,
         log=spec.log or _choose_slurm_log(spec, is_array),
-        sandbox=replace(spec.sandbox, network=True, weakest=True),
-        # The nodes probably see a network file system too, so a copy would be wasted.
+        sandbox=replace(spec.sandbox, network=True, weakest=True),  # as little isolation as the node allows
+        # With `late_inputs`, no copy is made at submission. The nodes probably see a project on a network file system
+        # too, so that copy would be wasted.
         late_inputs=spec.late_inputs or bool(filesystem.network_type(Path(spec.project))),
     )
 
@@ -85,7 +92,8 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
 def _list_earlier_checkpoints(spec: Spec, input_names: set[str]) -> list[Input]:
     """Return the project's files that match the job's checkpoint patterns, as further inputs.
 
-    They are usually ignored files, and so would not be sent with the project. Files of secrets are left out.
+    They are usually ignored files, and so would not be sent with the project. Files of secrets, gridtui's own backups
+    and the names that are inputs already (`input_names`) are left out.
     """
     paths: set[str] = set()
     for pattern in spec.checkpoints:
@@ -104,7 +112,10 @@ def _list_earlier_checkpoints(spec: Spec, input_names: set[str]) -> list[Input]:
 
 
 def _choose_root(spec: Spec, real_path: str) -> str:
-    """Return the directory that the workspace mirrors, or "" if the project at `real_path` cannot have a workspace."""
+    """Return the directory that the workspace mirrors, or "" if the project at `real_path` cannot have a workspace.
+
+    That is the root that the job asks for, if it contains the project and may be sent. Otherwise it is the project.
+    """
     if not is_sent(spec.project) or "\n" in real_path:
         return ""
     wanted = get_checkout(spec).root
@@ -125,7 +136,7 @@ def _choose_slurm_log(spec: Spec, is_array: bool) -> str:
 def describe_unfetched(changes: Changes, node: str) -> list[str]:
     """Return notes on what a job has written outside its workspace."""
     notes = []
-    # The project's own path is watched too. A path inside it says more.
+    # Leave out a path if another lies inside it, because that one says more. The project's own path is such a case.
     outside = list(dict.fromkeys(changes.outside))
     paths = [path for path in outside if not any(other.startswith(f"{path}/") for other in outside)]
     if paths:
@@ -155,6 +166,7 @@ class ProjectMerge:
         self._record = record
         self._guard = guard
         self._submitted = 0.0
+        """When the job was submitted. `run` sets this, and the next four attributes."""
         self._delivered: dict[str, int] = {}
         """The ctime of each file that this job has delivered. Names are relative to the project, as in `../a`."""
         self._spec = Spec("true")
@@ -183,10 +195,11 @@ class ProjectMerge:
             self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
-        if self._key.attempt > 1:
+        if self._key.attempt > 1:  # so that the guard can explain why it sets aside files of an earlier attempt
             self._guard.earlier.update(self._delivered)
         self._spec = spec or self._spec
         self._changes = changes or self._changes
+        # `self._record` is about this job only. This record is about all jobs of the project.
         record = ProjectRecord(get_checkout(self._spec).root)
         self._history = record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
 
@@ -202,16 +215,20 @@ class ProjectMerge:
                 if changes:
                     self._describe_surprises(arrived, set(names))
                     self._apply_deletions(names, record)
-                self._merge(self._project, names, "")
-        finally:
+                self._merge(self._project, names, prefix="")
+        finally:  # some files may have been delivered even after an error
             if self._delivered:
                 files.write(self._record, json.dumps({"schema": 1, "files": self._delivered}))
             if uses_workspace(self._spec):
                 self._remember(record)
 
     def _divert_function_results(self, arrived: Path, names: Sequence[str]) -> list[str]:
-        """Store what a function has returned beside its log (functions/results.py), and return the other names."""
-        (folder,) = FUNCTION_OUTPUTS
+        """Keep the return values of a Python function that ran as a job out of the project. Return the other names.
+
+        The job has written them to a special folder. They move to a directory beside the job's log, where
+        functions/results.py looks for them.
+        """
+        (folder,) = FUNCTION_OUTPUTS  # the only pattern is that folder's name
         store = JobLogStore(self._key.queue).log(self._key).with_suffix("")
         for name in names:
             path = arrived / name
@@ -229,7 +246,7 @@ class ProjectMerge:
         return any(pattern.matches(locate_arrival(name)) for pattern in parse_patterns(self._spec.outputs))
 
     def _is_product(self, name: str) -> bool:
-        """Whether jobs alone have written a local file."""
+        """Whether jobs alone have written a local file or directory, which must exist."""
         delivered_ctime, origin = self._history.get(self._locate(name), (0, ""))
         info = os.lstat(self._project / name)
         is_untouched = S_ISDIR(info.st_mode) or delivered_ctime == info.st_ctime_ns
@@ -278,7 +295,10 @@ class ProjectMerge:
             self._describe_other_commit(sources)
 
     def _is_changed_input(self, name: str, arrived: Path, arriving_names: Container[str]) -> bool:
-        """Whether the job got a file, and returns it with other content. The files in `.git` do not count."""
+        """Whether the job got a file, and returns it with other content. The files in `.git` do not count.
+
+        `arriving_names` are the files in the incoming directory `arrived`.
+        """
         if name not in self._guard.sent:
             return False
         place = locate_arrival(name)
@@ -294,7 +314,7 @@ class ProjectMerge:
         short = job_commit[:7]
         changed = f"has changed {format_names(changed_sources)}"
         try:
-            current_commit = describe_commit(str(self._project))[0]
+            current_commit, _ = describe_commit(str(self._project))
         except InputError as error:
             self.notes.append(f"the job ran at {short}, and {changed}; the current commit is unknown: {error.message}")
             return
@@ -302,9 +322,12 @@ class ProjectMerge:
             self.notes.append(f"the job ran at another commit, {short}, and {changed}")
 
     def _add_links(self, arrived: Path, known: Container[str]) -> list[str]:
-        """Create the job's links that are not among the `known` arrivals in the incoming directory, and return them.
+        """Create the job's symbolic links in the incoming directory `arrived`, and return the names of the new ones.
 
-        No transfer lets a link pass that has the node's path, or leads to `..`. So they come from the list of changes.
+        Transfers skip links whose target is an absolute path on the node, or leads to `..`. So these are taken from the
+        node's list of changes. `known` has the names that have arrived anyway.
+
+        A *foreign* link leads out of the project. It is not created, and the user gets a note. This also sets `links`.
         """
         added = []
         for name, target in self._changes.links.items():
@@ -312,6 +335,7 @@ class ProjectMerge:
             if place in known or not self._is_wanted(name):
                 continue
             path = arrived / place
+            # Otherwise, a node could use one link to place the next outside the incoming directory.
             passes_through_link = os.path.realpath(path) != str(arrived.resolve() / place)
             if not passes_through_link:
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -344,13 +368,13 @@ class ProjectMerge:
             if self._ignores_deletion(name, needed):
                 continue
             if sent is None and name not in early and not self._spec.late_inputs:
-                continue  # the job has not seen this file
+                continue  # the job has not seen this file; with `late_inputs`, we do not know what it got
 
             is_product = self._is_product(name) and not self._is_tracked(name)
             is_unchanged = name in early or guard.has_content(path, sent)
             may_go = is_product or self._spec.delete or locate_arrival(name) in needed
             if not (is_unchanged and may_go):
-                if path.is_symlink() or not path.is_dir():
+                if path.is_symlink() or not path.is_dir():  # a directory that stays is not worth a note
                     kept.append(name)
             elif isinstance(sent, InputDirectory):
                 with contextlib.suppress(OSError):  # not empty
@@ -362,7 +386,7 @@ class ProjectMerge:
                 moved_sources.append(name)
 
         if moved_products:
-            record.expire_later(moved_products)
+            record.expire_later(moved_products)  # unlike sources, they are deleted after a week
         self._describe_deletions(moved_sources, kept)
 
     def _sort_deletions(self, names: Collection[str]) -> list[str]:
@@ -386,6 +410,7 @@ class ProjectMerge:
         return f"{root}/{self._locate(name)}" in self._tracked
 
     def _describe_deletions(self, moved: Sequence[str], kept: Sequence[str]) -> None:
+        """Add notes on the files that the job has deleted: those that were `moved` aside here, and those `kept`."""
         if moved:
             listed = format_names(sorted(moved))
             self.notes.append(f"the job deleted {listed}: moved to {OWN_DIRECTORY}/replaced/{self._key.id}/")
@@ -395,7 +420,11 @@ class ProjectMerge:
             self.notes.append(f"the job deleted {listed}, which you still have ({reason})")
 
     def _remember(self, record: ProjectRecord) -> None:
-        """Add the delivered files to the project's record, so that the next run gets even the ignored products."""
+        """Add the delivered files to the project's record, so that the next run gets even the ignored products.
+
+        The record also gets the links that lead out of the project, because only jobs get those. An older such link is
+        dropped if this job has deleted it or written to its name.
+        """
         outdated = {self._locate(name) for name in (*self._changes.deleted, *self._changes.files)}
         new_links = {self._locate(name): target for name, target in self._changes.foreign_links.items()}
         with record.edit("delivered") as delivered:
@@ -405,10 +434,10 @@ class ProjectMerge:
             for name, origin in self._origins.items():
                 place = self._locate(name)
                 top_folder = place.partition("/")[0]
-                if top_folder not in ("..", ".git"):
+                if top_folder not in ("..", ".git"):  # outside the root, or in its repository
                     delivered.setdefault("files", {})[place] = [self._delivered.get(name, 0), origin]
-        with record.edit() as state:
-            state["delivered"] = time.time_ns()
+        with record.edit("state") as state:
+            state["delivered"] = time.time_ns()  # the time of the latest delivery
 
     def _find_origin(self, name: str) -> Origin:
         """Return who will have written a file once the job's version is delivered. Call it before the delivery."""
@@ -416,8 +445,8 @@ class ProjectMerge:
         if not os.path.lexists(path) or self._is_product(name):
             return Origin.PRODUCT
         if not self._is_source(name):
-            return Origin.EDITED
-        # If the job did not get the local file, it has written its own from scratch.
+            return Origin.EDITED  # a job has created it, and the user has changed it
+        # If the job did not get the local file, it has written its own from scratch. An empty `sent` means unknown.
         is_replaced = self._guard.sent and name not in self._guard.sent and not path.is_dir()
         return Origin.PRODUCT if is_replaced else Origin.SOURCE
 
@@ -427,6 +456,7 @@ class ProjectMerge:
         `prefix` is the way from the project to `into`: "" for the project itself, `../`, or a link such as `out/`.
         """
         arrived = incoming_directory(into, self._key)
+        # These two deliver the files that belong in other directories, and return the rest.
         names = self._merge_parent(into, names, prefix)
         names = self._merge_links(into, names, prefix)
 
@@ -444,6 +474,7 @@ class ProjectMerge:
         origins = {name: self._find_origin(prefix + name) for name in paths}
 
         def find_taken(places: Mapping[bytes, bytes]) -> list[bytes]:
+            """Given the planned name of each incoming file, return the files that must get another name."""
             taken = []
             for name, place in places.items():
                 if self._has_conflict(into, prefix, os.fsdecode(name), os.fsdecode(place)):
@@ -453,17 +484,18 @@ class ProjectMerge:
         depth = 0  # how many directories above `into` a delivered link may lead
         if uses_workspace(self._spec) and not _leads_through_link(prefix):
             depth = len(Path(self._locate(prefix)).parts)
-        moved = move_into_place(into, self._key, names, (), find_taken, self._guard, depth)
+        moved = move_into_place(into, self._key, names, patterns=(), taken=find_taken, guard=self._guard, depth=depth)
 
-        self.notes.append(prefix + moved.note if moved.note else "")
+        self.notes.append(prefix + moved.note if moved.note else "")  # it names the renamed files
         self.arrived += (prefix + name for name in moved.names)
         for name in {*parents, *(name.rstrip("/") for name in moved.names)}:
             self._note_delivery(into / name, prefix + name, origins.get(name))
 
     def _note_delivery(self, path: Path, name: str, origin: Origin | None) -> None:
-        """Note the ctime and origin of a delivered file, or a directory that jobs have created.
+        """Record the ctime and the origin of the delivered file at `path`, whose `name` is relative to the project.
 
-        `origin` is None for a file that has got a new name.
+        `origin` is None for a file that has got a new name, which makes it a product. Of a directory, only the origin
+        is recorded, and only if jobs have created it.
         """
         with contextlib.suppress(OSError):
             info = os.lstat(path)
@@ -474,7 +506,10 @@ class ProjectMerge:
                 self._origins[name] = origin
 
     def _is_written_by_job(self, into: Path, prefix: str, name: str) -> bool:
-        """Whether an incoming file has to be delivered. That is not so for an input that the job has left alone."""
+        """Whether an incoming file has to be delivered. That is not so for an input that the job has left alone.
+
+        `into` and `prefix` are as in `_merge`. A name that this job has delivered before is always delivered again.
+        """
         guard = self._guard
         incoming = incoming_directory(into, self._key) / name
         sent = guard.sent.get(prefix + name.rstrip("/"))
@@ -486,7 +521,10 @@ class ProjectMerge:
         return has_new_time(incoming, sent) and guard.has_content(into / name, sent)
 
     def _has_conflict(self, into: Path, prefix: str, name: str, place: str) -> bool:
-        """Like `_is_taken`, but the name of an SQLite database is taken if that of any of its files is."""
+        """Whether the incoming file `name` must not get the name `place` in `into`. `prefix` is as in `_merge`.
+
+        An SQLite database and its journals belong together. So if one of them cannot keep its name, none of them can.
+        """
         database_parts = list_database(into, name) if place == name else []
         if database_parts:
             return any(self._is_taken(into, prefix, part, part) for part in database_parts)
@@ -495,7 +533,8 @@ class ProjectMerge:
     def _is_taken(self, into: Path, prefix: str, name: str, place: str) -> bool:
         """Whether the incoming file `name` must not get the name `place` in `into`, because a local file has to stay.
 
-        If the job did not get that local file, this also tells the guard that it is an ignored file.
+        `place` differs from `name` when a new name is being tried, and `prefix` is as in `_merge`. If the job did not
+        get the local file, this also tells the guard that it is an ignored file, for the guard's message.
         """
         guard = self._guard
         local = into / place
@@ -515,7 +554,8 @@ class ProjectMerge:
 
         sent = guard.sent.get(prefix + place)
         if sent:
-            return not guard.has_content(local, sent)
+            return not guard.has_content(local, sent)  # the user has changed it since it was sent
+        # It counts as ignored only if we know what was sent, and if it is in the project and none of gridtui's own.
         if guard.sent and not prefix and not is_set_aside(place):
             guard.ignored.add(place)
         return info.st_ctime >= self._submitted  # the local file has changed since the submission
@@ -523,11 +563,12 @@ class ProjectMerge:
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that still have to be delivered to `into`.
 
-        No node may write beyond the repository. Files that would land there go to the folder `outside-JOB/` instead.
+        A node may write to the parent of `into` only if that is inside a git repository. Otherwise these files go to
+        the folder `outside-JOB/` in `into`. The arguments are those of `_merge`.
         """
         source = incoming_directory(into, self._key) / PARENT
         parent = into.resolve().parent
-        above = [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]
+        above = [name.removeprefix(f"{PARENT}/") for name in names if name.startswith(f"{PARENT}/")]
         if not above:
             return names
         names = [name for name in names if not name.startswith(f"{PARENT}/")]
@@ -545,8 +586,9 @@ class ProjectMerge:
         """Deliver the files that belong behind the user's links to directories, and return the other names.
 
         Suppose that `out -> ../store` is ignored. The job did not get this link, and has created a directory `out`.
+        Its files then go to `../store`. The arguments are those of `_merge`.
         """
-        # With the added letter, `out/` counts as its own parent.
+        # Find all directories. The added letter includes the empty ones: `out/` becomes `out/x`, whose parent is `out`.
         parents = _find_parents([f"{name}x" for name in names])
         folders = {str(parent) for parent in parents} - {"."}
         for folder in sorted(folders):
@@ -557,6 +599,7 @@ class ProjectMerge:
             if self._locate(prefix + folder) in self._history:
                 continue  # a job has made this link
             is_private = any(part.lower() in (".git", ".ssh") for part in link.resolve().parts)
+            # A node must not write to the user's keys, repository or home, and must have sent a real directory.
             if is_private or not is_sent(str(link)) or source.is_symlink():
                 continue
 
@@ -569,6 +612,7 @@ class ProjectMerge:
         """Make `source` the incoming directory of `into`, and deliver its files as `_merge` does."""
         shutil.rmtree(incoming_directory(into, self._key), ignore_errors=True)
         shutil.move(source, incoming_directory(into, self._key))
+        # An empty name is what remains of the entry for `source` itself.
         self._merge(into, [name for name in names if name], prefix)
 
 
@@ -629,7 +673,11 @@ def _find_forbidden(names: Sequence[str], into: Path, is_delivered: Callable[[st
 
 
 def _find_useless(names: Sequence[str], arrived: Path, into: Path) -> set[str]:
-    """Return the names that are of no use on this machine: byte code, and the files of Python environments."""
+    """Return the names that are of no use on this machine: byte code, and the files of Python environments.
+
+    The `names` are in the incoming directory `arrived`, and would be delivered to `into`. In a venv or conda
+    environment, only the installed files and empty directories are useless, since a job may put results there too.
+    """
     paths = _add_parents(names)
     environments = {path for path in paths if is_environment(arrived / path) or is_environment(into / path)}
     useless = {path for path in paths if path.name == "__pycache__"}

@@ -44,7 +44,10 @@ class ReplacementGuard:
     def __init__(
         self, into: Path, id: JobId, checkpoints: CheckpointStore | None = None, early: Path | None = None
     ) -> None:
-        """Protect the directory `into`. `early` is the file that lists the early files (`JobLogStore.early`)."""
+        """Protect the directory `into` from the files of the job `id`.
+
+        `checkpoints` knows which files the job got from a checkpoint. `early` is the file that lists the early files.
+        """
         self._early_path = early
         self.keeps_all = False
         """Whether to set aside even the files that the job has seen."""
@@ -60,9 +63,9 @@ class ReplacementGuard:
         self._delivered: set[Path] = set()
         """The destinations for which `make_room` was called."""
         self.ignored: set[str] = set()
-        """Files of a project that `.gridtuiignore` could have sent."""
+        """Local files that the job did not get, because they are ignored. Only `describe` uses this and `earlier`."""
         self.earlier: set[str] = set()
-        """Files of an earlier attempt."""
+        """Files that an earlier attempt of the job has delivered."""
         self.invented: set[str] = set()
         """Names that gridtui has chosen. The job may have seen such a file, but has not written to it."""
 
@@ -90,7 +93,10 @@ class ReplacementGuard:
         return False
 
     def has_early(self, name: str, status: str) -> bool:
-        """Whether this version was fetched. A file that the user has deleted since is fetched again."""
+        """Whether the version of a file that has this `status` on the node was already fetched.
+
+        The answer is False if the user has deleted the local file since, so that it is fetched again.
+        """
         path = str(self._into / name)
         if self._early["statuses"].get(path) != status:
             return False
@@ -124,9 +130,10 @@ class ReplacementGuard:
             match entry:
                 case InputFile(digest=digest, size=size, mode=mode):
                     info = path.stat()
-                    if info.st_size != size or info.st_mode & stat.S_IXUSR != mode & stat.S_IXUSR:
+                    is_equally_executable = (info.st_mode & stat.S_IXUSR) == (mode & stat.S_IXUSR)
+                    if info.st_size != size or not is_equally_executable:
                         return False
-                    local_digest = self._digests(str(path))[0]
+                    local_digest, _ = self._digests(str(path))
                     return local_digest == digest
                 case InputSymlink(target=target):
                     return os.readlink(path) == target
@@ -148,6 +155,7 @@ class ReplacementGuard:
             return False
 
         name = os.path.relpath(destination, self._into)
+        # Old journals would damage the new database, so they must go. Those that this job has just delivered stay.
         journals = [path for path in list_journals(destination) if path not in self._delivered]
         is_seen = self._has_job_seen(destination, name)
         keeps_seen_files = self.is_running or self.keeps_all
@@ -170,7 +178,7 @@ class ReplacementGuard:
         self._moved.append(name)
         for journal in journals:
             self._moved.append(os.path.relpath(journal, self._into))
-            suffix = journal.name[len(path.name) :]
+            suffix = journal.name[len(path.name) :]  # such as `-wal`
             shutil.move(journal, find_free_name(new_path.with_name(new_path.name + suffix)))
 
     def set_aside(self, name: str) -> Path:
@@ -180,13 +188,17 @@ class ReplacementGuard:
     def _choose_place(self, name: str) -> Path:
         """Return a free path to which a file can be set aside, and create its directory."""
         create_own_directory(self._into)
+        # A name may begin with `..`, which must not lead out of the directory.
         parts = ["parent" if part == ".." else part for part in Path(name).parts]
         path = self._directory.joinpath(*parts)
         path.parent.mkdir(parents=True, exist_ok=True)
         return find_free_name(path)
 
     def describe(self, project: str = "") -> str:
-        """Return a message that says which files were set aside and why, or "" if there are none."""
+        """Return a message that says which files were set aside and why, or "" if there are none.
+
+        If the destination is the job's `project`, the message has a path that is relative to it.
+        """
         if not self._moved:
             return ""
         place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
@@ -194,7 +206,7 @@ class ReplacementGuard:
 
         ignored = sorted(self.ignored.intersection(self._moved))
         if ignored:
-            name = os.path.commonpath(ignored) or ignored[0]
+            name = os.path.commonpath(ignored) or ignored[0]  # their common folder, or else the first of them
             pattern = re.sub(r"[\\*?[]| $", r"\\\g<0>", name)  # escape wildcards, backslashes and a final space
             fix = f"add this line to .gridtuiignore: !{clean(pattern, 200)}"
             return f"{text}, because ignored files are not sent; fix: {fix}"
@@ -213,7 +225,10 @@ def create_own_directory(into: Path) -> None:
 
 
 def _append(source: Path, destination: Path) -> bool:
-    """If `destination` is the beginning of `source`, append the rest to it and return True."""
+    """If the content of `destination` is the beginning of `source`, append the rest to it and return True.
+
+    Otherwise change nothing and return False, also if one of them is no regular file or `destination` is read-only.
+    """
     if any(path.is_symlink() or not path.is_file() for path in (source, destination)):
         return False
     if not os.access(destination, os.W_OK):
@@ -228,7 +243,7 @@ def _append(source: Path, destination: Path) -> bool:
 
 
 def format_names(names: Sequence[str], count: int = 0) -> str:
-    """Format `result.json, log.txt and 3 more`. `count` includes files whose names are unknown."""
+    """Format names as `a.txt, b.txt, c.txt and 3 more`. Give the total as `count` if `names` has only some of them."""
     shown = [clean(name, 60) for name in names[:MAX_NAMES]]
     more = (count or len(names)) - len(shown)
     listed = ", ".join(shown)

@@ -3,6 +3,8 @@
 Files first arrive in a temporary "incoming" directory inside their destination. Name conflicts are resolved by
 renaming. A file that keeps its name must pass the rule in `replacement.py`. In lists of names, a directory ends with a
 slash. An attempt is one try to run a job, and `AttemptKey` identifies it.
+
+An `UnfetchedFiles` describes the files that remain on a node: `files` is their number, and `names` has the first few.
 """
 
 from __future__ import annotations
@@ -54,16 +56,21 @@ def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: in
     """
     files = [name for name in fetched if not name.endswith("/")]
     if uses_workspace(spec):
-        return len(files)  # a workspace returns no unchanged inputs
+        return len(files)  # a lasting copy of the project on the node returns no unchanged inputs
 
+    # A project is sent as a whole, so any of its files may be an input.
     possible_inputs = [name for name in files if spec.project or _is_among_inputs(name, spec)]
     counted = len(files) - len(possible_inputs)
+    # If the count falls short, compare those files with the snapshot, which has the inputs as they were submitted.
     if counted < total and possible_inputs and spec.snapshot:
         from ..staging import snapshots
 
         with contextlib.suppress(InputError):  # without the snapshot, any of them may be an input
             sent = snapshots.load_relative(spec)
-            counted += sum(name not in sent or _has_changed(directory / name, sent[name]) for name in possible_inputs)
+            written = [
+                name for name in possible_inputs if name not in sent or _has_changed(directory / name, sent[name])
+            ]
+            counted += len(written)
     return counted
 
 
@@ -82,7 +89,7 @@ def _has_changed(path: Path, before: InputEntry) -> bool:
         if path.stat().st_size != before.size or has_new_time(path, before):
             return True
         digests = DigestCache()
-        digest = digests(str(path))[0]
+        digest, _ = digests(str(path))
         return digest != before.digest
     return False
 
@@ -91,7 +98,8 @@ def has_new_time(path: Path, before: InputEntry | None) -> bool:
     """Whether a file has another modification time than the input `before`, so the job wrote it. Raises OSError."""
     if not isinstance(before, InputFile) or before.mtime is None:
         return False
-    whole_seconds = before.mtime - before.mtime % 10**9  # not every node keeps fractions of a second
+    # The times are in nanoseconds, but not every node keeps fractions of a second.
+    whole_seconds = before.mtime - before.mtime % 10**9
     return path.lstat().st_mtime_ns not in (before.mtime, whole_seconds)
 
 
@@ -133,7 +141,7 @@ def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
     attempts = []
     for number in sorted({id.number for id in wanted}):
         queue.spec(number)  # raises for an unknown job
-        wants_whole_array = JobId(number) in wanted
+        wants_whole_array = JobId(number) in wanted  # an id without an index stands for all jobs with that number
         leftovers = queue.results.list_leftovers(number)
         attempts += [attempt for attempt in leftovers if wants_whole_array or attempt.key.id in wanted]
     return attempts
@@ -155,15 +163,16 @@ def move_into_place(
 ) -> MovedFiles:
     """Move the `fetched` files from the attempt's incoming directory to `into`, and remove that directory. Blocks.
 
-    `taken` tells which names are in use; those files are renamed. `patterns` are the job's output patterns. `guard`
-    protects the files that are replaced. Links may lead `depth` directories above `into`.
+    The function `taken` tells which names are in use. Those files get the job's id in their name, as in `out-12.txt`. A
+    directory that matches one of the job's output `patterns` is renamed as a whole. `guard` protects the files that
+    are replaced. Links may lead `depth` directories above `into`.
 
     Raises OutputError, StagingError and the errors of `taken`.
     """
     directory = incoming_directory(into, key)
     files = [os.fsencode(name) for name in fetched if not name.endswith("/")]
     try:
-        new_names = resolve_conflicts(files, parse_patterns(patterns), str(key.id), taken)
+        new_names = resolve_conflicts(files, parse_patterns(patterns), tag=str(key.id), taken=taken)
         names = [os.fsencode(name.rstrip("/")) for name in fetched]
         outputs = place_outputs(directory, into, names, new_names, guard.make_room, depth)
     except OSError as error:
@@ -221,7 +230,7 @@ def merge_rank(arrived: Path, into: Path, rank: int, names: Sequence[str], known
             while str(free_name) in merged:
                 free_name = free_name.with_name(f"{free_name.stem}.rank{rank}{free_name.suffix}")
             parent = into / free_name.parent
-            if not parent.resolve().is_relative_to(into.resolve()):
+            if not parent.resolve().is_relative_to(into.resolve()):  # an earlier rank has left a link that leads out
                 raise EngineError(f"the output {clean(name, 200)} of rank {rank} is below a link")
 
             parent.mkdir(parents=True, exist_ok=True)

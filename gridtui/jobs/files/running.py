@@ -3,6 +3,9 @@
 Such files are called "early". The "status" of a file is its size and time on the node, and shows whether it has changed
 since the last fetch. Files first arrive in an "incoming" directory, and are then delivered: moved to their destination,
 under the protection of a `ReplacementGuard`.
+
+An SQLite database `NAME` has several *parts*: the file itself, the journals `NAME-wal` and `NAME-journal` with its
+newest changes, and the index `NAME-shm`, which holds no data.
 """
 
 from __future__ import annotations
@@ -49,10 +52,11 @@ class EarlyFetch(NamedTuple):
 
 @contextlib.asynccontextmanager
 async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[None]:
-    """Wait until no other process delivers this job's files, and keep them from it meanwhile. Raises StateError."""
+    """Hold the lock under which one process at a time delivers a job's files. Waits for it. Raises StateError."""
     with contextlib.ExitStack() as stack:
         while True:
-            with contextlib.suppress(LockedError):
+            with contextlib.suppress(LockedError):  # another process has the lock
+                # The lock is in the submission's directory, with one for each job of an array.
                 index = key.id.index or 0
                 stack.enter_context(files.lock(f"delivery-{index}", logs.prepare(key).parent))
                 break
@@ -63,7 +67,11 @@ async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[Non
 async def fetch_running(
     queue: Queue, engine: SshEngine, attempt: Attempt, outputs: Sequence[str], into: str
 ) -> EarlyFetch:
-    """Fetch the files that match `outputs`, or else the job's own outputs, or else all. Raises GridtuiError."""
+    """Fetch the files that match `outputs`, or else the job's own outputs, or else all. Raises GridtuiError.
+
+    They go to the directory `into`. If that is empty, they go to the job's own output directory, or else to its
+    project, or else to `DEFAULT_DIRECTORY`. Files that have not changed since the last fetch are skipped.
+    """
     key = attempt.key
     spec = queue.spec(attempt.key.id.number)
     logs = JobLogStore(queue.id)
@@ -77,7 +85,7 @@ async def fetch_running(
         guard = ReplacementGuard(directory, key.id, early=logs.early(key))
         statuses = _select_changed(listing, outputs or spec.outputs, guard)
         if not statuses:
-            return EarlyFetch(directory, MovedFiles((), {}))
+            return EarlyFetch(directory, MovedFiles(names=(), renamed={}))
 
         try:
             fetched = await _transfer(engine, attempt, node_folder, set(statuses), directory, guard)
@@ -100,7 +108,8 @@ async def _list_running(queue: Queue, engine: SshEngine, attempt: Attempt) -> tu
     key = attempt.key
     reply = await engine.list_written(attempt.node, key)
     node_folder, _, listing = os.fsdecode(reply).partition("\n")
-    # It may have ended meanwhile: the dispatcher has not waited for the delivery lock, or has had it first.
+    # The job may have ended meanwhile, because the dispatcher has not waited for the delivery lock, or has had it
+    # first. Then we must not overwrite the final files that it delivers.
     has_ended = any(other.key == key and other.ended for other in queue.attempts(key.id))
     if has_ended or not node_folder:
         return "", ""
@@ -117,10 +126,10 @@ async def _transfer(
     async with _pin_files(engine, attempt, node_folder, names) as (source, readable):
         known = {name for name in readable if guard.is_early(directory / name)}
         new = readable - known
-        if known:  # the versions in `directory` serve as the basis of the transfer
-            fetched += await engine.fetch_written(attempt.node, key, source, sorted(known), arrived, directory)
+        if known:  # they were fetched before, so only the differences from the versions in `directory` are sent
+            fetched += await engine.fetch_written(attempt.node, key, source, sorted(known), arrived, basis=directory)
         if new:
-            fetched += await engine.fetch_written(attempt.node, key, source, sorted(new), arrived, None)
+            fetched += await engine.fetch_written(attempt.node, key, source, sorted(new), arrived, basis=None)
     return fetched
 
 
@@ -138,11 +147,12 @@ async def _pin_files(
         return
     try:
         reply = await engine.pin_written(attempt.node, attempt.key, sorted(names, key=os.path.split))
-        pinned, *paths = os.fsdecode(reply).split("\n")
-        yield pinned, names.intersection(path.removeprefix("./") for path in paths)
+        # The reply has the safe directory, and then a line `./NAME` for each file in it.
+        safe_folder, *paths = os.fsdecode(reply).split("\n")
+        yield safe_folder, names.intersection(path.removeprefix("./") for path in paths)
     finally:
-        with contextlib.suppress(GridtuiError):  # the next fetch or the job's end removes them too
-            await engine.pin_written(attempt.node, attempt.key, ())
+        with contextlib.suppress(GridtuiError):  # the next fetch or the job's end would clean up too
+            await engine.pin_written(attempt.node, attempt.key, names=())  # removes the links
 
 
 async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str]) -> StagingError | None:
@@ -173,7 +183,7 @@ def _select_changed(listing: str, outputs: Sequence[str], guard: ReplacementGuar
     """Return the status of each listed file that matches `outputs`, and has changed since the last fetch."""
     patterns = parse_patterns(outputs or PROJECT_OUTPUTS)
     statuses = _parse_listing(listing)
-    for name in statuses:
+    for name in statuses:  # a node must not be able to name files outside the destination
         if any(part in ("", ".", "..") for part in name.split("/")):
             raise StagingError("cannot list the job's files: unexpected reply")
 
@@ -215,8 +225,8 @@ def remove_database_copies(directory: Path, key: AttemptKey, fetched: Sequence[s
 def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> tuple[set[str], str]:
     """Move the fetched SQLite databases to `.gridtui/running/JOB/`, so that they do not get their real names yet.
 
-    There, a mere reader would change them. Returns all names that their parts may have, and a note for the user, which
-    is "" if there is no database.
+    Under its real name, a program that merely reads such a database would change it. Returns all names that their
+    parts may have, and a note for the user, which is "" if there is no database.
     """
     arrived = incoming_directory(directory, key)
     copies = _locate_databases(directory, key)
@@ -240,7 +250,7 @@ def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) 
 
 def _is_main_database_file(folder: Path, name: str) -> bool:
     """Whether a file is an SQLite database itself, and neither its journal nor a link."""
-    parts = list_database(folder, name)
+    parts = list_database(folder, name)  # the database comes first; empty if the file belongs to none
     return bool(parts) and parts[0] == name and not (folder / name).is_symlink()
 
 
@@ -251,19 +261,20 @@ def _deliver(
 
     `is_merged` means that `directory` is the job's project.
     """
-    guard.is_running = True
+    guard.is_running = True  # the new files may be incomplete, so the guard keeps the user's versions
     if is_merged:
-        merge = ProjectMerge(directory, key, JobLogStore(key.queue).delivered(key), guard)
-        merge.run(fetched, None, spec)
-        return MovedFiles(tuple(merge.arrived), {}), merge.notes
-    moved = move_into_place(directory, key, fetched, (), find_taken(directory, key, guard), guard)
+        merge = ProjectMerge(directory, key, record=JobLogStore(key.queue).delivered(key), guard=guard)
+        merge.run(fetched, checkpoint=None, spec=spec)
+        return MovedFiles(names=tuple(merge.arrived), renamed={}), merge.notes
+    moved = move_into_place(directory, key, fetched, patterns=(), taken=find_taken(directory, key, guard), guard=guard)
     return moved, ()
 
 
 def find_taken(directory: Path, key: AttemptKey, guard: ReplacementGuard) -> ConflictCheck:
     """Return a function that tells which incoming files need another name, because theirs is taken in `directory`.
 
-    It gets {incoming name: planned name}. `job fetch` replaces no file but those that it has fetched earlier.
+    That function gets the planned name of each incoming file. A name is free if no file has it, if that file has the
+    same content, or if it is an early file that the user has not changed.
     """
     incoming = os.fsencode(incoming_directory(directory, key))
 

@@ -32,6 +32,7 @@ class StreamSplitter:
             pieces.append((self._is_stderr, data))
             self._is_stderr = stream == b"2"
 
+        # A marker may be cut in two by the end of the chunk. So keep what could be its beginning for the next call.
         held_back = _measure_partial_marker(last) if chunk else 0
         cut = len(last) - held_back
         pieces.append((self._is_stderr, last[:cut]))
@@ -53,7 +54,7 @@ def _measure_partial_marker(data: bytes) -> int:
 
 
 MPI_DAEMON = re.compile(rb"\x1b_gridtui-mpi (\S+) ([^\x1b]*)\x1b\\\n?")
-"""What the agent of `runner/mpi.sh` writes."""
+"""A request of mpirun to start its daemon on another node, as `runner/mpi.sh` logs it: the address and the command."""
 _MPI_TAG = re.compile(rb"(?<![^\r\n])\[[^]\s,]+,([0-9]+)\]<std(?:out|err)>: ?")
 """The tag that mpirun puts at the beginning of a line, such as `[1,3]<stdout>:` for the rank 3."""
 _MAX_LINE = 64 << 10
@@ -103,6 +104,11 @@ class RankLabeller:
         return lines
 
     def _add_labels(self, lines: list[bytes]) -> bytes:
+        """Join lines, each with a label such as `[3] ` before it.
+
+        Under MPI, mpirun has already tagged the lines, so its tags are shortened to such labels. The requests that
+        gridtui's own agent has written to the log are removed.
+        """
         if self._is_mpi:
             text = MPI_DAEMON.sub(b"", b"".join(lines))
             return _MPI_TAG.sub(rb"[\1] ", text)

@@ -40,6 +40,7 @@ class CallWarnings:
         self._jobs = jobs
         self._warned_topics: set[str] = set()
         self._walked_projects: set[str] = set()
+        """The projects that were already searched for ignored files."""
         self._counts: Counter[str] = Counter()
 
     def warn_once(self, topic: str, message: str) -> None:
@@ -49,7 +50,10 @@ class CallWarnings:
             _log_warning(message)
 
     def warn_sparingly(self, kind: str, message: str) -> None:
-        """Log a warning, unless there have been `MAX_WARNINGS` of this kind."""
+        """Log a warning, unless there have been `MAX_WARNINGS` of this kind.
+
+        `kind` is a plural such as `missing paths`. It appears in the one notice that further warnings are not shown.
+        """
         self._counts[kind] += 1
         if self._counts[kind] <= MAX_WARNINGS:
             _log_warning(message)
@@ -69,7 +73,10 @@ class CallWarnings:
             )
 
     async def warn_of_ignored_files(self, spec: Spec) -> None:
-        """Name the project's ignored files, which are not sent. A function that lists a folder would miss them."""
+        """Warn of the project's files that are ignored, and so are not sent. This searches each project only once.
+
+        A function that lists a folder would miss them without any error.
+        """
         if not spec.project or spec.project in self._walked_projects:
             return
         self._walked_projects.add(spec.project)
@@ -85,7 +92,8 @@ class CallWarnings:
             folder = Path.cwd().relative_to(os.path.realpath(spec.project))
         except (OSError, ValueError):  # the working directory is gone, or outside the project
             return
-        if folder.parts:
+        is_top_of_project = not folder.parts
+        if not is_top_of_project:
             self.warn_once(
                 f"folder {folder}",
                 f"the function runs at the top of the project, not in your working directory {folder}; "
@@ -105,8 +113,9 @@ class CallWarnings:
 
     def warn_of_differences(self, job: Job, spec: Spec, differences: Differences) -> None:
         """Warn of what a job has reported about its surroundings on the node."""
+        # Of the variables that the job has missed, only those matter that are set here and do not describe a machine.
         self.warn_of_variables(select_own(differences.unset_variables), spec)
-        for place in differences.lost_settings:
+        for place in differences.lost_settings:  # the file and line of a statement that configures a package
             self.warn_once(
                 f"setting {place}",
                 f"{place} may change an installed package, but has not run on {job.node}; "
@@ -165,12 +174,14 @@ class CallWarnings:
 
         notes = {}
         for job in jobs:
-            if job.exit == EXIT_RAISED:
-                _, _, note = job.why.partition("; ")  # the reason of a failed job begins with its exit status
+            if job.exit == EXIT_RAISED:  # the function has raised an exception
+                # The reason of a failed job has its exit status, and then the note.
+                _, _, note = job.why.partition("; ")
                 notes[job.id] = note
         succeeded = [job.id for job in jobs if job.state is JobState.SUCCEEDED]
+        # `leftovers` returns the attempts that have files on nodes, or a note in `why`.
         for attempt in self._jobs.leftovers(succeeded):
-            if attempt.exit == 0:
+            if attempt.exit == 0:  # not an earlier attempt that has failed
                 notes[attempt.key.id] = attempt.why
 
         for id, note in notes.items():
@@ -183,8 +194,9 @@ class CallWarnings:
         if not fetches_only_results or not jobs or "files" in self._warned_topics:
             return
         for attempt in self._jobs.leftovers([job.id for job in jobs]):
-            if not attempt.kept:
+            if not attempt.kept:  # it has no files on its node
                 continue
+            # `RESULTS` is the folder with the calls' return values, which the function has not written itself.
             names = [name for name in attempt.kept.names if not name.startswith(RESULTS)]
             if names:
                 self.warn_once(
@@ -205,7 +217,10 @@ def _log_warning(message: str) -> None:
 
 
 def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | None:
-    """Return the first of the paths that a job has not found, although this machine has it."""
+    """Return the first of the paths that a job has not found, although this machine has it.
+
+    In a project, only a file counts that has not changed since the job was submitted. Returns None if there is none.
+    """
     for path in missing_paths:
         with contextlib.suppress(OSError, ValueError):
             changed_at = os.stat(os.path.join(spec.project, path)).st_ctime
@@ -215,7 +230,10 @@ def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | No
 
 
 def _find_unshared(written_paths: Sequence[str], job: Job) -> str | None:
-    """Return the first file that a job has written, and that this machine does not see on a shared file system."""
+    """Return the first file that a job has written, and that this machine does not see on a shared file system.
+
+    A file counts as shared if the same path here has changed since the job was submitted. Returns None if all are.
+    """
     for path in written_paths:
         try:
             is_shared = os.stat(path).st_ctime >= job.submitted - CLOCK_TOLERANCE
