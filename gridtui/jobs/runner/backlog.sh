@@ -17,7 +17,13 @@
 #
 # Times are centiseconds since boot, and read_clock (common.sh) sets `now`. `boot` is the boot id. queue, channel, key,
 # person and login_environment come from start.sh, and the variables next_* from listen.sh.
+# `person` is the user on the controller, and login_environment is shell text that restores the login's settings.
+#
+# An attempt is lost if its keeper, the process that supervises it, has died. A checkpoint is the files from which a job
+# can resume. $run/ears/CHANNEL is a listener's directory, and its file `main` names that process. `find_process FILE`
+# (common.sh) succeeds, and sets process_id, if the process that a file names is alive.
 
+# After this many lost attempts, the node no longer repeats a job.
 MAX_LOSSES=20
 DAY_SECONDS=86400
 
@@ -30,6 +36,7 @@ hours_left=0
 # select_backlog QUEUE_OR_KEY
 # Set `backlog` to the directory for this queue.
 select_backlog() {
+    # A key's queue is the part before its first dot.
     backlog=$home/backlog/${1%%.*}@$host
 }
 
@@ -39,6 +46,7 @@ find_entry() {
     local key="$1" prefix="${2-}"
     select_backlog "$key"
     [ -d "$backlog" ] || return 1
+    # The name must go on with the digits of POSITION, so that the prefix `started/` does not find a `held-` entry.
     for entry in "$backlog/$prefix"[0-9]*,"$key"; do
         if [ -e "$entry" ]; then
             return 0
@@ -53,8 +61,8 @@ find_entry() {
 # Store an attempt under a PATH in the backlog, and start the feeder if needed. On failure, no entry remains.
 # HOURS is as for write_entry_files. The key and the words are those of the request `start`.
 #
-# The feeder may be removing the empty backlog right now (close_backlog). Each side announces itself first, and then
-# looks for the other.
+# The feeder may be removing the empty backlog right now (close_backlog). So each side first announces itself, and then
+# looks for the other. Our file `storing` is not empty while we write, and the feeder's file is `closing-QUEUE`.
 write_entry() {
     local path="$1" status=0
     select_backlog "$queue"
@@ -63,6 +71,7 @@ write_entry() {
         sleep 0.02 || sleep 1
     done
 
+    # check_cleaning fails while `gridtui clean` is running.
     if ! write_entry_files "$@" || ! check_cleaning || ! ensure_feeder; then
         status=1
         rm -f "$backlog/$path"
@@ -74,6 +83,8 @@ write_entry() {
 # write_entry_files PATH HOURS KEY LAUNCHER COMMAND SCRIPT INPUTS WORD...
 # Write an entry and the shell texts that it names, and create the backlog if needed. Each file appears atomically.
 # HOURS is `-`, or `SINCE,LENGTH` for a job with allowed hours: the seconds since they last began, and their length.
+# The entry has five lines: the hours, the arguments from KEY on, and the attempt's resources, description and exported
+# variables, which the listener has received before the request.
 write_entry_files() {
     local path="$backlog/$1" hours="$2" name
     shift 2
@@ -82,7 +93,8 @@ write_entry_files() {
         printf '%s\n' "$person" "$login_environment" >"$backlog/login" || return
     fi
 
-    # These are the names of the four texts, which the listener has in the variables text_NAME. 0 stands for none.
+    # After the shift, $2 to $5 are LAUNCHER, COMMAND, SCRIPT and INPUTS. Each is the name of a shell text, which the
+    # listener has in the variable text_NAME. 0 stands for none.
     for name in "$2" "$3" "$4" "$5"; do
         if [ "$name" != 0 ] && [ ! -s "$backlog/text_$name" ]; then
             eval "printf %s \"\$text_$name\"" >"$backlog/new" || return
@@ -92,7 +104,7 @@ write_entry_files() {
 
     read_clock
     if [ "$hours" != - ]; then
-        # Add the present moment, for count_hours_left.
+        # Turn `SINCE,LENGTH` into `SINCE LENGTH BOOT UPTIME DATE`, which are the arguments of count_hours_left.
         hours="${hours%,*} ${hours#*,} $boot $now $(date +%s)"
     fi
     printf '%s\n' "$hours" "$*" "$next_resources" "$next_description" "$next_variables" >"$backlog/new" || return
@@ -101,6 +113,7 @@ write_entry_files() {
 
 # load_entry PATH
 # Set the variables of start.sh for the attempt of this entry. Fails if the entry or one of its texts is damaged.
+# It reads the five lines that write_entry_files has written, and passes them to parse_request (start.sh).
 load_entry() {
     local path="$1" own_key="${1##*,}" hours words resources summary exports name
     # The stored key is that of the first attempt. The entry's name has the current one.
@@ -128,6 +141,7 @@ load_entry() {
         fi
     done
 
+    # The stored exports are those of the first attempt too, so add the current number. $nl is a newline.
     exports="$exports${nl}export GRIDTUI_ATTEMPT=${own_key##*.}"
     parse_request "$own_key $words" "$resources" "$summary" "$exports"
 }
@@ -135,6 +149,7 @@ load_entry() {
 # count_hours_left SINCE LENGTH BOOT UPTIME DATE
 # Set hours_left to the centiseconds until a job's allowed hours end, or to 0 outside them.
 # The hours last LENGTH seconds each day. They had begun SINCE seconds before the moment that the other arguments give.
+# That moment is given by its boot id, its centiseconds since that boot, and its seconds since 1970.
 count_hours_left() {
     local since="$1" length="$2" stored_boot="$3" stored_at="$4" stored_date="$5" elapsed position
     read_clock
@@ -157,6 +172,7 @@ count_hours_left() {
 load_text() {
     local name="$1" text
     [ -s "$backlog/text_$name" ] || return 1
+    # This runs `[ "${text_NAME-}" ]`: is the variable loaded already?
     if eval "[ \"\${text_$name-}\" ]"; then
         return 0
     fi
@@ -170,8 +186,9 @@ load_text() {
 # continue_job KEY failed|lost|displaced
 # Let the job's next attempt wait in the backlog. Fails if this attempt is not from there, or the job has no tries left.
 #
-# A failure uses up a retry, a loss counts towards MAX_LOSSES, and a displaced job just waits again. The report of this
-# attempt then says `continued=1`, and the controller expects the next one on this node.
+# A failure uses up a retry, and a loss counts towards MAX_LOSSES. A displaced job, which was evicted or has found its
+# resources taken, just waits again. The attempt gets the file `continued`. Its report then says `continued=1`, and
+# the controller expects the next attempt on this node.
 continue_job() {
     local key="$1" outcome="$2" job_key="${1%.*}" number="${1##*.}" next_key fields position_and_kind retries delay
     find_entry "$key" started/ || return
@@ -194,6 +211,7 @@ continue_job() {
             if [ "$number" -gt 9 ]; then
                 delay=30000
             else
+                # This is 50 times 2 to the power of `number`: 100, 200, 400 centiseconds, and so on.
                 delay=$((50 << number))
             fi
             echo "$boot $((now + delay))" >"$backlog/due_$next_key"
@@ -202,6 +220,7 @@ continue_job() {
 
     pass_checkpoint "$key" "$backlog/checkpoint_$next_key" || return
     printf '' >"$spool/$key/continued" || return
+    # Out of started/, and with the next key, the entry is a waiting one.
     mv "$entry" "$backlog/$position_and_kind,$retries,$next_key"
     return 0
 } 2>/dev/null
@@ -211,12 +230,14 @@ continue_job() {
 # The copy is needed because the controller may remove the attempt before the next one starts.
 pass_checkpoint() {
     local key="$1" target="$2" inherited="$backlog/checkpoint_$1" source number temporary copy
-    # If the attempt has saved none, pass on the one that it has got itself.
+    # The file `checkpoint` has the number of the newest one that the attempt has saved.
+    # If it has saved none, pass on the one that it has inherited from its own predecessor.
     if read -r number <"$spool/$key/checkpoint"; then
         source=$spool/$key/checkpoint.$number
     else
         source=$inherited
     fi
+    # There is nothing to do if it has been copied already, or if the job has no checkpoint.
     if [ -d "$target" ] || [ ! -d "$source" ]; then
         return 0
     fi
@@ -238,6 +259,7 @@ pass_checkpoint() {
 restore_checkpoint() {
     select_backlog "$key"
     [ -d "$backlog/checkpoint_$key" ] || return 1
+    # Replace existing files, and do not write through links that have their names.
     cp -af --remove-destination "$backlog/checkpoint_$key/." work || exit
 }
 
@@ -248,6 +270,7 @@ restore_checkpoint() {
 drop_entries() {
     local prefix="$1" key path
     shift
+    # All keys belong to one queue.
     select_backlog "${1-}"
     [ -d "$backlog" ] || return 0
 
@@ -264,7 +287,7 @@ drop_entries() {
     [ $# != 0 ] || return 0
     rm -f "$@"
 
-    # A waiting attempt no longer needs its checkpoint, unless it has started just now.
+    # A waiting attempt no longer needs its checkpoint, unless it has started just now, and so has a file `keeper`.
     [ -z "$prefix" ] || return 0
     for path in "$@"; do
         key=${path##*,}
@@ -298,6 +321,7 @@ control_jobs() {
         # Replace the arguments with the keys of the following attempts, where there are any.
         for key in "$@"; do
             shift
+            # continue_job has created this file. The following key has ATTEMPT, its last part, raised by one.
             if [ -e "$spool/$key/continued" ]; then
                 set -- "$@" "${key%.*}.$((${key##*.} + 1))"
             fi
@@ -307,6 +331,7 @@ control_jobs() {
 
 # restrict_entries EVENT KEY...
 # Change the entries of these attempts, so that the node neither starts nor repeats them. `thaw` undoes `freeze`.
+# `freeze` removes the waiting entries, and marks the started ones with `held-`. Any other event removes both kinds.
 restrict_entries() {
     local event="$1" key
     shift
@@ -339,14 +364,15 @@ restrict_entries() {
 reopen_backlog() {
     select_backlog "$queue"
     if [ -d "$backlog/started" ]; then
-        # The feeder of an earlier version could not run the texts that this one stores. $0 names the version.
+        # End a feeder of another version, which could not run the texts that this one stores. $0 is the path of this
+        # script, and contains its version. has_feeder sets process_id to the feeder's PID.
         while has_feeder && ! grep -qF "$0" "/proc/$process_id/cmdline"; do
             kill "$process_id" && pause
         done
         ensure_feeder
     elif [ -d "$backlog" ]; then
-        # This is a backlog of release 2752dd2, which has no started/, and whose feeder never pauses.
-        # The controller hands those jobs over again.
+        # A backlog without started/ is from release 2752dd2, whose feeder does not pause for a controller.
+        # So end that feeder, and remove the backlog. The controller hands those jobs over again.
         while has_feeder; do
             kill "$process_id" && pause
         done
@@ -373,13 +399,15 @@ has_entries() {
 }
 
 # Remove the backlog and its systemd unit if it is empty and no listener is storing an entry. Fails otherwise.
+# The feeder calls this. The unit is the one that resumes the backlog after a reboot (feeder.sh).
 close_backlog() {
     local directory status=0
     if has_entries; then
         return 1
     fi
 
-    # Announce this, and then look for listeners. write_entry does the reverse.
+    # Write our PID and start time to `closing-QUEUE`, so that write_entry waits.
+    # Then look for a living listener that is storing already, and for an entry that one has stored meanwhile.
     read_process self
     printf '%s %s\n' "$process_id" "$process_start" >"$run/closing-$queue"
     for directory in "$run/ears/$queue".*; do

@@ -8,6 +8,10 @@
 #
 # An environment is a Python venv or a conda environment. It belongs to the node, and is no result.
 # From other parts of the runner: spool and nl (a newline) from common.sh, and AWK_FUNCTIONS from update.sh.
+# AWK_FUNCTIONS defines these awk functions, for lines that end with ./NAME:
+#   get_name()               returns that name
+#   note_environment()       records an environment if the line is its marker, pyvenv.cfg or conda-meta
+#   find_environment(NAME)   returns the recorded environment that contains the name, or ""
 
 # Print a line `CTIME INODE SIZE MODE MTIME ./NAME` for each file in work/, except for names with control characters.
 # The controller's script that places the inputs calls this too.
@@ -34,7 +38,8 @@ FIND_UNCHANGED='
         unchanged[name] = 1
         next
     }
-    # A changed journal is of no use without its SQLite database, whose name lacks the suffix.
+    # Only changed files get here. If one is the journal of an SQLite database, keep that database even if it is
+    # unchanged, because the journal is of no use without it. Its name is that of the journal without the suffix.
     sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 }
     END {
         for (name in unchanged) {
@@ -47,18 +52,21 @@ FIND_UNCHANGED='
 # Call it in the attempt's directory.
 remove_unchanged() {
     [ -e sent ] || return 0
+    # Write the names of the unchanged inputs to the file `unchanged`.
     if ! list_work | awk -v start="$(stat -c %.Z tmp/.gridtui 2>/dev/null)" "$FIND_UNCHANGED" sent - >unchanged; then
         # A name that a full disk has cut short may be that of a result, so remove nothing.
         printf '' >unchanged
     fi
 
     (
-        # Without this file, all that remains counts as written, also the files of a renamed directory.
+        # Without this file, count_files (files.sh) counts all that remains as written, whatever its ctime.
+        # That includes the files of a renamed directory, whose ctimes are old.
         rm -f tmp/.gridtui
         cd work || exit
         tr '\n' '\0' <../unchanged | xargs -0 -r rm -f
         remove_environments .
         # Remove the directories of the removed files if they are empty now, the deepest first.
+        # sed cuts the last part off each name.
         sed 's,/[^/]*$,,' ../unchanged | sort -ru | tr '\n' '\0' | xargs -0 -r rmdir -p
     ) 2>/dev/null
 }
@@ -68,6 +76,7 @@ remove_unchanged() {
 # The packages' RECORD files stay. With them, the controller tells the rest from results (../files/environments.py).
 remove_environments() {
     local directory="$1"
+    # A venv is a directory with a file pyvenv.cfg. The inner shell gets that file as $1, and works in its directory.
     find "$directory" -type f -name pyvenv.cfg -exec sh -c '
         cd "${1%/*}" || exit
         find . -depth \( -path "./lib*/py*/site-packages/*" ! -name RECORD -o -type l -path "./bin/py*" \) -delete
@@ -86,7 +95,8 @@ list_written() {
     cd -P work || exit
     pwd || exit
 
-    # The directory conda-meta is listed because it marks an environment.
+    # Skip names with a line break, and directories that have no results. .gridtui-uv has the downloads of uv.
+    # The directory conda-meta is listed because it marks an environment. stat prints `CTIME SIZE MTIME ./NAME`.
     find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git -o -name .gridtui-uv \) -prune \
         -o \( -type f -o -name conda-meta \) -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null |
         awk -v start="$start" "$AWK_FUNCTIONS"'

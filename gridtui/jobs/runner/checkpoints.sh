@@ -14,6 +14,9 @@
 #                 exited), announce_state, has_crashed
 #   start.sh      level (the sandbox level; `plain` is no sandbox)
 #   the launcher  freeze, thaw and `signal`, which act on the job's processes (../sandbox/script.py)
+#
+# For a job of a project, work/ may be a link into a workspace, which is a lasting copy of the project on the node.
+# The attempt then has a link `workspace` too.
 
 # The patterns, one per line. The launcher sets them. Empty if the job has no checkpoint.
 checkpoints=''
@@ -44,7 +47,8 @@ MIN_SAVE_INTERVAL=1000
 # It includes the journal of each SQLite database, without which the database is damaged.
 list_checkpoint() (
     local IFS="$nl" pattern path
-    # This script gets the paths as arguments, and a pattern for names with a line break as $0. It leaves those out.
+    # This script prints the line of each file and link in the paths that it gets as arguments.
+    # It leaves out names with a line break, for which $0 is the pattern.
     local print_list='exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +'
 
     # In a workspace, `work` is a link. If it leads elsewhere than it says, the job has put a further link in the path.
@@ -54,6 +58,7 @@ list_checkpoint() (
     cd work || exit
 
     # The shell expands the patterns here.
+    # `sort -u -k 6` sorts by the name, which is the sixth field, and removes duplicates.
     for pattern in $checkpoints; do
         path=./$pattern
         if ! has_linked_parent "$path" && [ -e "$path" ]; then
@@ -79,6 +84,7 @@ has_linked_parent() {
 # Print the lines of LIST that have (`with`) or lack (`without`) a counterpart in OTHER_LIST.
 # The third argument says what a counterpart has in common: the inode, the name, or the whole line.
 # For example, `select_files "$a" without line "$b"` prints the lines of a that are not in b.
+# With `line`, the two lists can be any texts. With `inode`, OTHER_LIST needs only the field DEVICE:INODE.
 select_files() {
     local list="$1" mode="$2" part="$3" other_list="$4"
     [ "$list" ] || return 0
@@ -91,6 +97,7 @@ select_files() {
             # The files of an SQLite database count as one.
             sub(/-(wal|journal|shm)$/, "", key)
         }
+        # Up to the line `-`, only collect the keys.
         !is_past_others {
             others[key] = 1
             if ($0 == "-") is_past_others = 1
@@ -106,6 +113,7 @@ select_files() {
 apply_to_files() {
     local list="$1" directory="$2" script="$3"
     [ "$list" ] || return 0
+    # The name begins at the sixth field.
     printf '%s\n' "$list" | cut -d ' ' -f 6- | tr '\n' '\0' | (cd "$directory" && xargs -0 -r sh -c "$script" "$job")
 }
 
@@ -117,15 +125,18 @@ begin_checkpoints() {
     listing=$(list_checkpoint)
     complete=$listing
     save_checkpoint
+    # Count this as generation 0 even if there was nothing to save.
     generation=0
 }
 
-# Update `listing` and `complete`.
+# Set `listing` to the files that match the patterns now, and `complete` to those of them that are safe to copy.
+# A file is not safe if it is open for writing, or is in `interrupted`. Once the job has exited, none counts as open.
 inspect_checkpoint() {
     local open_inodes=''
     listing=$(list_checkpoint)
     if [ "$listing" ] && [ -z "$exit_status" ]; then
         # Find the files that are open for writing. The mode of a link in /proc/PID/fd is its open mode (proc(5)).
+        # `-perm -200` selects the links with write permission, and stat prints DEVICE:INODE of their targets.
         open_inodes=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
     fi
     complete=$(select_files "$listing" without inode "$open_inodes$nl$interrupted")
@@ -143,8 +154,9 @@ save_checkpoint() {
     # An SQLite database is complete only if all of its files are.
     complete=$(select_files "$complete" without name "$(list_incomplete)")
 
-    # If the first save has failed, there is no previous copy. A file that is left out here would then also vanish from
-    # the controller's checkpoint.
+    # If the first save has failed, there is no previous copy of a file that is being written.
+    # The new generation would lack that file, and the controller would then drop it from its own checkpoint too.
+    # So wait until all files are complete.
     if [ -z "$saved" ] && [ "$save_error" ] && [ "$complete" != "$listing" ]; then
         return 0
     fi
@@ -158,6 +170,7 @@ save_checkpoint() {
     if [ "$changed" ]; then
         # Discard the copies of files that have changed again while they were copied.
         unstable=$(select_files "$changed" without line "$(list_checkpoint)")
+        # Add the other files of the same database.
         unstable=$(select_files "$changed" with name "$unstable")
         apply_to_files "$unstable" checkpoint.new 'rm -f "$@"'
         changed=$(select_files "$changed" without line "$unstable")
@@ -172,6 +185,7 @@ save_checkpoint() {
         reused=$(select_files "$reused" with name "$listing")
     fi
 
+    # Publish the new generation unless it is empty, or is the same as the previous one.
     if [ -z "$save_error" ] && [ "$changed$reused" ] && [ "$changed$reused" != "$saved" ]; then
         advance_generation "$changed" "$reused"
     fi
@@ -187,7 +201,8 @@ copy_to_new_checkpoint() {
 }
 
 # advance_generation CHANGED REUSED
-# Publish checkpoint.new, which has the files of the first list, and record that. Sets save_error.
+# Make checkpoint.new the next generation, and update `saved` and `generation`. If that fails, set save_error.
+# Both arguments are file lists: what is in checkpoint.new already, and what is to be taken from the current generation.
 advance_generation() {
     local changed="$1" reused="$2"
     save_error=$(publish_checkpoint "$reused" 2>&1) || return
@@ -198,8 +213,8 @@ advance_generation() {
         saved=$changed$reused
     fi
     generation=$((generation + 1))
-    # The controller may still be fetching the previous generation. The one before it gets the name that
-    # save_checkpoint removes.
+    # Keep the previous generation, which the controller may still be fetching.
+    # Discard the one before it, by renaming it to checkpoint.new, which save_checkpoint removes at its end.
     mv checkpoint.$((generation - 2)) checkpoint.new
 }
 
@@ -210,6 +225,7 @@ publish_checkpoint() {
     # Use hard links where possible.
     apply_to_files "$reused" "checkpoint.$generation" '
         cp -lP --parents "$@" ../checkpoint.new 2>/dev/null || cp -pP --parents "$@" ../checkpoint.new' || return
+    # The file `checkpoint` changes last, and in one step, so that it always names a complete generation.
     echo $next >checkpoint.name || return
     mv checkpoint.new checkpoint.$next || return
     mv checkpoint.name checkpoint
@@ -223,7 +239,8 @@ save_periodically() {
         return 0
     fi
 
-    # A sandboxed job must not swap a directory for a link meanwhile.
+    # Freeze a sandboxed job meanwhile.
+    # Otherwise it could replace a directory with a link, and so make us copy files from outside its sandbox.
     if [ "$level" != plain ] && [ "$state" != frozen ]; then
         needs_thaw=1
         freeze
@@ -242,7 +259,7 @@ save_periodically() {
     [ "$generation" != "$old_generation" ] || [ "$save_error" ] || return 0
     read_clock
     save_at=$((now + MIN_SAVE_INTERVAL + 10 * (now - started)))
-    # The controller then fetches the checkpoint.
+    # Send the job's state to the controller, which then fetches the checkpoint.
     announce_state
 }
 
@@ -273,6 +290,7 @@ save_at_end() {
 # mark_incomplete LIST
 # Rename these files of the job to NAME.gridtui-incomplete, and put their saved copies in their place.
 # ../staging/model.py has the same suffix.
+# So nobody takes a half-written file for a good one. In both scripts below, the arguments are the files' names.
 mark_incomplete() {
     local incomplete="$1" copies
     copies=$(select_files "$saved" with name "$incomplete")
@@ -280,6 +298,7 @@ mark_incomplete() {
     apply_to_files "$incomplete" work '
         for name in "$@"; do
             marked=$name.gridtui-incomplete
+            # Repeat the suffix until the name is free.
             while [ -e "$marked" ] || [ -L "$marked" ]; do
                 marked=$marked.gridtui-incomplete
             done
@@ -295,6 +314,7 @@ mark_incomplete() {
         attempt=$0
         for name in "$@"; do
             place=$attempt/work/$name
+            # This file has not been renamed, so leave it.
             if [ -e "$place" ] || [ -L "$place" ]; then
                 continue
             fi
@@ -322,7 +342,7 @@ list_save_problems() {
         # The system's reason follows the last colon.
         printf 'cannot save the checkpoint: %s\n' "${save_error##*: }"
     fi
-    # The name follows the first slash.
+    # sed turns each line of the file list into a message. The name follows the first slash.
     list_incomplete | sed 's,[^/]*/\(.*\),the checkpoint file \1 is not saved while it is being written,'
 }
 
@@ -331,6 +351,7 @@ list_save_problems() {
 warn_of_unsaved() {
     local problems lasting unreported first
     problems=$(list_save_problems)
+    # select_files compares lines of messages here, and not of files.
     lasting=$(select_files "$problems" with line "$last_problems")
     unreported=$(select_files "$lasting" without line "$reported_problems")
     last_problems=$problems
@@ -345,8 +366,8 @@ warn_of_unsaved() {
 # Add a line to the job's log, the file `out`. The controller's script that places the inputs calls this too.
 log_warning() {
     local text="$1"
-    # Only a project's job, which has `sent` or `workspace`, has a standard error of its own. In the log, that is
-    # enclosed in two markers (../files/streams.py).
+    # The log of a project's job, whose attempt has `sent` or `workspace`, marks which stream a text is from.
+    # The marker `ESC _gridtui:2 ESC \` switches to standard error, and that with 1 back (../files/streams.py).
     if [ -e sent ] || [ -L workspace ]; then
         printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$text"
     else

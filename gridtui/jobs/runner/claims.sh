@@ -13,10 +13,12 @@
 #       while the process of the queue's channel (its connection) is alive. The oldest reservation takes precedence.
 #
 # Times are centiseconds since boot. From other parts of the runner:
-#   common.sh   now, read_clock, is_alive, pause, create_exclusively, and `refuse`, which sets `refusal` and fails
+#   common.sh   now, read_clock (sets it), `is_alive PID START`, pause (a quarter second), create_exclusively (fails if
+#               the file exists), and `refuse REASON`, which sets `refusal` and fails. "To refuse" means to call it
 #   start.sh    this process: queue, channel (QUEUE.PID.START), uid, person (the USER above), node_memory;
-#               the attempt to start: key, need_cpus, need_memory, need_gpus, shares_gpu, slots (millicores for jobs)
-#   keeper.sh   keeper_id, keeper_start
+#               the attempt to start: key, need_cpus, need_memory, need_gpus (numbers, as in `0 2`), shares_gpu (it
+#               needs only a part of a GPU), slots (the millicores that the node has for all jobs)
+#   keeper.sh   keeper_id, keeper_start: the PID and start time of this keeper
 #   policy.sh   policy_cpus, policy_memory: the owner's limits for this login, or 0
 #   listen.sh   reply, which sends a line to the controller
 
@@ -60,6 +62,7 @@ gpu_obstacle=''
 # Set the variables claim_* from a claim's name. Fails if the claim is released or invalid, or does not affect us.
 parse_claim() {
     local IFS=, expires_at
+    # A file with content is released (see release_claim), and a link is no claim.
     if [ -s "$1" ] || [ -L "$1" ]; then
         return 1
     fi
@@ -69,6 +72,7 @@ parse_claim() {
     # shellcheck disable=SC2086
     set -- ${1##*/}
     set +f
+    # The claim of an attempt has 8 fields, and an advance reservation has 10.
     [ $# = 8 ] || [ $# = 10 ] || return 1
     claim_uid=$1
     claim_queue=${2%%.*}
@@ -89,11 +93,13 @@ parse_claim() {
     case ,$claim_id,$claim_start,$claim_cpus,$claim_memory,$claim_since,$expires_at, in
         *[!0-9,]* | *,,* | *,0[0-9]*) return 1 ;;
     esac
+    # The claim of an attempt needs no further test.
     [ "$claim_since" != 0 ] || return 0
 
     # An advance reservation counts if it is another queue's, has not expired, and is older than ours, if we have one.
     [ "$claim_queue" != "$queue" ] || return 1
     [ "$now" -lt "$expires_at" ] || return 1
+    # If we have none, compare with claim_since + 1, so that this succeeds.
     [ "$claim_since" -lt "${advance_since:-$((claim_since + 1))}" ]
 }
 
@@ -124,6 +130,7 @@ is_claim_earlier() {
 # Create a claim, and the shared directory if needed. Fails if someone has put a link in the place of that directory.
 create_claim() {
     local path="$1"
+    # As in /tmp, every user may create files there, and remove only their own.
     [ -d "$claims" ] || mkdir -m 1777 "$claims" 2>/dev/null
     [ ! -L "$claims" ] || return 1
     create_exclusively "$path"
@@ -148,9 +155,10 @@ reserve_resources() {
     own_claim=$claims/$uid,$key,$person,$keeper_id,$keeper_start,$need_cpus,$need_memory,${gpus:--}
     create_claim "$own_claim" || return 0
 
-    # The first check is cheaper, because it looks at no processes.
+    # The check `all` is cheaper, because it looks at no processes. If it fails, try without the claims of dead ones.
     until check_room all || check_room living; do
         obstacle=$refusal
+        # Give up if the earlier keepers alone leave no room. Otherwise later ones are in the way, and should back off.
         if ! check_room earlier || [ $pauses = 4 ]; then
             release_claim
             refuse "$obstacle"
@@ -179,9 +187,11 @@ reserve_ahead() {
         advance_claim=''
         advance_since=''
     else
+        # Take PID and START from QUEUE.PID.START.
         process=${channel#*.}
         channel_id=${process%.*}
         channel_start=${process#*.}
+        # A renewed reservation keeps its SINCE, and so its precedence.
         advance_since=${advance_since:-$now}
         expires_at=$((now + ADVANCE_CLAIM_TIME))
         advance_claim=$claims/$uid,$queue,$person,$channel_id,$channel_start,$resources,$advance_since,$expires_at
@@ -206,7 +216,7 @@ check_room() {
         total=$(format_thousandths "$slots")
         refuse "its CPUs are reserved: $reserved of $total by $cpu_users"
     elif [ "$need_memory" != 0 ] && [ $((reserved_memory + need_memory)) -gt "$node_memory" ]; then
-        # Round to whole gigabytes.
+        # Round to whole gigabytes: `>> 30` divides by the bytes of one. Below, `>> 20` gives megabytes.
         reserved=$(((reserved_memory + half_gigabyte) >> 30))
         total=$(((node_memory + half_gigabyte) >> 30))
         refuse "its memory is reserved: $reserved of $total GB by $memory_users"
@@ -250,6 +260,7 @@ count_claim() {
     local gpu
     reserved_cpus=$((reserved_cpus + claim_cpus))
     reserved_memory=$((reserved_memory + claim_memory))
+    # The owner's limits count only the attempts of this login, and no advance reservations.
     if [ "$claim_uid" = "$uid" ] && [ "$claim_since" = 0 ]; then
         login_cpus=$((login_cpus + claim_cpus))
         login_memory=$((login_memory + claim_memory))
@@ -265,11 +276,13 @@ count_claim() {
         *) [ "$claim_memory" = 0 ] || memory_users=${memory_users:+$memory_users, }$claim_user ;;
     esac
 
-    # If jobs of one queue share a card, that queue accounts for the parts itself.
+    # If the new attempt needs only a part of a GPU, the claims of its own queue do not block that GPU.
+    # The queue's controller accounts for the parts itself.
     if [ "$shares_gpu" ] && [ "$claim_queue" = "${key%%.*}" ]; then
         return 0
     fi
     for gpu in $need_gpus; do
+        # With a `+` at both ends, as in `+0+2+`, the pattern matches only whole numbers.
         case +$claim_gpus+ in
             *"+$gpu+"*) gpu_obstacle="its GPU $gpu is reserved by $claim_user" ;;
         esac
@@ -292,6 +305,7 @@ format_thousandths() {
 
 # Tell the controller what is reserved, in lines `reserved QUEUE USER CPUS MEMORY GPUS`.
 # The attempts of a queue are added up in one line. An advance reservation has its own, which ends with `ahead`.
+# GPUS is as in `0+2`, or `-` for none. For example: `reserved 0123abcd ann 2000 1073741824 0+2`.
 report_claims() {
     local claim holder='' cpus=0 memory=0 gpus=''
     read_clock

@@ -7,6 +7,7 @@
 # Terms:
 #   attempt   One run of a job on one node. Its key, such as 0123abcd.12.-.1, is QUEUE.JOB.INDEX.ATTEMPT.
 #   spool     The directory that has a directory for each attempt, named by its key.
+#   home      $home is the runner's directory in the login's home. Several nodes may share it, for example over NFS.
 #   keeper    The process that supervises one attempt. The attempt's file `keeper` says `PID START SINCE BOOT LEVEL`.
 #             The attempt gets the file `ended` when it ends, or `buried` if it was cleaned up after its keeper died.
 #
@@ -109,6 +110,7 @@ find_process() {
 
 # find_other_host KEY
 # Succeed if the attempt may be running on another node that shares this home, and set other_host to that node's name.
+# That is so if the attempt has not ended, and another host has a directory in run/ for the boot id of its keeper.
 find_other_host() {
     local key="$1" keeper_boot='' directory
     if [ -e "$spool/$key/ended" ] || [ -e "$spool/$key/buried" ]; then
@@ -123,7 +125,8 @@ find_other_host() {
         if [ ! -d "$directory" ] || [ "$other_host" = "$host" ]; then
             continue
         fi
-        # Containers on one machine have the same boot id. Among those, look for the keeper's marker in live/.
+        # Containers on one machine have the same boot id, so the id alone does not show which of them has the attempt.
+        # The right one has the file live/KEY, which the keeper creates.
         if [ "$keeper_boot" != "$boot" ] || [ -e "$directory/live/$key" ]; then
             return 0
         fi
@@ -182,7 +185,7 @@ explain_write_error() {
     fi
 } 2>/dev/null
 
-# Undo the runner's locale and umask in this process.
+# Give this process the login's umask and locale again, which were saved at the top of this file.
 restore_login() {
     umask "$login_umask"
     if [ "$has_login_locale" ]; then

@@ -12,13 +12,16 @@ job_command=$2
 list_environments() {
     printf '%s\n' "${VIRTUAL_ENV-}" "${CONDA_PREFIX-}" "$HOME/.local"
     # For a command such as `~/venv/bin/python train.py`, print what precedes /bin/.
+    # grep finds a word up to the first letter after /bin/. A word ends at a space, a quote or one of `;&|(`.
     printf '%s\n' "$job_command" | grep -oE '[^ ;&|("'\'']+/bin/[a-z]' | sed 's,/bin/.$,,'
     # For `conda activate NAME`, print conda's directory envs/NAME.
+    # CONDA_EXE is a path such as /opt/conda/bin/conda.
     printf '%s\n' "$job_command" | sed -n 's,.*conda activate \([A-Za-z0-9_.-]*\).*,'"${CONDA_EXE%/bin/*}"'/envs/\1,p'
 }
 
 # is_project_name NAME
 # Succeed if the project's files have a line such as `name = "NAME"`. An underscore may also be a hyphen or a dot there.
+# It searches pyproject.toml and setup.* in the project's root and in the current directory, and ignores case.
 is_project_name() {
     name_pattern=$(echo "$1" | sed 's/_/[-_.]/g')
     grep -qiE "name *= *[\"']?${name_pattern}[\"', ]*\$" "$root"/pyproject.toml "$root"/setup.* pyproject.toml setup.*
@@ -31,7 +34,9 @@ check_install() {
     name=${2%/*}
     name=${name##*/}
     name=${name%%-*}
+    # The file has an entry such as `"url": "file:///home/ann/project"`. Take that path.
     checkout=$(sed -n 's,.*"file://\([^"]*\)".*,\1,p' "$2")
+    # A checkout in this project is the right one.
     case $checkout/ in
         "$root"/*) return 0 ;;
     esac

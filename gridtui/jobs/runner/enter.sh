@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # installer.py sets job
 # Join the placeholder job of `gridtui job shell` from a terminal, as soon as that job is ready.
-# `job` is its directory. Its file `cmd` is shell.sh, which gets our arguments.
+# That job only holds resources on the node, in which the user then gets a shell.
+# `job` is its directory. Its file `cmd` is shell.sh. That gets our argument: a command, or empty for a login shell.
 
 # A job is reported as running just before its files and its cgroup exist. It creates the FIFO `door` when they do.
 until [ -p "$job/door" ]; do

@@ -12,6 +12,14 @@
 # Times are centiseconds since boot, and read_clock (common.sh) sets `now`. `boot` is the boot id. load_entry sets the
 # variables of start.sh for one attempt: key, need_cpus, need_memory, need_gpus, and slots (the millicores for jobs).
 # The functions check_* fail if it must not start now. uid, login, queue and channel come from start.sh too.
+#
+# From other parts of the runner:
+#   common.sh   `read_process PID` (sets process_id and process_start), pause (a quarter second), restore_login (undoes
+#               the runner's umask and locale), and $run/live/KEY, the marker that a keeper creates while it runs
+#   spool.sh    `has_keeper KEY` (it is alive, or starting). inspect_attempt and describe_attempt set attempt_status to
+#               a text that begins with the attempt's state. An attempt is `lost` if its keeper has died
+#   backlog.sh  select_backlog (sets `backlog`), close_backlog (removes it if it is empty, and fails otherwise)
+#   listen.sh   has_dispatcher, and runner_shell, the command of the shell that runs this script
 
 # How long a backlog waits for its dispatcher after a boot.
 DISPATCHER_GRACE_SECONDS=60
@@ -30,7 +38,7 @@ ensure_feeder() {
     # It must not keep open the controller's connection (descriptor 3, and the output), nor a keeper's FIFO (8).
     (
         restore_login
-        # The shell's command may have several words.
+        # Run this script again. Its task `feed` calls run_feeder. The shell's command may have several words.
         # shellcheck disable=SC2086
         $runner_shell "$0" feed "$queue" &
         read_process $! && record_feeder
@@ -55,10 +63,11 @@ resume_backlog() {
     local name="$1" seconds=0
     select_backlog "$name"
     create_directories
-    # Jobs need to know which sandboxes work after this boot.
+    # Jobs need to know which sandboxes work after this boot. The probe (serve.sh) tests that.
     is_probe_current || await_probe /bin/sh
 
     # A dispatcher that has seen this node go down may have given its jobs to others. So give it time to say so.
+    # `attended` still exists if one was connected at that time.
     while [ -e "$backlog/attended" ] && ! has_feeder && [ $seconds -lt $DISPATCHER_GRACE_SECONDS ]; do
         seconds=$((seconds + 1))
         sleep 1
@@ -82,7 +91,8 @@ run_feeder() {
             # Keep this script fresh, because another version removes those that are a week old.
             touch -c "$0"
         fi
-        # The unit needs a login that lingers (loginctl enable-linger), which may begin at any time.
+        # The systemd unit (see below) resumes the backlog after a reboot. It needs a login that lingers, which may be
+        # enabled at any time (loginctl enable-linger). So try in each round, until it works.
         if [ -z "$has_unit" ] && install_unit; then
             has_unit=1
         fi
@@ -90,6 +100,7 @@ run_feeder() {
         # quiet_rounds counts the rounds since an attempt has ended, or a dispatcher was connected.
         rounds=$((rounds + 1))
         quiet_rounds=$((quiet_rounds + 1))
+        # This fails if an attempt has ended.
         review_started || quiet_rounds=0
 
         read_clock
@@ -99,6 +110,7 @@ run_feeder() {
             [ -e "$backlog/attended" ] || printf '' >"$backlog/attended"
         elif [ $quiet_rounds -lt $QUICK_ROUNDS ] || [ $((quiet_rounds % 3)) = 0 ]; then
             # After the quick rounds, only every third one tries to start attempts.
+            # Five seconds after the dispatcher has left, the backlog no longer counts as attended.
             if [ $((now - attended_at)) -ge 500 ] && [ -e "$backlog/attended" ]; then
                 rm -f "$backlog/attended"
             fi
@@ -123,6 +135,7 @@ prepare_feeder() {
     select_backlog "$name"
     { IFS= read -r user && IFS= read -r environment; } <"$backlog/login"
     read_process self
+    # The feeder has no channel (a controller's connection), but names itself like one: QUEUE.PID.START.
     prepare_starts "$name.$process_id.$process_start" "${user:--}" "$environment"
 }
 
@@ -143,12 +156,13 @@ review_started() {
         if [ -s "$spool/$key/keeper" ] && has_keeper "$key"; then
             continue
         fi
-        # This also queues the further attempt.
+        # This sets attempt_status. If the attempt is lost, it also puts the job's next attempt in the backlog.
         describe_attempt "$key"
         case $attempt_status in
             ended* | lost* | unknown) set -- "$@" "$path" ;;
         esac
     done
+    # Restart the process that wakes the keepers (pulse.sh), if it has died.
     revive_pulse
 
     [ $# != 0 ] || return 0
@@ -164,6 +178,7 @@ start_waiting() {
     local path kind blocked_kinds=''
     for path in "$backlog"/*,*; do
         # Attempts of one kind have the same needs. So if one does not fit, the others are skipped.
+        # The path ends with POSITION,KIND,RETRIES,KEY. Remove the last two fields, and take the last that remains.
         kind=${path%,*,*}
         kind=${kind##*,}
         case $blocked_kinds in
@@ -179,11 +194,15 @@ start_waiting() {
             # A power cut has damaged it. The next dispatcher sends it again.
             rm -f "$path"
         elif [ -e "$spool/$key/keeper" ]; then
-            # Its start has begun. If that was interrupted, review_started must see the entry.
+            # It has got a keeper already, but its entry is still here.
+            # If that keeper has gone, the start was interrupted.
+            # Then move the entry to started/, where review_started sees it. inspect_attempt cleans up after a dead
+            # keeper.
             inspect_attempt "$key"
             has_keeper "$key" || mv "$path" "$backlog/started"
         elif check_request && check_backlog_room && ! is_shutting_down && create_directory; then
-            # start_keeper runs this `mv` to take the entry.
+            # The owner allows it, it fits, and it has a directory. start_keeper runs this `mv` before it starts the
+            # keeper, and starts none if the entry has been withdrawn meanwhile.
             start_keeper mv "$path" "$backlog/started" && await_reservation
         else
             blocked_kinds="$blocked_kinds $kind "
@@ -195,13 +214,14 @@ start_waiting() {
 # Succeed unless the attempt must still wait after the failure of the previous one. A reboot ends that wait.
 is_due() {
     local key="$1" due_boot due_at
+    # Without this file, it need not wait.
     IFS=' ' read -r due_boot due_at <"$backlog/due_$key" || return 0
     [ "$due_boot" != "$boot" ] || [ "$now" -ge "$due_at" ]
 }
 
 # Wait until the new keeper has reserved its resources, or has ended, so that the next attempt sees the reservation.
 await_reservation() {
-    # The keeper creates this marker afterwards.
+    # The keeper creates this marker once it has reserved them.
     until [ -e "$run/live/$key" ]; do
         inspect_attempt "$key"
         case $attempt_status in
@@ -220,16 +240,21 @@ check_backlog_room() {
         running=$((running + 1))
         # Each running attempt should have a claim, which is its reservation (claims.sh). But logind removes claims at
         # logout, and each keeper takes a few seconds to renew its own. Until then, we cannot know what is free.
+        # The claim is a file whose name begins with `UID,KEY,`. Without one, $1 is the pattern itself.
         set -- "$claims/$uid,${marker##*/},"*
         [ -e "$1" ] || return 1
     done
 
     # However little they reserve, at most 16 attempts run at once, or eight per core if that is more.
+    # An eighth of a core is 125 millicores.
     [ $running -lt 16 ] || [ $((running * 125)) -lt "$slots" ] || return 1
+    # It must fit beside the claims of all living jobs. This also sets reserved_cpus to their millicores.
     check_room living || return
 
+    # Unless the inventory says how many CPUs jobs may use, the present load counts too.
     if [ -z "$has_fixed_slots" ]; then
-        # Leave to other programs what they use (other_load, in thousandths). Tolerate half a core, and 5 % of all.
+        # Leave to other programs what they use. read_activity sets other_load to that, in thousandths of all CPUs.
+        # Tolerate an excess of half a core (500 millicores), plus 5 % of all.
         read_activity
         unused_cpus=$((slots - slots * other_load / 1000))
         [ $((reserved_cpus + need_cpus)) -le $((unused_cpus + 500 + slots / 20)) ] || return 1
@@ -245,6 +270,7 @@ check_backlog_room() {
 
 # Succeed if no program uses the GPUs that the attempt needs.
 # nvidia-smi is expensive, so a refusal holds for ten seconds.
+# A success always comes from a new reading. Updates gpu_uses and gpu_uses_expiry.
 are_gpus_free() {
     if [ "$now" -lt "$gpu_uses_expiry" ] && ! lists_free_gpus; then
         return 1
@@ -273,6 +299,7 @@ lists_free_gpus() {
 can_have_unit() {
     local directory
     # Files in /tmp do not outlive a boot, and other characters would need quoting in a unit.
+    # The unit has both $home, which is the runner's directory, and the host name.
     case $home$host in
         /tmp/* | *[!A-Za-z0-9/._@+-]*) return 1 ;;
     esac
@@ -305,7 +332,9 @@ print_unit_link() {
 
 # Print the content of this queue's unit.
 print_unit() {
-    # $home is XDG_STATE_HOME/gridtui/jobs.
+    # The unit runs resume_backlog. With KillMode and OOMPolicy as below, systemd does not kill the jobs when the feeder
+    # ends, or when one of them runs out of memory. The `-` in ExecStart makes it ignore a failure.
+    # $home is XDG_STATE_HOME/gridtui/jobs, so remove its last two parts.
     local state_home="${home%/*/*}" user=''
     if [ "$uid" = 0 ]; then
         # This sets HOME and SHELL.
@@ -328,6 +357,7 @@ print_unit() {
 }
 
 # Write and enable this queue's unit, or fail. systemd reads it only at the next boot.
+# This does what `systemctl enable` does: the unit is DIRECTORY/NAME, and its link is DIRECTORY/TARGET.wants/NAME.
 install_unit() {
     local link directory name
     can_have_unit || return

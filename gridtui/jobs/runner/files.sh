@@ -16,7 +16,9 @@ MARK_START=$MARK_START'n=$((n + 1)); [ $n -lt 5000 ] || sleep 0.05 || sleep 1; :
 MARK_START=$MARK_START'done) 2>/dev/null; '
 
 # Print a line `files=N bytes=N disk=N` about work/, and then the names of the first 20 files.
-# `disk` is the space that everything takes. The rest leaves out unchanged inputs.
+# `disk` is the space that all files take, including the unchanged inputs.
+# `files` and `bytes` count what the job has written: the files whose ctime is not before that of tmp/.gridtui (see
+# MARK_START). If that file does not exist, all files count. Fails, and prints nothing, if a needed program is missing.
 count_files() {
     local program mark
     for program in find stat awk; do
@@ -24,13 +26,15 @@ count_files() {
     done
 
     # What cannot be listed would count as nothing, and be deleted. So make everything readable.
+    # `! -perm -500` selects what its owner cannot both read and enter, and `! -perm -400` what the owner cannot read.
     find work -type d ! -perm -500 -exec chmod u+rx {} \; \
         -o -type f ! -perm -400 -exec chmod u+r {} + 2>/dev/null
 
     # Names can contain newlines, so each record starts with a random mark: MARK CTIME SIZE BLOCKS BLOCK_SIZE PATH.
     IFS= read -r mark </proc/sys/kernel/random/uuid
     find tmp/.gridtui work ! -type d -exec stat -c "$mark %.Z %s %b %B %n" {} + 2>/dev/null | awk -v mark="$mark" '
-        # This line continues a name. The byte 1 stands for its line break.
+        # A line without the mark continues the previous name. The byte 1 stands for its line break.
+        # is_named says whether that name is among the 20 that are printed.
         $1 != mark {
             if (is_named) names[files] = names[files] "\001" $0
             next
@@ -38,8 +42,10 @@ count_files() {
         {
             is_named = 0
             ctime = $2 + 0
+            # The path follows five fields and their five spaces.
             path = substr($0, length($1 $2 $3 $4 $5) + 6)
         }
+        # find lists this file first, so `start` is known for all others.
         path == "tmp/.gridtui" {
             start = ctime
             next
@@ -69,6 +75,7 @@ count_files() {
 # For the project /home/ann/p, work/ moves to root/home/ann/p, and `work` becomes a link to it.
 nest_work() {
     local project="$1"
+    # If `work` is a link, it has been moved already. And / has no parents.
     if [ -L work ] || [ "$project" = / ]; then
         return 0
     fi
@@ -79,6 +86,8 @@ nest_work() {
 
 # Undo nest_work. What the job has written to `..` moves into work/.gridtui-parent, what it has written to `../..` into
 # work/.gridtui-parent/.gridtui-parent, and so on.
+# Does nothing unless `work` is a link.
+# The link leads to a path such as root/home/ann/p, which the job may have changed.
 unnest_work() {
     local source target parent blocked=''
     [ -L work ] || return 0
@@ -86,6 +95,7 @@ unnest_work() {
         source=$(readlink work)
 
         # A link in the path could lead out of a sandbox. So move aside the highest part that is no real directory.
+        # The loop visits root/home/ann/p, root/home/ann and root/home: every path that begins with root/.
         parent=$source
         while [ "${parent#root/}" != "$parent" ]; do
             if [ ! -d "$parent" ] || [ -L "$parent" ]; then
@@ -100,12 +110,15 @@ unnest_work() {
         rm work
 
         # Move one level after the other, from the project up to root/.
+        # root/home/ann/p becomes work, root/home/ann becomes work/.gridtui-parent, and so on.
+        # Stop if the job has put a link in the place of the target, because `mv` would follow it.
         target=work
         while [ ! -L "$target" ] && chmod u+rwx "$source" "${source%/*}" && mv "$source" "$target"; do
             [ "$source" != root ] || break
             source=${source%/*}
             target=$target/.gridtui-parent
-            # If all remaining parents are empty, this removes them. Otherwise, restore the one that comes next.
+            # If `rmdir -p` can remove all remaining parents, the job has written nothing there, and we are done.
+            # Otherwise it may have removed the next source, so create that again.
             if rmdir -p "$source"; then
                 break
             fi

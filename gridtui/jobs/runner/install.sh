@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # installer.py sets runner_home
 # Install the runner from standard input, atomically, and remove the runners that are more than a week old.
-# The arguments are its version, and its size in bytes. runner_home is its directory.
+# The runner is the script that runs gridtui's jobs on a node. installer.py sends this text to the node.
+# The arguments are the runner's version, and its size in bytes. runner_home is its directory.
 
 version=$1
 size=$2

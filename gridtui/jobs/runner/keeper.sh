@@ -6,6 +6,8 @@
 #
 # Terms:
 #   dispatcher   The process on the controller that starts a queue's jobs.
+#   owner        The person whose machine this is. A policy (policy.sh) lets the owner limit the jobs of others.
+#   checkpoint   The files from which a further run of the job can resume. `checkpoints` is empty if the job has none.
 #   rank         One node's attempt of a job on several nodes. It is gated: it waits until all ranks are ready.
 #   idle job     A job that runs only while the node's owner does not use the node.
 #   survivor     A process of the job that refuses our signals, because `sudo` has started it.
@@ -24,6 +26,17 @@
 # if the job must not run. start.sh describes the attempt in these variables:
 #   key, level (of the sandbox; `plain` is none), wall (the time limit or `-`), grace (seconds from SIGTERM to SIGKILL),
 #   is_gated, idle_*, and the shell texts launcher, inputs, variables, job_command and job_script.
+# start.sh also sets description (of the job), login (our account), person (the user on the controller), output_limit
+# (the most bytes of output), and login_environment (shell text that restores the login's PATH and locale).
+#
+# From other parts of the runner:
+#   common.sh        nl (a newline), pause (a quarter second), `refuse REASON` (sets `refusal` and fails), and
+#                    `read_process PID`, which sets process_id and process_start, or fails if the process has ended
+#   pulse.sh         ensure_pulse (starts the pulse if needed), request_fast_ticks (a tick every second from now on)
+#   report.sh        send_report (sends a line to the controller), finish_attempt (collects the files, and reports)
+#   claims.sh        reserve_resources, and own_claim: the file that reserves the job's CPUs, memory and GPUs
+#   checkpoints.sh   begin_checkpoints, save_periodically, save_before_signal
+#   policy.sh        policy_role (empty without a policy), policy_wall (the owner's time limit in seconds, or 0)
 
 # How often enforce_rules makes its slower checks. It is a little less than the time between two ticks.
 CHECK_INTERVAL=450
@@ -33,7 +46,7 @@ DRAIN_TIMEOUT=500
 KILL_TIMEOUT=6000
 # How long before its time limit a job gets a tick every second.
 FAST_TICKS_LEAD=1000
-# One more than the controller names.
+# The most survivors to report. It is one more than the controller names in its message.
 MAX_SURVIVORS=11
 
 # Only handle_event changes it.
@@ -102,6 +115,7 @@ supervise_attempt() {
     trap '' HUP INT PIPE
     prepare_attempt
     if [ "$is_gated" ]; then
+        # Wait for the other ranks.
         handle_event gate
     else
         handle_event go
@@ -115,6 +129,7 @@ supervise_attempt() {
     fi
     ensure_pulse
 
+    # Define the launcher's functions. If we must watch the job's memory ourselves, that needs frequent ticks.
     eval "$launcher"
     if [ "${box_watched:-0}" != 0 ]; then
         request_fast_ticks
@@ -150,6 +165,8 @@ supervise_attempt() {
 #   suspend, resume            freeze the job, or let it go on
 #   end SECONDS CAUSE REASON   stop the job, with so many seconds of grace. `${arguments#* }` is `CAUSE REASON`
 #   drained, gone              the output is stored, or the process that stores it has disappeared
+#   tick                       some time has passed
+# record_event handles all others, and those that do not apply in the present state.
 handle_event() {
     local event="$1" arguments="${2-}"
     case $state:$event in
@@ -169,7 +186,7 @@ handle_event() {
             open_gate
             ;;
         gated:tick)
-            # The key begins with the queue.
+            # Only the dispatcher can open the gate, so give up if it is no longer connected. The key is QUEUE.JOB....
             if ! has_dispatcher "${key%%.*}"; then
                 handle_event end '0 refused the start was interrupted'
             fi
@@ -183,6 +200,7 @@ handle_event() {
         starting:pid)
             state=running
             pid=$arguments
+            # The controller may have asked to freeze the job while it was starting.
             apply_hold
             ;;
         running:suspend)
@@ -204,6 +222,7 @@ handle_event() {
             record_exit "$arguments"
             ;;
 
+        # The job was stopped before its command had started, so there is nothing to wait for.
         stopping:begin) state=ended ;;
         stopping:pid)
             # The command has started too late for the signal.
@@ -251,11 +270,12 @@ record_event() {
             is_forgotten=1
             handle_event end '0 cancelled'
             ;;
-        # The event `end` follows. A keeper of an earlier release ignores this one, and so begins with SIGTERM.
+        # Make the next stop begin with SIGINT, like Ctrl-C. The event `end` follows.
+        # A keeper of an earlier release ignores `interrupt`, and so begins with SIGTERM.
         interrupt) next_signal=INT ;;
 
-        # These come from run_command. The first is a line of `times`, such as `0m1.5s 0m0.2s`. Its last line, which
-        # overwrites the first, has the user and system time of the children.
+        # These come from run_command. The first pattern matches a line of `times`, such as `0m1.5s 0m0.2s`.
+        # `times` prints two. The second has the user and system time of the children, and overwrites the first.
         [0-9]*m*) cpu_time="$event,$arguments" ;;
         cpu) cpu_time=$arguments ;;
         throttled) throttled_time=$arguments ;;
@@ -281,6 +301,8 @@ post_event() {
 # write_state TEXT
 # Write the file `state`, from which polls read the attempt's phase. An empty text means running.
 # It is overwritten in place, so that this works on a full disk. Therefore only its first line counts.
+# Other texts are `held` (a rank is placing its inputs), `waiting` (it is ready), and those of announce_state.
+# `1<>` opens the file as standard output without emptying it.
 write_state() {
     printf '%s\n' "$1" 1<>state
 }
@@ -296,11 +318,13 @@ announce_state() {
     fi
     announced_survivors=$survivors
     write_state "$text"
+    # Send it in the background, because a write to the controller's connection can block.
     (send_report "$text") &
 }
 
 # log_for_owner TEXT
 # Write a line about this job to the system's log, if the node's owner has a policy (policy.sh).
+# The line is like `LOGIN: job KEY of PERSON started`.
 log_for_owner() {
     if [ "$policy_role" ]; then
         logger -t gridtui-job -- "$login: job $key of $person $1"
@@ -320,6 +344,7 @@ enter_attempt() {
 }
 
 # Write the attempt's files, reserve its resources and place its inputs. On failure, report a refusal and exit.
+# It also sets the variables for the keeper's identity, the start time and the time limits.
 prepare_attempt() {
     read_process self || exit
     read_clock
@@ -336,10 +361,13 @@ prepare_attempt() {
             abandon_attempt
         fi
     fi
+    # If the keeper itself gets SIGTERM, it sends itself the event `end`, with five seconds of grace.
     trap 'got_sigterm=1 && write_fifo "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
 
+    # No job may start while `gridtui clean` is running.
     if check_cleaning && reserve_resources; then
         if [ "$is_gated" ]; then
+            # This tells the controller that the rank holds its resources, but is not ready yet.
             write_state held
         fi
         if place_inputs; then
@@ -366,6 +394,7 @@ abandon_attempt() {
 # If that fails, record its last message as a refusal, and fail.
 place_inputs() {
     local error
+    # Capture only the script's standard error. Its last line is the reason.
     if [ "$inputs" ] && ! error=$( (eval "$inputs") 2>&1 >/dev/null); then
         record_cause "refused ${error##*"$nl"}"
         return 1
@@ -380,12 +409,16 @@ place_inputs() {
 # write_job_files [SETUP]
 # Write the files that the attempt needs, or fail. The launcher runs `cmd`.
 # SETUP is shell text that precedes the command.
+#   keeper     `PID START_TIME STARTED_AT BOOT_ID LEVEL`, by which other processes recognise this keeper
+#   launcher   a copy of that text, with which another process can kill the job if this keeper dies
+#   script     the job's own script, if it has one
 write_job_files() {
     local setup="${1-}" prologue=''
     # MARK_START (files.sh) records the moment of the start, to tell inputs from results.
     if [ "$inputs" ]; then
         prologue=$MARK_START
     fi
+    # The login's PATH and locale are those of the node, and do not apply in a container.
     if [ "$level" != container ]; then
         prologue=$prologue$login_environment
     fi
@@ -418,6 +451,7 @@ start_processes() {
 }
 
 # Start the job, wait for it, and post the events that describe its result. The last of them is `exit STATUS`.
+# This runs in a child process of the keeper. Its standard output is the job's output, and goes to limit_output.
 run_command() {
     local status
     offer_secrets
@@ -425,6 +459,7 @@ run_command() {
     pid=$!
     post_event "pid $pid"
 
+    # Outlive the signals that end the job, so that its result is still posted.
     trap '' PIPE TERM INT HUP
     wait "$pid"
     status=$?
@@ -433,7 +468,7 @@ run_command() {
         : <>secrets.pipe
     fi
 
-    # Each line of these two is an event.
+    # Each line that these two print goes to the keeper's FIFO, as an event for record_event.
     times >&8
     usage >&8
     if oom; then
@@ -451,6 +486,7 @@ offer_secrets() {
     [ "${text_secrets-}" ] || return 0
     # We use a second name for the FIFO, which the job cannot replace.
     if mkfifo secrets.pipe && ln secrets.pipe tmp/.gridtui-secrets; then
+        # This blocks until the job reads. So it must keep open neither the job's output nor the keeper's FIFO.
         { printf %s "$text_secrets" >secrets.pipe; } >/dev/null 2>&1 8>&- &
     fi
 }
@@ -468,6 +504,7 @@ become_job() {
     # kill_orphaned_job (spool.sh) also creates this file, so a job that was reported as lost cannot start.
     read_process self
     if ! create_exclusively "$job/pid" "$process_id $process_start$nl"; then
+        # 126 is a shell's status for a command that it cannot execute.
         echo "cannot write $job/pid" && exit 126
     fi
     cd "$work" && launch
@@ -498,20 +535,23 @@ enforce_rules() {
 
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
     checked_at=$now
-    # Both of our children may have been killed. If they have exited normally, their events precede this one.
+    # If both the job and the process that stores its output have been killed, no event may come to end the attempt.
+    # So post `gone`. If they have exited normally, their events precede this one.
     if ! read_process "$limiter_id" && ! read_process "${pid:-0}"; then
         post_event gone
     fi
     # logind may have removed our reservation (claims.sh) together with the login's session (RemoveIPC).
     [ -e "$own_claim" ] || create_claim "$own_claim"
     save_periodically
+    # check_admission fails if the owner allows no jobs now.
     if ! check_admission || ! yield_to_owner; then
         handle_event end "$grace evicted $refusal"
     fi
 }
 
 # Add the time since frozen_at to the time limit, but do not go beyond the owner's limit.
-# For the owner, frozen time counts, because the job keeps its memory.
+# The owner's limit includes frozen time, because a frozen job keeps its memory.
+# The job has been frozen since then, and frozen time does not count against its own limit.
 extend_time_limit() {
     [ "$wall" != - ] || return 0
     read_clock
@@ -523,6 +563,7 @@ extend_time_limit() {
 }
 
 # Succeed, and set peak_memory, if the job uses more memory than it may. This measures only where no cgroup limits it.
+# A measurement can be slow, so the next one is not made before measure_at, which this sets.
 exceeds_memory() {
     [ "${box_watched:-0}" != 0 ] || return 1
     [ "$state" = running ] || return 1
@@ -549,14 +590,16 @@ exceeds_memory() {
 # When the owner returns, the job gets a low CPU weight. It is frozen idle_freeze later, and evicted idle_evict after
 # that. If the owner leaves before, it resumes. idle_until is the time from the start to the end of its allowed hours.
 yield_to_owner() {
-    # Only an idle job has this.
+    # idle_after is the seconds for which the node must have been unused. It is empty unless this is an idle job.
     [ "$idle_after" ] || return 0
+    # The owner can forbid idle jobs with a file.
     check_opt_out idle-jobs || return
     if [ "$idle_until" != - ] && [ "$now" -ge $((started_at + idle_until)) ]; then
         refuse 'outside the allowed hours'
         return 1
     fi
 
+    # If the owner does not use the node, undo the steps below, if any were taken.
     if check_idle "$idle_after" "$idle_load" "$idle_battery"; then
         if [ "$owner_returned_at" ]; then
             owner_returned_at=''
@@ -569,19 +612,22 @@ yield_to_owner() {
 
     if [ -z "$owner_returned_at" ]; then
         owner_returned_at=$now
-        # If a low weight cannot help, freeze the job at once, but evict it at the usual time.
+        # `weight` fails if a low weight cannot help the owner. Then the job must freeze at once, which any value of
+        # yielded_at causes. With this value, which is in the future, it is still evicted at the usual time.
         weight low || yielded_at=$((now + idle_freeze))
     fi
     if [ -z "$yielded_at" ] && [ "$now" -ge $((owner_returned_at + idle_freeze)) ]; then
         yielded_at=$now
     fi
     apply_hold
+    # Evict it. check_idle has set `refusal`.
     if [ "$yielded_at" ] && [ "$now" -ge $((yielded_at + idle_evict)) ]; then
         return 1
     fi
 }
 
-# Freeze the job if the controller holds it or it has yielded to the owner. Otherwise, let it run.
+# Freeze the job if the controller has asked for that (is_held), or it has yielded to the owner. Otherwise, let it run.
+# handle_event ignores these events if the job is in that state already, or is starting or stopping.
 apply_hold() {
     if [ "$is_held" ] || [ "$yielded_at" ]; then
         handle_event suspend
@@ -616,12 +662,14 @@ find_survivors() {
     # With the comma in IFS, the loop below splits `earlier` too.
     local action="$1" earlier="$survivors" members id count=0 IFS="$IFS,"
     [ "$level" = plain ] || return 0
+    # With the file cgroup.freeze or cgroup.kill, the kernel reaches every process. `members` then stays empty.
     # shellcheck disable=SC2154 # the launcher sets box_v2
     members=$(box_reset && [ ! -e "$box_v2/cgroup.$action" ] && box_members)
 
     survivors=''
     # An earlier survivor that has lost its parent may no longer count as a member.
     for id in $earlier $members; do
+        # Skip a PID that is in the list already.
         case ,$survivors, in
             *,"$id",*) continue ;;
         esac
@@ -639,7 +687,8 @@ find_survivors() {
 follow_survivors() {
     find_survivors kill
     [ "$survivors" != "$announced_survivors" ] || return 0
-    # If none is left of a job that is being stopped, its final report comes next. This one must not overtake it.
+    # Send nothing if a job that is being stopped has no survivors left.
+    # Its final report comes next, and a message that is sent in the background could arrive after that.
     if [ "$survivors" ] || [ "$state" = frozen ]; then
         announce_state
     fi
@@ -668,6 +717,7 @@ stop_job() {
     fi
     request_fast_ticks
     record_cause "$cause_and_reason"
+    # At the first request, note which processes our signals will not reach.
     [ "$last_signal" ] || find_survivors kill
 
     read_clock
@@ -675,6 +725,7 @@ stop_job() {
         # This is the first signal, or a stronger one.
         :* | INT:TERM | *:KILL) send_signal "$name" "$seconds" ;;
         *)
+            # Send no further signal, but shorten the grace period if the new one ends earlier.
             if [ $((now + seconds * 100)) -lt "$deadline" ]; then
                 deadline=$((now + seconds * 100))
             fi
@@ -684,8 +735,10 @@ stop_job() {
 
 # send_signal NAME SECONDS
 # Send a signal to the job, and begin a grace period. Its checkpoint, if it has one, is saved first.
+# A frozen job is thawed, so that it can act on the signal. Sets last_signal, signal_grace, signalled_at and deadline.
 send_signal() {
     local name="$1" seconds="$2"
+    # There is nothing to save if the job has not started, or if its files are about to be removed.
     if [ "$checkpoints" ] && [ "$pid" ] && [ -z "$is_forgotten" ]; then
         # While it is frozen, the job starts no write before the signal arrives.
         [ "$state" = frozen ] || freeze
@@ -736,6 +789,7 @@ await_programs() {
     local status="$1"
     [ "$level" = plain ] || return 1
     [ "$last_signal" != KILL ] || return 1
+    # This lists the job's remaining processes.
     [ "$(box_reset && box_members)" ] || return 1
     pause
     escalate_signal
@@ -752,7 +806,8 @@ record_exit() {
     sweep || find_survivors kill
 }
 
-# Once the wait for the end of the output is over, end the process that stores it.
+# Once the wait for the end of the output is over, make the process that stores it (limiter_id) finish.
+# That process then posts `drained`. If it no longer exists, post `gone` in its place.
 close_output() {
     read_clock
     [ "$now" -ge "$deadline" ] || return 0
@@ -768,6 +823,7 @@ close_output() {
 # Complete the variables for the report: cause, reason, output_bytes and has_begun. The first recorded cause counts.
 determine_cause() {
     local fix='name the interpreter, or set XDG_STATE_HOME on the node'
+    # Without the event `drained`, take the size of the log, `out`. `$((...))` removes any spaces around the number.
     if [ -z "$output_bytes" ] && [ -e out ]; then
         output_bytes=$(($(wc -c <out)))
     fi
@@ -795,6 +851,7 @@ determine_cause() {
         # The sandbox has failed, and its last message says why.
         record_cause "broken $(tail -n 1 out | head -c 300)"
     elif [ "$is_oom" ]; then
+        # The first word is the cause, and the rest is the reason.
         record_cause 'memory memory limit exceeded'
     elif [ "$exit_status" = 126 ] && is_mounted_noexec; then
         # 126 is a shell's status for a file that it cannot execute.
@@ -805,12 +862,14 @@ determine_cause() {
 
 # Succeed if programs in the attempt's directory cannot be executed. The last of several mounts counts.
 is_mounted_noexec() {
+    # findmnt prints a line such as `rw,nosuid,noexec` for each mount that contains the directory.
     findmnt -no OPTIONS -T "$job" | tail -n 1 | grep -qw noexec
 }
 
 # Succeed if a shutdown has ended the job, whose exit status then means nothing.
 was_ended_by_shutdown() {
     # A job may get SIGTERM seconds before the keeper. So if a signal has ended it for no known reason, wait a moment.
+    # A status of 128 or more means a signal. If the keeper gets SIGTERM meanwhile, its trap sets got_sigterm.
     if [ -z "$got_sigterm" ] && [ -z "$is_oom" ] && [ ! -e /run/nologin ] && [ "${exit_status:-255}" -ge 128 ]; then
         sleep 1
     fi
@@ -818,10 +877,11 @@ was_ended_by_shutdown() {
         return 0
     fi
 
-    # systemd creates this file early in a shutdown, and it is cheap to check.
+    # The keeper has got no signal, so ask systemd.
+    # It creates /run/nologin early in a shutdown, which is cheap to check.
     [ -e /run/nologin ] || return 1
     case $(systemctl is-system-running 2>/dev/null) in
-        # These answers count only on a node that runs systemd.
+        # `offline` or no answer can also mean that the node has no systemd. This directory exists only if it has.
         stopping | offline | '') [ -d /run/systemd/system ] ;;
         *) return 1 ;;
     esac
@@ -833,8 +893,10 @@ is_shutting_down() {
 }
 
 # Succeed if the job has ended abruptly, at a moment at which the keeper has not inspected its checkpoint files.
+# Those files may then be half written, so save_at_end (checkpoints.sh) does not trust their latest changes.
 has_crashed() {
-    # A program in a script may run out of memory or get SIGKILL (137) without the script, also in the grace period.
+    # Test this whatever the cause is. One program of a script can run out of memory or get SIGKILL (status 137) while
+    # the script itself survives, also during the grace period.
     if [ "$is_oom" ] || [ "$exit_status" = 137 ]; then
         return 0
     fi

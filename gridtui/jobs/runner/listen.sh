@@ -13,6 +13,16 @@
 # Times are centiseconds since boot, and read_clock (common.sh) sets `now`. The functions check_* set `refusal` and fail
 # if a job must not run. parse_request (start.sh) sets `key` and `level` for the attempt to start. Background processes
 # close descriptor 3 and their output, because those are the channel.
+#
+# From other parts of the runner:
+#   common.sh    home (the runner's directory), nl (a newline), `find_process FILE` (its process is alive),
+#                explain_write_error (prints a text such as `: No space left on device`)
+#   spool.sh     `describe_attempt KEY` (sets attempt_status, such as `running ...`), `send_event TEXT KEY` (to a
+#                keeper). An attempt has a file `keeper` from the moment at which it starts
+#   backlog.sh   select_backlog (sets `backlog` to its directory), `write_entry PATH HOURS KEY WORD...` (stores an
+#                attempt there, in a file called its entry), `find_entry KEY` (sets `entry` to a waiting one's path)
+#   claims.sh    the reservations of CPUs, memory and GPUs. advance_claim is the file of the one for our waiting jobs
+# `workspaces` is the directory with the lasting copies of projects. expire_workspaces removes those that are unused.
 
 # A channel is active for this long after a request. Its file `beat` is rewritten at most once per BEAT_INTERVAL.
 CHANNEL_TIMEOUT=4500
@@ -55,7 +65,8 @@ is_channel_active() {
     # Try twice, because the file may be in the middle of a write.
     for _ in 1 2; do
         IFS= read -r beat 2>/dev/null <"$directory/beat" || continue
-        # Keep only the final digits, without leading zeros, which would make the number octal.
+        # Keep only the final digits.
+        # Then remove the leading zeros, which would make the number octal: 000123 becomes 123.
         beat=${beat##*[!0-9]}
         zeros=${beat%%[!0]*}
         beat=${beat#"$zeros"}
@@ -81,10 +92,12 @@ has_dispatcher() {
 # listen CHANNEL LOGOUT_PROBLEM LOGIN_PATH SHELL DIRECTORY
 # The listener's main function: handle lines until the controller says `bye` or the channel closes. serve.sh starts it.
 # LOGOUT_PROBLEM says why jobs would end with the login, or is empty. DIRECTORY is that of the channel.
+# CHANNEL is its name, QUEUE.PID.START. LOGIN_PATH is the login's PATH. SHELL is the command that runs this script.
 listen() {
     local name="$1" logout_problem="$2" path="$3" directory="$5" line beat_at=0
     runner_shell=$4
     if read_process self; then
+        # Record our PID and start time. `1<>` overwrites the file in place, so that this works on a full disk.
         printf '%s %s\n' "$process_id" "$process_start" 1<>"$directory/main"
     fi
 
@@ -103,7 +116,8 @@ listen() {
         set +f
         request_number=${1-}
         if [ "${2-}" = hello ]; then
-            # Its words are the nonce and the controller's user.
+            # This is `NUMBER hello NONCE [USER]`, where USER is the user on the controller. prepare_starts (start.sh)
+            # records what all jobs of this channel have in common.
             nonce=$3
             prepare_starts "$name" "${4:--}" "$(print_environment "$path")"
             handle_hello "$logout_problem"
@@ -128,6 +142,7 @@ listen() {
 
 # take_unnumbered_line LINE
 # Pass on a keeper's report, or remember a line that precedes a start. Fails for any other line.
+# A report begins with `!`. The other lines begin with a letter that says which variable next_* gets their text.
 take_unnumbered_line() {
     local line="$1"
     case $line in
@@ -152,6 +167,7 @@ close_channel() {
     if [ "$last_line" = bye ] && [ -e "$backlog/attended" ]; then
         rm -f "$backlog/attended"
     fi
+    # As root, end the systemd units that jobs have shared, if no job is left.
     stop_idle_units
 }
 
@@ -162,14 +178,14 @@ handle_request() {
     shift 2
     case $verb in
         beat) handle_heartbeat ;;
-        # MILLICORES BYTES GPUS
+        # MILLICORES BYTES GPUS. Reserve these for the queue's waiting jobs, and reply with all reservations.
         reserve)
             reserve_ahead "$@"
             report_claims
             ;;
         # NAME LINES
         text) receive_text "$@" ;;
-        # NAME...
+        # NAME... Discard texts that the request `text` has sent.
         drop)
             for name in "$@"; do
                 unset "text_$name"
@@ -180,9 +196,11 @@ handle_request() {
             handle_start "$@"
             next_description=''
             next_entry=''
+            # The keeper has got its copy of the job's secrets. No later job may inherit them.
             unset text_secrets
             ;;
         store)
+            # The words are those of `start`.
             handle_store "$@"
             next_description=''
             next_entry=''
@@ -190,7 +208,7 @@ handle_request() {
         # KEY NAME
         go) release_rank "$1" "$2" ;;
         list) list_attempts ;;
-        # SECONDS KEY...
+        # SECONDS KEY... Cancel these attempts, with so many seconds between the first signal and SIGKILL.
         end)
             seconds=$1
             shift
@@ -198,7 +216,9 @@ handle_request() {
             ;;
         # KEY...
         poll) report_attempts "$@" ;;
+        # `interrupt` makes the next `end` begin with SIGINT. `recall` takes attempts out of the backlog.
         freeze | thaw | interrupt | recall) control_jobs "$verb" "$@" ;;
+        # Both remove attempts from the spool. `forget` deletes all their files, and `keep` keeps the jobs' own.
         forget) forget_attempts "$@" ;;
         keep)
             # More files are kept now, so check their size within a minute.
@@ -215,6 +235,8 @@ handle_request() {
 
 # handle_hello LOGOUT_PROBLEM
 # Answer the first request: resume the backlog, and describe the node.
+# LOGOUT_PROBLEM says why jobs would end with the login, or is empty.
+# Each reply is a word that wire.py knows, and a value.
 handle_hello() {
     local logout_problem="$1" line
     reopen_backlog
@@ -225,13 +247,14 @@ handle_hello() {
     reply "boot $boot"
     reply "home $home"
     if [ "$logout_problem" ]; then
+        # Jobs on this node do not outlive the connection.
         reply "fleeting $logout_problem"
     fi
     if can_have_unit; then
-        # A backlog resumes after a reboot.
+        # This login can install a systemd unit (feeder.sh), so a backlog resumes after a reboot.
         reply lasting
     fi
-    # The sandbox levels that work here.
+    # The file $levels has the output of the probe (serve.sh), which tests which sandbox levels work here.
     while IFS= read -r line; do
         reply "level $line"
     done <"$levels"
@@ -250,26 +273,31 @@ handle_heartbeat() {
             (expire_workspaces &)
         fi
     fi
+    # Restart the process that wakes the keepers (pulse.sh), if it has died.
     revive_pulse
 }
 
 # Reply with what decides whether jobs can start here: the free disk space, the owner's rules, and the reservations.
 report_node() {
     local free reclaimable=0
+    # This is in bytes, or `-` if it is unknown.
     free=$(print_free_space)
     # The files of old attempts are removed if a job needs their space, so that counts as free (prune_kept in spool.sh).
+    # The file `yielding` has their bytes.
     IFS= read -r reclaimable 2>/dev/null <"$home/yielding"
     if [ "$free" != - ]; then
         free=$((free + ${reclaimable:-0}))
     fi
     reply "free $free"
 
+    # The owner may forbid all jobs, or only idle jobs, which are those that run while nobody uses the node.
     if ! check_admission; then
         reply "closed $refusal"
     elif ! check_opt_out idle-jobs; then
         reply "idle_closed $refusal"
     fi
-    # check_admission has read the owner's policy.
+    # check_admission has read the owner's policy into policy_* (policy.sh).
+    # Its limits apply only to a login that is a guest.
     if [ "$policy_role" = guest ]; then
         reply "policy $policy_cpus $policy_memory $policy_wall $policy_hours"
     fi
@@ -281,6 +309,7 @@ report_node() {
 
 # receive_text NAME LINES
 # Read a shell text from the next lines of the channel into the variable text_NAME. Later requests refer to it by name.
+# LINES is the number of those lines, each of which begins with `=` or `-`.
 receive_text() {
     local name="$1" lines_left="$2" text='' line
     while [ "$lines_left" -gt 0 ] && IFS= read -r line <&3; do
@@ -313,6 +342,7 @@ handle_store() {
     elif write_entry $next_entry "$@"; then
         reply "$key waiting"
     elif ! check_cleaning; then
+        # It could not be stored because `gridtui clean` is running.
         reply "$key unknown $refusal"
     else
         reply "$key unknown cannot write to $home$(explain_write_error)"
@@ -331,6 +361,7 @@ handle_start() {
         # It goes on waiting in the backlog, or has been withdrawn from there.
         report_attempts "$key"
     else
+        # Reply as for an attempt that has ended. `-` is a value that does not exist.
         reply "$key ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=0 why=$refusal"
     fi
 }
@@ -345,11 +376,13 @@ is_stored() {
 try_start() {
     check_request || return
     if is_stored; then
-        # Its keeper would refuse it if there is no room. It should rather go on waiting.
+        # Fail if other jobs have reserved the resources that it needs.
+        # Its keeper would then end it as refused, but it should go on waiting in the backlog.
         check_room living || return
     fi
     create_directory || return
 
+    # start_keeper first runs its arguments, if any, as a command, and starts no keeper if that fails.
     if [ "$next_entry" ]; then
         start_keeper take_entry "$@" || refuse "cannot write to $home"
     else
@@ -361,7 +394,8 @@ try_start() {
 # Record in the backlog that this attempt has started. The new entry replaces a waiting one, which may name other GPUs.
 # Fails if the attempt should be waiting there, but has been withdrawn.
 take_entry() {
-    # `NAME HOURS` is split into the first two arguments of write_entry.
+    # Without its last word `stored`, next_entry is `NAME HOURS`.
+    # That is split into the first two arguments of write_entry.
     # shellcheck disable=SC2086
     write_entry started/${next_entry% stored} "$@" || return
     if is_stored; then
@@ -373,6 +407,7 @@ take_entry() {
 # Let an attempt begin that has waited for the job's attempts on other nodes. The text NAME has their addresses.
 release_rank() {
     local key="$1" name="$2"
+    # Write the variable text_NAME to the file `go`, which the keeper reads at the event of that name.
     eval "printf %s \"\$text_$name\"" 2>/dev/null >"$spool/$key/go" || return
     send_event go "$key"
 }
@@ -396,11 +431,13 @@ list_attempts() {
         [ -e "$path" ] || continue
         # The key follows the last comma of an entry, or the last slash of a directory.
         key=${path##*[/,]}
-        # The controller asks for a further attempt once it has recorded the previous one.
+        # Leave out a repetition that the node has made by itself. The controller asks for it once it has recorded the
+        # previous attempt.
         if is_continuation "$key"; then
             continue
         fi
 
+        # Is this an entry of the backlog, and has it not started?
         if [ "$path" != "$spool/$key" ] && [ ! -e "$spool/$key/keeper" ]; then
             reply "$key waiting"
         elif ! find_other_host "$key"; then
@@ -413,14 +450,17 @@ list_attempts() {
 # Succeed if the node has made this attempt by itself, after a previous one that is still in the spool.
 is_continuation() {
     local job_key="${1%.*}" number="${1##*.}"
+    # The shell can calculate only with a plain decimal number.
     case $number in
         0* | *[!0-9]*) return 1 ;;
     esac
+    # The node creates this file when it puts the job's next attempt in the backlog.
     [ -e "$spool/$job_key.$((number - 1))/continued" ]
 }
 
 # report_checkpoint KEY
 # Reply with the generation of the attempt's newest checkpoint (checkpoints.sh), or with nothing if it has none.
+# A checkpoint is the files from which a job can resume. Each saved version has a number, its generation.
 report_checkpoint() {
     local key="$1" number
     if IFS= read -r number 2>/dev/null <"$spool/$key/checkpoint"; then
@@ -430,6 +470,8 @@ report_checkpoint() {
 
 # report_files KEY
 # Reply with the place of an attempt's directory, `spool` or `kept`, and with its report, which lists the job's files.
+# The replies are `at PLACE`, and `left LINE` for each line of the report. An attempt moves to `kept` if its files are
+# to stay on the node. There is no reply if it has no report, or is being removed, which its file `forgotten` shows.
 report_files() {
     local key="$1" place attempt line
     for place in spool kept; do
@@ -457,6 +499,7 @@ send_log() {
         from=+$((offset + 1))
     fi
 
+    # This line announces the encoded bytes, which follow without the prefix of a reply.
     reply data
     tail -c "$from" "$log" 2>/dev/null | head -c "$bytes" | if command -v base64 >/dev/null; then
         base64

@@ -13,15 +13,19 @@
 #   GRIDTUI_NETWORK, GRIDTUI_INTERFACE    the network that the nodes share, and this node's interface in it
 
 # Configure mpirun to use our agent. Open MPI 4 reads the variables OMPI_*, and version 5 reads PRTE_*.
+# This writes the agent to $TMPDIR, and exports the settings. `plm` is the part of Open MPI that starts the daemons.
 use_agent() {
     agent=$TMPDIR/mpi-agent
     # Like ssh, the agent gets the host and then the command.
+    # It prints them as `ESC _gridtui-mpi HOST COMMAND ESC \`, a sequence that terminals ignore.
     printf '%s\n' 'host=$1; shift; printf "\033_gridtui-mpi %s %s\033\134\n" "$host" "$*"' >"$agent"
     for prefix in OMPI_MCA_plm_rsh PRTE_MCA_plm_ssh; do
         # Only mpirun itself may start daemons, because only its log is read.
         export "${prefix}_agent=/bin/sh $agent" "${prefix}_no_tree_spawn=1"
     done
+    # Start daemons as if with ssh, and do not take the list of nodes (`ras`) from Slurm. `^` means "all except".
     export OMPI_MCA_plm=rsh PRTE_MCA_plm=ssh OMPI_MCA_ras=^slurm PRTE_MCA_ras=^slurm
+    # Let mpirun and its daemons talk only over the network that the nodes share.
     if [ "$GRIDTUI_NETWORK" ]; then
         export OMPI_MCA_oob_tcp_if_include="$GRIDTUI_NETWORK" PRTE_MCA_prte_if_include="$GRIDTUI_NETWORK"
     fi

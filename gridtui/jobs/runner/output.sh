@@ -21,7 +21,7 @@ COPIER_BLOCKS=256
 MIN_END_BYTES=262144
 # A job is throttled after it has filled this many end files.
 UNTHROTTLED_ROUNDS=32
-# A pipe holds 16 blocks.
+# After so many starts of dd since the job exited, the job's own output has been read: a pipe holds only 16 blocks.
 MAX_COPIER_STARTS=20
 
 # In the process limit_output: the results of copy_output, and whether a dd has got SIGTERM.
@@ -41,6 +41,7 @@ sleeping_copier_id=''
 #
 # A sixteenth of the limit is reserved for the end of the output. What does not fit in the rest goes alternately to
 # end.0 and end.1, so that these two always have the latest output.
+# Their last bytes are finally appended to `out`. BYTES counts all output of the job, including what is omitted.
 limit_output() {
     local tail_bytes=$((output_limit / 16)) end_bytes end_file total rounds=0 error=-
     trap '' PIPE TERM INT HUP
@@ -63,6 +64,7 @@ limit_output() {
         fi
     done
     if [ $rounds != 0 ]; then
+        # The end file that would be written next is the older one.
         append_tail $((rounds % 2)) $tail_bytes $((total - output_limit)) || error=disk
     fi
 
@@ -83,6 +85,7 @@ copy_output() {
     copied_bytes=0
     is_output_closed=''
     while [ $copied_bytes -lt "$max_bytes" ] && [ -z "$is_output_closed" ]; do
+        # Copy as many whole blocks as fit, up to COPIER_BLOCKS. If less than a block is left, use one smaller block.
         block_bytes=$COPIER_BLOCK_BYTES
         blocks=$(((max_bytes - copied_bytes) / block_bytes))
         if [ $blocks = 0 ]; then
@@ -95,6 +98,7 @@ copy_output() {
         summary=$(become_copier $block_bytes $blocks "$file")
         status=$?
         add_copied_bytes "$summary" "$file" $((block_bytes * blocks))
+        # The keeper has asked us to stop (stop_copying).
         if [ -e "$job/over" ]; then
             is_output_closed=1
             break
@@ -114,9 +118,11 @@ copy_output() {
 
 # become_copier BLOCK_BYTES BLOCKS FILE
 # Replace this subshell with a dd that appends standard input to the file. dd's summary goes to standard output.
+# It first tells the keeper its PID, which dd keeps.
 become_copier() {
     local block_bytes="$1" blocks="$2" file="$3"
-    # Let SIGTERM end dd, but only once: that is how we notice a shutdown.
+    # limit_output ignores SIGTERM. Let it end dd nevertheless, because that is how we notice a shutdown.
+    # Once is enough.
     [ "$was_copier_terminated" ] || trap - TERM
     read_process self || return
     post_event "copier $process_id" || return
@@ -137,6 +143,7 @@ add_copied_bytes() {
             ;;
         *)
             # Some busybox builds print no byte count.
+            # Then take the growth of the file. For /dev/null, assume that all was copied.
             if [ -f "$file" ]; then
                 bytes=$(($(wc -c <"$file") - copied_bytes))
             else
@@ -158,9 +165,10 @@ note_closed_output() {
     records=${summary%%' records in'*}
     records=${records##*"$nl"}
     case $records in
-        # This is not of the form NUMBER+NUMBER.
+        # This is not of the form NUMBER+NUMBER. Without a count, treat the input as closed.
         *[!0-9+]* | *+*+* | +* | *+ | '') is_output_closed=1 ;;
         *+*)
+            # Add the numbers before and after the `+`.
             if [ $((${records%+*} + ${records#*+})) -lt "$blocks" ]; then
                 is_output_closed=1
             fi
@@ -173,6 +181,7 @@ note_closed_output() {
 note_terminated_copier() {
     was_copier_terminated=1
     if is_shutting_down; then
+        # The event is `end GRACE_SECONDS CAUSE REASON`.
         post_event 'end 5 evicted terminated by a shutdown or logout'
     fi
 }
@@ -197,6 +206,7 @@ append_tail() {
 
 # record_copier PID
 # Handle the event `copier`. In the state `draining`, the job has exited, and only its output is still being stored.
+# Remember the PID of the new dd, and count the starts in that state, for stop_copying.
 record_copier() {
     copier_id=$1
     if [ "$state" = draining ]; then
@@ -219,6 +229,7 @@ stop_copying() {
     esac
 
     if [ -e over ] || [ "$sleeping_copier_id" = "$previous" ] || [ "$copier_starts" -gt $MAX_COPIER_STARTS ]; then
+        # With this file, copy_output starts no further dd. A sleeping one would wait for input forever, so kill it.
         printf '' >over
         if [ "$sleeping_copier_id" ]; then
             kill -s KILL "$sleeping_copier_id"

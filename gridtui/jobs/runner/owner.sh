@@ -26,6 +26,7 @@ ACTIVITY_CACHE_TIME=500
 
 # check_opt_out KIND
 # Refuse if the owner has forbidden this kind of jobs: `jobs` or `idle-jobs`. The reason includes the file's first line.
+# The file is `no-KIND`, in /etc/gridtui or in the login's ~/.config/gridtui.
 check_opt_out() {
     local kind="$1" file text=''
     for file in "$system_root/etc/gridtui/no-$kind" "$system_root${HOME:-}/.config/gridtui/no-$kind"; do
@@ -54,8 +55,10 @@ is_desktop_session() {
 
 # read_desktop SESSION_ID
 # Lower idle_seconds to the time for which this graphical session has been idle.
+# A session that is not idle, or does not say since when, counts as idle for 0 seconds. Uses `now`.
 read_desktop() {
     local session="$1" property is_idle=no since_microseconds=0 seconds=0
+    # loginctl prints `IdleHint=yes`, and `IdleSinceHintMonotonic=N` with the microseconds from the boot to that moment.
     for property in $(loginctl show-session "$session" -p IdleHint -p IdleSinceHintMonotonic 2>/dev/null); do
         case $property in
             IdleHint=*) is_idle=${property#*=} ;;
@@ -107,6 +110,7 @@ read_battery() {
 read_terminals() {
     local access
     terminal_access=0
+    # Typing at a terminal updates the access time (%X) of its device.
     for access in $(stat -c %X "$system_root"/dev/pts/[0-9]* "$system_root"/dev/tty[0-9]* 2>/dev/null); do
         if [ "$access" -gt "$terminal_access" ]; then
             terminal_access=$access
@@ -115,9 +119,10 @@ read_terminals() {
 }
 
 # Set all_cpu_ticks to the CPU time since boot, and other_cpu_ticks to the part that programs other than jobs have used.
-# Jobs run with nice 1 or more, which the kernel counts separately.
+# Jobs run with nice 1 or more. The kernel counts their user time as `nice`, so `user` is that of the other programs.
 read_cpu_ticks() {
     local user nice system idle iowait irq softirq steal other_system
+    # The first line of /proc/stat is `cpu USER NICE SYSTEM ...`, with the ticks of all CPUs together (proc(5)).
     IFS=' ' read -r _ user nice system idle iowait irq softirq steal _ 2>/dev/null <"$system_root/proc/stat"
 
     # The kernel does not divide system time in this way. So attribute it in proportion to user time.
@@ -131,6 +136,7 @@ read_cpu_ticks() {
 
 # Set idle_seconds, other_load and on_battery.
 # The file $run/owner caches them for five seconds. It also has the readings with which the next call compares its own.
+# It has one line, which the last command here writes: the time, four readings, the three results, and a dot.
 read_activity() {
     local read_at='' old_access active_at old_other_ticks old_all_ticks end_mark='' load
     read_clock
@@ -150,8 +156,10 @@ read_activity() {
     if [ "$read_at" ]; then
         [ "$terminal_access" = "$old_access" ] || active_at=$now
     elif [ "$terminal_access" = 0 ]; then
+        # There is no terminal, so nobody has typed since the boot.
         active_at=0
     else
+        # Convert the access time from seconds since 1970 to centiseconds since boot.
         active_at=$((now - ($(date +%s) - terminal_access) * 100))
         # A future time was written before the clock was set back, so treat it as now.
         [ $active_at -le "$now" ] || active_at=$now
@@ -161,6 +169,8 @@ read_activity() {
     read_battery
 
     read_cpu_ticks
+    # The load is the share of the CPU time since the previous reading that other programs have used.
+    # It needs two readings.
     if [ "$read_at" ] && [ $all_cpu_ticks -gt "$old_all_ticks" ]; then
         load=$(((other_cpu_ticks - old_other_ticks) * 1000 / (all_cpu_ticks - old_all_ticks)))
         [ $load -ge 0 ] || load=0
@@ -194,6 +204,7 @@ check_idle() {
 
 # print_activity [ROOT] [CACHE_DIRECTORY]
 # Print the node's idle state, for the command `runner-VERSION owner`. Only tests give the arguments.
+# The lines are closed=REASON (empty unless the owner has opted out), idle=SECONDS, busy=THOUSANDTHS and battery=0|1.
 print_activity() {
     # The functions above see these two in place of the global variables.
     local system_root="${1-}" run="${2:-$run}"

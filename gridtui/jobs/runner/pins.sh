@@ -15,6 +15,7 @@ PIN_BATCH=200
 # Earlier pins are removed, so an empty input only cleans up.
 pin_files() {
     local key="$1" attempt folder
+    # If the attempt is gone, there is nothing to pin.
     cd -P "$spool/$key" 2>/dev/null || return 0
     attempt=$PWD
     remove_trees pinned pinned.names
@@ -31,7 +32,7 @@ pin_files() {
         *) folder=$attempt/$folder ;;
     esac
 
-    # Create all directories first, because a linked file may turn out to be a symbolic link.
+    # Create all directories before any link. A linked file may be a symbolic link, which a later mkdir would follow.
     # sed prints the directory of each name that has one.
     mkdir pinned || return
     sed -n 's,/[^/]*$,,p' pinned.names | uniq | tr '\n' '\0' | (cd pinned && xargs -0 -r mkdir -p --) || return
@@ -52,6 +53,7 @@ pin_by_directory() {
         # With the slash in front, the directory is `/a` for a/b, and empty for b.
         name=/$name
         directory=${name%/*}
+        # Link the batch so far if this name is in another directory, or if the batch is full.
         if [ "$directory" != "$batch_directory" ] || [ $# = $PIN_BATCH ]; then
             link_files "$folder$batch_directory" "$target$batch_directory" "$@"
             set --
@@ -69,7 +71,8 @@ link_files() (
     shift 2
     [ $# != 0 ] || exit
     cd "$source" || exit
-    # The kernel knows where we are, and no later change of the path moves us.
+    # /proc/self/cwd is the real path of the directory that we have entered. It differs if `cd` has followed a link.
+    # From now on, the job cannot redirect us by changing that path.
     [ "$(readlink /proc/self/cwd)" = "$source" ] || exit
     # On Linux, this links a symbolic link itself, and not its target (link(2)).
     ln "$@" "$target/"

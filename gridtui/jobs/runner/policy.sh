@@ -44,6 +44,7 @@ function trim(text) {
 
 # Quote text for a message. Only printable ASCII remains, without the | that separates our output.
 function quote(text) {
+    # The range from the space to { and then } and ~ are all printable characters except |.
     gsub(/[^ -{}~]/, "?", text)
     return "`" substr(text, 1, 40) "`"
 }
@@ -61,6 +62,7 @@ function assign_role(text, role,    count, names, i) {
 
 # Return the value of an amount such as "1.5 h", or 0 for "none".
 # `units` has pairs of a regular expression for a unit and its factor, as in "s 1 m|min 60".
+# `example` is a valid amount, for the error message. The result must be at least 1, and small enough for the shell.
 function parse_amount(text, units, example,    unit, has_number, count, parts, i, amount) {
     text = tolower(text)
     gsub(/ /, "", text)
@@ -70,8 +72,10 @@ function parse_amount(text, units, example,    unit, has_number, count, parts, i
     has_number = sub(/^[0-9]+(\.[0-9]+)?/, "", unit)
     count = split(units, parts, " ")
     for (i = 1; has_number && i < count; i += 2) {
+        # Adding 0 converts the number at the start of the text.
         amount = (text + 0) * parts[i + 1]
-        # With the = in front, an empty unit is no empty text.
+        # Does the whole unit match this expression? Both sides get a = in front, so that an empty unit is no empty
+        # text.
         if (("=" unit) ~ ("^=(" parts[i] ")$") && amount >= 1 && amount < 1e16) return amount
     }
     fail("invalid amount " quote(text) "; try " example)
@@ -89,6 +93,7 @@ function parse_time(text,    parts, minutes) {
 function parse_weekday(text,    position) {
     position = index("mon tue wed thu fri sat sun ", text " ")
     if (length(text) != 3 || !position) fail("invalid day " quote(text) "; try mon-fri")
+    # Each name takes four characters, so the positions 1, 5, 9 become 1, 2, 3.
     return (position + 3) / 4
 }
 
@@ -106,6 +111,7 @@ function is_within(value, first, last) {
 }
 
 # Whether the present moment is in a range of days or times: "sat", "mon-fri" or "18:00-08:00".
+# BEGIN sets `day` and `minute` to the present weekday and the minutes after midnight.
 function is_range_open(text,    ends, last_day) {
     if (split(text, ends, "-") > 2) fail("invalid range " quote(text))
     if (text ~ /^[a-z]/) {
@@ -118,6 +124,7 @@ function is_range_open(text,    ends, last_day) {
 
 # Whether the present moment is in hours such as "mon-fri 18:00-08:00, sat-sun".
 # The loops never end early, so that they find a mistake at any time of the week.
+# Commas separate periods, of which one must fit. A period has days, times or both, and all of its ranges must fit.
 function are_hours_open(text,    periods, period_count, ranges, range_count, i, j, is_open, fits) {
     text = tolower(text)
     gsub(/ *- */, "-", text)
@@ -137,7 +144,8 @@ function are_hours_open(text,    periods, period_count, ranges, range_count, i, 
     return is_open
 }
 
-# Return the value of a setting that limits a guest.
+# Return the value of a setting that limits a guest: cpus in millicores, memory in bytes, wall (the time limit of a job)
+# in seconds, and sandbox as 1 or 0. A number of cpus may be followed by an x.
 function parse_limit(name, text) {
     if (name == "cpus") return parse_amount(text, "x? 1000", "4 or 0.5")
     if (name == "memory") return parse_amount(text, "m|mb|mib 1048576 g|gb|gib 1073741824 t|tb|tib 1099511627776", "8G")
@@ -147,6 +155,7 @@ function parse_limit(name, text) {
 }
 
 # Handle a line NAME = VALUE. The section of another login is checked, but has no effect.
+# The results go to `roles`, by login, and to `limit`, by setting. limit["open"] says whether the hours allow jobs now.
 function read_setting(name, value,    applies, result) {
     applies = section == "" || section == login
     if (name == "owners" || name == "guests" || name == "banned") {
@@ -181,7 +190,7 @@ BEGIN {
 # Remove a byte order mark.
 NR == 1 { sub(/^\357\273\277/, "") }
 
-# Remove a comment.
+# Remove a comment, which begins with # or ; at the start of the line or after a space.
 {
     sub(/(^|[ \t])[#;].*/, "")
     $0 = trim($0)
@@ -201,6 +210,7 @@ $0 == "" { next }
         fail("expected NAME = VALUE")
         next
     }
+    # Split the line at the first = or :, whose position is RSTART. The value may be in double quotes.
     name = tolower(trim(substr($0, 1, RSTART - 1)))
     value = trim(substr($0, RSTART + 1))
     gsub(/^"|"$/, "", value)
@@ -212,6 +222,7 @@ END {
         if (roles[name] != "owner") guests = guests " " name
     }
 
+    # If the file has no list of guests, every login that it does not name is a guest.
     if (problem) role = "invalid"
     else if (login in roles) role = roles[login]
     else if (has_guest_list) role = "other"
@@ -246,6 +257,7 @@ read_policy() {
     # A broken link is a file that cannot be read.
     [ -e "$policy_file" ] || [ -L "$policy_file" ] || return 0
 
+    # `fields` gets the program's line, ROLE|MILLICORES|BYTES|SECONDS|SANDBOX|GUESTS|HOURS|WHY CLOSED.
     if ! fields=$({
         LC_ALL=C awk -v login="$login" -v file="$policy_file" -v now="$(date '+%u %H %M')" \
             "$policy_program" <"$policy_file"

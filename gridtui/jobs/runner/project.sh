@@ -19,6 +19,7 @@
 
 # Start this script again, with SIGINT restored, if a program for that exists.
 # A program that a shell starts in the background ignores SIGINT, and no shell can undo that.
+# GRIDTUI_RESTARTED keeps the new process from doing it again. Returns only if there is no such program.
 gt_restart_with_sigint() {
     export GRIDTUI_RESTARTED=1
     # env can do it since coreutils 8.31.
@@ -26,11 +27,14 @@ gt_restart_with_sigint() {
         exec env --default-signal=INT /bin/sh "$0"
     fi
     if command -v perl >/dev/null; then
+        # PERL_BADLANG=0 silences Perl's warning about a missing locale. The job must not inherit it.
         PERL_BADLANG=0 exec perl -e '$SIG{INT} = "DEFAULT"; delete $ENV{PERL_BADLANG}; exec @ARGV' /bin/sh "$0"
     fi
 }
 
-# Print the content of `enter`. It undoes what a profile may have done: change the directory, or select GPUs.
+# Print the content of `enter`, which the login shell runs after its profile. That text restores the output from
+# descriptor 7, creates `entered`, and runs gt_setup. It also undoes what a profile may have done: it returns to the
+# job's folder, and exports the variables that select the job's GPUs again.
 gt_print_enter() {
     if [ "$gt_terminal" ]; then
         echo 'exec <&7 >&7 2>&7 7>&-'
@@ -44,6 +48,8 @@ gt_print_enter() {
 
 # Copy the FIFO `stderr` to standard output, in chunks that are enclosed in two markers (../files/streams.py), and exit.
 # One write of at most 4,096 bytes is never mixed with the command's standard output (pipe(7)).
+# The marker `ESC _gridtui:2 ESC \` says that standard error follows, and that with 1 says that standard output does.
+# So each chunk is put together in the file `chunk`, and then written at once. With a terminal, this does nothing.
 gt_mark_errors() {
     [ -z "$gt_terminal" ] || exit
     trap '' TERM INT
@@ -62,6 +68,7 @@ gt_mark_errors() {
 
 # gt_try SHELL ARGUMENT...
 # Run a shell, and set gt_status. Does nothing if an earlier shell has reached the command, or the job is being stopped.
+# gt_status is the shell's exit status. The shell has no input or output, but gets our standard output as descriptor 7.
 gt_try() {
     if [ -e "$GRIDTUI_RUN/entered" ] || [ "$gt_stopped" ]; then
         return 0
@@ -71,10 +78,13 @@ gt_try() {
 }
 
 # Try to run the command in a login shell that understands sh.
+# gt_run is the shell text that runs `enter` and then the command. gt_try skips the second shell if the first has run
+# it.
 gt_try_posix_shell() {
     gt_interactive="($gt_run)"
     if [ "$gt_terminal" ]; then
         # After Ctrl-Z (status 148), the shell would exit and take the program along. So resume the program.
+        # With `trap : INT`, Ctrl-C ends only the program, and the shell can still pass on its status.
         gt_resume='while [ $gt_status = 148 ]; do fg; gt_status=$?; done'
         gt_interactive="trap : INT; $gt_interactive; gt_status=\$?; $gt_resume; exit \$gt_status"
     fi
@@ -85,8 +95,11 @@ gt_try_posix_shell() {
 }
 
 # Try to run the command in another login shell, such as fish or tcsh, which then starts /bin/sh for it.
+# gt_run is the shell text that runs `enter` and then the command. It goes into the file `run`, for /bin/sh.
 gt_try_other_shell() {
     # tcsh closes the descriptors that it inherits. So /bin/sh opens our output again, through /proc.
+    # We keep it open as descriptor 8, and /bin/sh opens that as its descriptor 7: a terminal to read and write, and
+    # else to append.
     exec 8>&1
     if [ "$gt_terminal" ]; then
         gt_open='<>'

@@ -9,6 +9,8 @@
 #
 # From other parts of the runner: run, spool, read_process, is_alive and write_fifo from common.sh; key and uid from
 # start.sh; and `claims`, the directory with the reservations of jobs, from claims.sh.
+# `read_process PID` sets process_id and process_start.
+# `find_process FILE` succeeds if the process whose PID and start time are in the file is alive.
 
 TICK_SECONDS=5
 PULSE_LINGER_SECONDS=10
@@ -67,6 +69,7 @@ run_pulse() {
         fi
 
         seconds=$((seconds + 1))
+        # The argument is 0 at every fifth second.
         if send_ticks $((seconds % TICK_SECONDS)); then
             idle_seconds=0
         else
@@ -87,6 +90,7 @@ run_pulse() {
 # send_ticks PHASE
 # Send a tick to all keepers if PHASE is 0, and else to those that want one every second. Fails if there is no keeper.
 # Also removes the markers and claims of attempts that have ended.
+# PHASE is the seconds since the last tick that went to all. A claim is the file that reserves an attempt's resources.
 send_ticks() {
     local phase="$1" status=1 marker attempt claim fields keeper_id keeper_start
     # The arguments are now the list of the files to remove, so that one `rm` is enough.
@@ -96,6 +100,7 @@ send_ticks() {
         attempt=$spool/${marker##*/}
         # The pattern has matched nothing.
         [ "$attempt" != "$spool/*" ] || break
+        # The attempt has ended, or its directory has been removed.
         if [ -e "$attempt/ended" ] || [ ! -p "$attempt/ctl" ]; then
             set -- "$@" "$marker"
             continue
@@ -111,6 +116,7 @@ send_ticks() {
         if [ -s "$claim" ]; then
             set -- "$@" "$claim"
         elif [ "$phase" = 0 ]; then
+            # Remove everything up to PID.
             fields=${claim#"$claims/$uid,"*,*,}
             keeper_id=${fields%%,*}
             fields=${fields#*,}
@@ -139,17 +145,19 @@ has_running_attempts() {
 
 # If we are root and no job is left, end the systemd units that jobs have shared: the holders, and grid.slice.
 # A holder is a service in which sandboxed jobs run (../sandbox/holder.sh).
-# A scope ends by itself with its last process.
+# The scopes of single jobs need no such help: systemd ends a scope with its last process.
 stop_idle_units() {
     local file id
-    # This runs outside the slice, because we may be inside it. Ignoring dependencies spares a job that starts between
-    # the test and the stop.
+    # stop_slice is shell text that stops the slice unless a unit requires it, so that `RequiredBy=` has a value.
+    # systemd-run runs that text outside the slice, because we may be inside it.
+    # With ignore-dependencies, systemd spares a job that starts between the test and the stop.
     local is_needed='systemctl show -p RequiredBy grid.slice | grep -q =.'
     local stop_slice="sleep 1; $is_needed || systemctl stop --job-mode=ignore-dependencies grid.slice"
     if [ "$uid" != 0 ] || [ ! -d /run/systemd/system ] || has_running_attempts; then
         return 0
     fi
 
+    # Each holder has a directory, in which this file has its PID.
     for file in "$run"/holder-*/holder; do
         # The PID may have been reused. It is still the holder if it works in the holder's directory.
         if IFS= read -r id <"$file" && [ "/proc/$id/cwd" -ef "${file%/*}" ]; then

@@ -3,6 +3,7 @@
 #
 # Such a job has one rank on each node. This text runs before the command of each (command.py). It gets:
 #   GRIDTUI_RANK        the number of this rank, from 0
+#   GRIDTUI_JOB         the job's id
 #   GRIDTUI_HOSTS       the addresses of all nodes, in the order of their ranks
 #   GRIDTUI_SLOTS       the processes per node
 #   GRIDTUI_INTERFACE   this node's interface in their common network, if known
@@ -29,6 +30,7 @@ if [ "$GRIDTUI_SLOTS" = 1 ]; then
 fi
 
 # Without these, Gloo and NCCL go by the host name, which Debian resolves to the loopback.
+# For NCCL, the `=` asks for exactly this name, and not for all names that begin with it.
 if [ "${GRIDTUI_INTERFACE-}" ]; then
     export GLOO_SOCKET_IFNAME="$GRIDTUI_INTERFACE" NCCL_SOCKET_IFNAME="=$GRIDTUI_INTERFACE"
 fi

@@ -12,6 +12,12 @@
 #               removed), and the measured values
 #   start.sh    key (QUEUE.JOB.INDEX.ATTEMPT), queue, level (of the sandbox; `plain` is none)
 #   common.sh   now (centiseconds since boot), run, nl (a newline)
+#   claims.sh   own_claim (the file that reserves the job's CPUs, memory and GPUs), release_claim
+#   backlog.sh  `continue_job KEY OUTCOME`, which puts the job's next attempt in the backlog, or fails if it has no
+#               tries left. `failed` uses up a retry, `lost` counts towards a limit, and `displaced` costs nothing
+#
+# The causes are exit (the job has ended by itself), cancelled, wall (its time limit), memory, disk, evicted (the node
+# is needed otherwise), refused (it did not start), and broken (not the job's fault).
 
 # Release the attempt's resources, collect its files, and write and send its report.
 # The report needs no new data blocks, so this works on a full disk.
@@ -20,13 +26,15 @@ finish_attempt() {
     # This comes before the report, because the controller then sends the next job at once.
     release_claim
     if [ "$cause" = refused ]; then
-        # The pulse normally removes released claims, but it may not be running.
+        # The pulse, a background process, normally removes the file of a released claim. But it may not be running yet.
         rm -f "$own_claim"
     fi
     if [ "$survivors" ]; then
+        # Update the list, because some may have ended meanwhile.
         find_survivors kill
     fi
 
+    # The controller wants neither files nor a report, but must know of processes that could not be killed.
     if [ "$is_forgotten" ]; then
         if [ "$survivors" ]; then
             send_report "ended exit=- cause=cancelled survivors=$survivors"
@@ -41,15 +49,19 @@ finish_attempt() {
     fi
     # Afterwards, work/ is a real directory that has only what remains to be fetched.
     if [ -L workspace ]; then
+        # The job has run in a workspace, a lasting copy of its project. Take its results out of there.
         leave_workspace "$has_begun"
     fi
+    # Undo the move of work/ into a copy of the project's path (files.sh).
     unnest_work
     collect_strays
+    # Remove the inputs that the job has not changed (changes.sh).
     remove_unchanged
     write_report
 }
 
 # Write the files `report` and `ended`, and send the report's first line to the controller.
+# If the job is from the backlog and is to be repeated, this also puts its next attempt there, and says `continued=1`.
 write_report() {
     local files='files=0 bytes=0 disk=0' totals names='' line
     # count_files prints a line of totals, and then names. It starts processes, so it is skipped where possible.
@@ -57,6 +69,7 @@ write_report() {
         files=$(count_files)
     fi
     totals=${files%%"$nl"*}
+    # If there is more than the first line, the rest are the names.
     if [ "$totals" != "$files" ]; then
         names=${files#*"$nl"}$nl
     fi
@@ -74,6 +87,7 @@ write_report() {
     fi
     # The reason comes last, because it has spaces. Only its first line is used.
     line="$line wrote=${output_bytes:--} $totals why=${reason%%"$nl"*}"
+    # Only an attempt from the backlog has an entry there.
     if find_entry "$key" started/ && continue_unfinished; then
         line="continued=1 $line"
     fi
@@ -104,17 +118,21 @@ continue_unfinished() {
     case $cause:$exit_status in
         exit:0) return 1 ;;
         exit:* | wall:* | memory:* | disk:*)
+            # Do not repeat a job that still has processes.
             [ -z "$survivors" ] || return 1
             continue_job "$key" failed
             ;;
         broken:*)
+            # The fault is not the job's. From the third attempt on, leave the decision to the controller.
             [ "$attempt_number" -lt 3 ] || return 1
             continue_job "$key" lost
             ;;
-        # Another user was faster in reserving the resources.
+        # With the status 75, the keeper says that the job may start later, as when another user was faster in
+        # reserving.
         refused:75) continue_job "$key" displaced ;;
         evicted:*)
-            # A connected dispatcher can move the job to another node, so it need not wait for the next boot.
+            # The dispatcher is the controller's process that starts jobs. If it is connected during a shutdown, it can
+            # move the job to another node, so that the job need not wait for the next boot.
             if is_shutting_down && has_dispatcher "$queue"; then
                 return 1
             fi
@@ -146,9 +164,11 @@ collect_strays() {
 
 # send_report TEXT
 # Send the event `! KEY TEXT` to the channels of this job's queue, and to those without a queue, whose name is `-`.
+# Each channel has a directory $run/ears/QUEUE.PID.START, with a FIFO from which its lines go to the controller.
+# TEXT is cut to 480 bytes.
 #
-# Inactive channels are skipped. They may be disconnected, so that a write could block forever. The next controller
-# polls anyway.
+# A channel is skipped if its controller has made no request lately. It may be disconnected, so that a write could block
+# forever. The next controller polls anyway.
 send_report() {
     local text="$1" directory
     for directory in "$run/ears/${key%%.*}".* "$run"/ears/-.*; do
