@@ -1,7 +1,8 @@
 # Send a signal to a process, unless its PID now belongs to another process. signals.py runs this on a node.
 #
 # Arguments: the signal's name, the PID, the boot ID ("" skips that check), and the start time from /proc/PID/stat.
-# The last line of output is one of: sent, gone, other, rebooted, denied. The exit status is 0 in all these cases.
+# The last line of output is one of: sent, gone (the process has ended), other (another process has its PID), rebooted,
+# denied. The exit status is 0 in all these cases.
 signal=$1
 pid=$2
 expected_boot_id=$3

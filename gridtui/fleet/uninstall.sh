@@ -16,6 +16,8 @@
 #
 # The "login" is the account with which gridtui logs in. The "dedicated key" is the SSH key of gridtui's cron job and
 # background monitor. The playbook `base` sets up the account that runs jobs.
+# Applying a playbook records what it changes, and its "undo" restores that. The undo of `base` removes the accounts
+# that it has created, and moves their homes to the backups.
 
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
@@ -177,6 +179,7 @@ inspect_accounts() {
 
 # Print `armed ID` if a playbook's change waits for its confirmation, or is being rolled back.
 # The program $STATE/guard rolls back changes that nobody confirms. Its `status` prints one line for each change.
+# That line begins with `ID PLAYBOOK STATE`. The state `armed` means that the change is not confirmed yet.
 find_armed_change() {
     if [ -x "$STATE/guard" ]; then
         "$STATE/guard" status | awk '
@@ -192,6 +195,7 @@ find_armed_change() {
 }
 
 # Succeed if an upgrade of packages is running: it began in this boot, has no outcome yet, and its process is alive.
+# The upgrade creates /run/gridtui-upgrade, which a reboot removes. Its file `owner` begins with its PID.
 is_upgrading() {
     local pid
     if [ -e "$UPGRADE/outcome" ] || [ ! -e /run/gridtui-upgrade ] || [ ! -r "$UPGRADE/owner" ]; then
@@ -204,6 +208,7 @@ is_upgrading() {
 # Succeed if `gridtui provision` is running, which means that its lock cannot be taken.
 is_provisioning() {
     [ -e "$PROVISION_LOCK" ] || return 1
+    # Without flock, nothing can hold the lock.
     command -v flock >/dev/null || return
     ! flock -n "$PROVISION_LOCK" true
 }
@@ -264,6 +269,7 @@ has_key() {
 
 # run_as ACCOUNT
 # Run the script in $payload as the account, with only HOME and PATH set. uninstall.py sets $payload before this file.
+# The script arrives on the shell's standard input. `cd /` leaves a directory that the account may be unable to read.
 run_as() {
     local account="$1"
     cd / || exit
@@ -277,6 +283,7 @@ run_as() {
 list_runner_sessions() {
     local account="$1"
     local arguments pid session
+    # With `=` after each column, ps prints no header. -ww keeps it from cutting the command line.
     ps -ww -u "$account" -o pid=,sid=,args= | while read -r pid session arguments; do
         case "$arguments $(readlink "/proc/$pid/cwd")" in
             */gridtui/jobs/runner-* | */gridtui/jobs/run/*) echo "$session" ;;
@@ -285,7 +292,8 @@ list_runner_sessions() {
 } 2>/dev/null
 
 # list_blocking_processes ACCOUNT
-# Print the processes that now keep `base` from removing the account, as `login sshd (PID)` or `process NAME (PID)`.
+# Print the account's processes that would keep the undo of `base` from removing it.
+# The lines are `login sshd (PID)` for an SSH login, and otherwise `process NAME (PID)`.
 list_blocking_processes() {
     local account="$1"
     # xargs joins the ids of the runner's sessions with spaces.
@@ -330,6 +338,7 @@ spare_needed_accounts() {
         return
     fi
     while read -r account; do
+        # No explanation means that the account can be removed, so it stays in the list.
         if [ -z "$(explain_needed_account "$account")" ]; then
             echo "$account" || exit
         fi
@@ -363,7 +372,7 @@ list_results() {
     local home
     list_homes | sort -u | while read -r home; do
         # Such a directory is named after the job's attempt, in four parts with dots between them.
-        # It does not count if it contains a file `forgotten`.
+        # It does not count if it contains a file `forgotten`, which means that it is being removed.
         timeout 5 find "$home/.local/state/gridtui/jobs/kept" -mindepth 1 -maxdepth 1 -type d -name '*.*.*.*' \
             ! -exec test -e '{}/forgotten' ';' -print
     done 2>/dev/null | sed 's/^/result /'
@@ -390,6 +399,7 @@ list_leftovers() {
         # The entries of gridtui's own directories.
         find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 \
             ! -path "$RECORDS"
+        # Directories beside $STATE, such as $UPGRADE.
         find /var/lib -maxdepth 1 -name 'gridtui-*'
         # Other files and directories with gridtui in their names, without the contents of such directories.
         find /etc /usr/libexec /usr/local/sbin -xdev -path /etc/gridtui -prune -o -name '*gridtui*' -print -prune

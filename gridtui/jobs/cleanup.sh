@@ -22,6 +22,10 @@
 #   keeper      The process that supervises an attempt.
 #   backlog     A directory QUEUE@HOST with jobs that a node starts by itself. The name of an entry ends in `,KEY`.
 #   feeder      The process that starts the jobs of a backlog.
+#   refuse      To print why nothing can be removed, and to end the script.
+#
+# Files in an attempt's directory: `keeper` names that process, `ended` shows that the attempt is over, and `forgotten`
+# that it is being removed anyway. The directory moves to kept/ if the job has ended and its files stay on the node.
 #
 # The node gets the script without comment lines, empty lines and indentation.
 
@@ -86,6 +90,7 @@ check_key() {
     if has_key "$active" "$without_rank"; then
         refuse "job $number is active; fix: gridtui job wait $number"
     fi
+    # The files are visible here, but belong to a node that the user has not asked to clean.
     if has_key "$unselected" "$key"; then
         reason="job $number has left files on a node that shares this home and is not selected"
         refuse "$reason; fix: gridtui job fetch $number"
@@ -188,6 +193,7 @@ check_attempt_ended() {
         */kept/"$key") ;; # only the files of an attempt that has ended
         *)
             # A scheduler has this attempt. If it is from the controller's own queue, check_key has judged it.
+            # For another queue, it has ended if it has a `report` (Slurm) or a `result` (HTCondor).
             if [ "$attempt_queue" != "$queue" ] && [ ! -s "$attempt/report" ] && [ ! -s "$attempt/result" ]; then
                 refuse "$job has not ended; if its scheduler no longer has it: rm -r $attempt"
             fi
@@ -196,6 +202,7 @@ check_attempt_ended() {
 }
 
 # Refuse if the attempt with the directory $1 may have results that somebody still wants.
+# They are wanted if they belong to another controller, have not been fetched, or may be unknown after an adoption.
 check_attempt_collected() {
     local attempt="$1"
     local key="${attempt##*/}"
@@ -215,6 +222,7 @@ check_attempt_collected() {
         refuse "job $number has left files; fix: gridtui job fetch $number, or $force_option to delete them"
     fi
 
+    # This controller has adopted the queue from a copy, which may lack the latest jobs of the previous controller.
     if [ "$epoch" != 0 ]; then
         refuse "job $number may be missing in the adopted queue; $force_option deletes its results in $attempt"
     fi
@@ -242,7 +250,8 @@ check_attempts() {
     done
 }
 
-# Refuse if jobs wait in the backlog $1, or if it is in use on another node. `force` overrides only a stopped backlog.
+# Refuse if jobs wait in the backlog $1, or if its feeder may be running on another node.
+# `force` overrides this only for a stopped backlog, which is one whose feeder is not running.
 check_backlog() {
     local backlog="$1"
     local backlog_host="${backlog##*@}"
@@ -252,6 +261,7 @@ check_backlog() {
         refuse_shared 'jobs were handed over to' "$backlog_host"
     fi
 
+    # Each of these files is a waiting job.
     for entry in "$backlog"/*,*; do
         [ -e "$entry" ] || continue
         if find_process "$backlog/feeder"; then
@@ -296,6 +306,7 @@ find_mount_below() {
     local directory="$1"
 
     # The second field of /proc/mounts is the mount point. The kernel writes a space in it as \040.
+    # The path goes through the environment, because `awk -v` would interpret backslashes in it.
     TOP="$directory/" awk '
         { gsub(/\\040/, " ", $2) }
         index($2, ENVIRON["TOP"]) == 1 {
@@ -355,6 +366,7 @@ stop_processes() {
 
 # Remove the path $1 and say so, or only say so if `dry` is set. Fails if it cannot be removed.
 # Skips links, what belongs to another user or does not exist, and the services of another state directory.
+# For the workspaces, which are the lasting copies of projects, the message includes their size.
 remove_path() {
     local path="$1"
     local size=''
@@ -366,7 +378,8 @@ remove_path() {
 
     case $path in
         */gridtui-backlog-*.service)
-            # The service of another XDG_STATE_HOME starts another runner.
+            # This systemd service resumes a backlog after a reboot. Skip it unless it starts a runner (the script that
+            # runs jobs) from our directory. Otherwise it belongs to another XDG_STATE_HOME.
             grep -qF " $jobs/runner-" "$path" || return 0
             if [ -z "$dry" ]; then
                 # Disable it: remove the links DIRECTORY/*.wants/NAME.
@@ -394,6 +407,8 @@ remove_path() {
 
 # Remove everything that jobs and the audit log create on a node. Fails if something could not be removed.
 # The controller uses the same directories if it shares this home, so each entry is named.
+# `witness` has the heads of audit logs. runner/__init__.py describes the entries of $jobs. The last three are this
+# login's reservations of resources, in their two possible places, and its notes about jobs that have run out of memory.
 remove_files() {
     local path
     local status=0
@@ -438,6 +453,7 @@ remove_empty_directories() {
     for directory in "$jobs" "$shared/htcondor" "$own" "$shared"; do
         rmdir "$directory" || continue
         if [ "$directory" = "$shared" ]; then
+            # gridtui may have created these parents too. rmdir leaves them if anything else is there.
             rmdir "$HOME/.local/state" "$HOME/.local"
         fi
     done 2>/dev/null
@@ -453,7 +469,9 @@ stop_unused_slice() {
 
     # systemctl prints the two lines in any order. Sort them, and join them into one.
     properties=$(systemctl show -p RequiredBy -p ActiveState grid.slice 2>/dev/null | sort | tr -d '\n')
+    # These are `ActiveState=active` and an empty `RequiredBy=`.
     if [ "$properties" = 'ActiveState=activeRequiredBy=' ]; then
+        # With this mode, systemd does not stop a job that has started in the slice since the test.
         systemctl stop --job-mode=ignore-dependencies grid.slice
     fi
 }

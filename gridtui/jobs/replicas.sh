@@ -4,11 +4,15 @@
 #
 # The "controller" is the machine that dispatches a queue's jobs. Another machine can "adopt" the queue from a copy.
 # That raises the queue's "epoch", a number, and the nodes refuse a controller with a lower one from then on.
+# An "attempt" is one run of a job. Its key is QUEUE.JOB.INDEX.ATTEMPT.
 #
 # Files below $home:
 #   replicas/QUEUE/EPOCH/   A copy. Its about.json has the number of the queue's last change. Only `gridtui clean`
 #                           deletes a copy, because a superseded one may have jobs that the current one lacks.
 #   controllers/QUEUE       The highest epoch and its controller, as `EPOCH USER@HOST`.
+#   spool/KEY/, kept/KEY/   An attempt that has started, and one that has ended and left files. With a file `forgotten`
+#                           in it, the directory is being removed.
+#   backlog/QUEUE@HOST/     Attempts that wait for the node to start them. Each has a file whose name ends in `,KEY`.
 #
 # Usage:
 #   list                          Name all copies.
@@ -53,6 +57,7 @@ is_own_retry() {
 }
 
 # Print `attempt KEY` for each attempt of the queue $1 that waits in a backlog, has started, or has left files.
+# It leaves out the node's own retries, and the attempts that are being removed.
 list_attempts() {
     local queue="$1"
     local path key
@@ -68,7 +73,8 @@ list_attempts() {
     done
 }
 
-# Print `home DIRECTORY`, and then `copy JSON` with the about.json of each copy that has its database.
+# Print `home DIRECTORY`, and then `copy JSON` with the about.json of each copy that has its database, queue.db.
+# The JSON is joined into one line. Superseded copies are left out, because their names do not begin with a digit.
 list_copies() {
     local about directory
 
@@ -109,6 +115,7 @@ set_newer_copy_aside() {
 
 # Create the directory for a copy and print `home DIRECTORY`, unless another machine has adopted the queue.
 # Arguments: the queue, its epoch, and optionally the number of its last change, to protect a newer copy.
+# After an adoption, it prints `adopted CONTROLLER` instead, and ends the script.
 prepare_copy() {
     local queue="$1" epoch="$2" change="${3-}"
 
@@ -141,6 +148,8 @@ close_channels() {
 
 # Store that a machine has adopted a queue, disconnect the previous controller, and print the queue's attempts.
 # Arguments: the queue, the new epoch, and the new controller. Changes nothing if another machine was faster.
+# That is so if the node has a higher epoch, or has this epoch for another controller.
+# It then prints `adopted CONTROLLER`.
 claim_queue() {
     local queue="$1" epoch="$2" controller="$3"
     local host temporary

@@ -8,8 +8,10 @@
 connect_to() {
     local address="$1" port="$2"
     if command -v bash >/dev/null; then
+        # bash opens a TCP connection for a path /dev/tcp/ADDRESS/PORT. `:` does nothing with it.
         timeout 5 bash -c ': </dev/tcp/"$0"/"$1"' "$address" "$port"
     elif command -v ssh >/dev/null; then
+        # Only the connection matters, so read no configuration, and ask no questions.
         ssh -F none -o BatchMode=yes -o ConnectTimeout=5 -p "$port" "$address" : </dev/null
     else
         busybox nc -w 5 "$address" "$port" </dev/null

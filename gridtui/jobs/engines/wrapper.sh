@@ -14,7 +14,11 @@
 #   gt_cmd_text     the text of the file `cmd`, which starts the job
 #   gt_script_text  the text of the file `script`, which `cmd` may use
 #   gt_export_N     a function for each position N. It exports the job's variables, and takes POSITION and NODE
-# ../runner/files.sh also comes first. It has MARK_START, count_files, nest_work and unnest_work.
+# ../runner/files.sh also comes first. It has:
+#   MARK_START      shell text that records when the job starts
+#   count_files     prints `files=N bytes=N disk=N`, and the first names of the files that the job has written since
+#   nest_work       moves work/ to root/PROJECT, and leaves a link. So what the job writes to `..` can be collected
+#   unnest_work     undoes that
 # slurm/batch.sh uses gt_pid and gt_signal.
 
 # The process id of the job, once it has started, and its exit status, once it has ended.
@@ -44,7 +48,8 @@ gt_signal() {
     # Shells differ in which of these two forms they accept.
     kill -s "$gt_name" -- "-$gt_pid" && return 0
     kill "-$gt_name" "-$gt_pid" && return 0
-    # There is no such group, so signal only the job's first process. After its end, the id may belong to another.
+    # There is no such group, so signal only the job's first process. Skip that if the job has ended (gt_code is set),
+    # because its id may belong to another process by then.
     [ -z "$gt_code" ] || return 0
     kill "-$gt_name" "$gt_pid"
 } 2>/dev/null
@@ -52,6 +57,7 @@ gt_signal() {
 # Copy the job's output from standard input to standard output, but at most gt_limit bytes of it.
 # The head is printed as it arrives. Of the rest, only the tail is printed, which gets a sixteenth of the limit.
 # At the end, this writes the number of bytes into the file `wrote`, and removes `pipe` to show that it has finished.
+# That number is the head plus what was kept of the rest, so it does not count all of the output that was left out.
 gt_copy_output() {
     local gt_tail_size gt_head_size gt_left gt_block gt_copied
     trap '' TERM
@@ -63,6 +69,7 @@ gt_copy_output() {
     while [ "$gt_left" -gt 0 ]; do
         gt_block=$((gt_left < 65536 ? gt_left : 65536))
         dd bs=$gt_block count=$((gt_left / gt_block)) 2>/dev/null | tee chunk
+        # `$((...))` removes any spaces around the number.
         gt_copied=$(($(wc -c <chunk)))
         [ "$gt_copied" -gt 0 ] || break
         gt_left=$((gt_left - gt_copied))
@@ -81,9 +88,11 @@ gt_copy_output() {
 
 # Wait until gt_wall has passed since gt_since. Then create the file `wall`, and send SIGTERM to the job.
 # SIGKILL follows after ten seconds. This runs in the background, and gives up if the wrapper has gone.
+# gt_since is the time at which the wrapper has started.
 gt_watch_wall() {
     while gt_read_clock && [ $((gt_now - gt_since)) -lt "$gt_wall" ]; do
         sleep 1
+        # In the background too, $$ is the wrapper's id. Signal 0 only tests that it exists.
         kill -0 $$ || return
     done
     : >wall
@@ -98,6 +107,8 @@ gt_watch_wall() {
 # gt_finish CAUSE REASON
 # Write the file `report` atomically, and exit with the job's status, gt_code. That is 125 if the job has not run.
 # The report ends with the REASON for a failure. If REASON is empty, it lists the files that the job has written.
+# CAUSE is one of the values of gt_cause, or `broken` if the job could not be started. The first line is like
+# `exit=0 cause=exit level=plain took=150 cpu=0m1.2s,0m0.1s wrote=42 files=...`. `plain` means without a sandbox.
 gt_finish() {
     local gt_final_cause="$1" gt_reason="$2" gt_wrote='' gt_user gt_system gt_usage gt_details
     trap '' TERM
@@ -109,6 +120,7 @@ gt_finish() {
         read -r _
         read -r gt_user gt_system
     } <cpu
+    # gt_copy_output has written this count of bytes, if it has finished.
     read -r gt_wrote <wrote
     gt_usage="took=$((gt_now - gt_since)) cpu=$gt_user,$gt_system wrote=$gt_wrote"
 
@@ -160,6 +172,7 @@ gt_prepare_directory() {
 # The job's temporary directory is gt_tmp, or else tmp/ in the attempt's directory, gt_dir.
 gt_exec_job() {
     local gt_export="gt_export_$1"
+    # There is such a function only for a valid position.
     if ! command -v "$gt_export" >/dev/null; then
         echo "invalid position $1"
         exit 125
@@ -210,6 +223,7 @@ gt_wait_for_job() {
     while :; do
         wait $gt_pid
         gt_status=$?
+        # If the job still exists, `wait` was interrupted.
         kill -0 $gt_pid || break
     done 2>/dev/null
 

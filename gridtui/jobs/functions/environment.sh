@@ -44,7 +44,7 @@ enter_directory() {
 lock_directory() {
     exec 9>lock
     flock 9 || fail "cannot lock $directory; fix: install util-linux there"
-    # A caller that fails removes the whole directory.
+    # If the caller that we have waited for has failed, it has removed the whole directory, including this file.
     [ -e lock ] || fail "a concurrent installation failed"
 }
 
@@ -57,6 +57,7 @@ remove_old_environments() {
 # Succeed if the environment in the working directory is complete, and was used within the last $1 days.
 was_used_within() {
     local days="$1"
+    # The script `run` exists only in a complete environment, and each use touches it.
     [ -n "$(find run -mtime "-$days" 2>/dev/null)" ]
 }
 
@@ -67,6 +68,7 @@ use_supplied_uv() {
     if command -v uv >/dev/null; then
         return
     fi
+    # Anyone can write to /var/tmp, so trust the folder only if we own it (-O), and it is no link.
     if [ -O "$folder" ] && [ ! -L "$folder" ] && [ -x "$folder/uv" ]; then
         export PATH="$PATH:$folder"
         export UV_NO_CACHE=1
@@ -85,6 +87,7 @@ install_with_uv() {
 install_with_pip() {
     local python="$1"
     if ! "$python" -m venv env >/dev/null; then
+        # The caller needs the type of machine to send the right uv.
         uname -m
         echo "cannot create an environment with $python; fix: install python3-venv there, or uv" >&2
         exit "$EXIT_NEEDS_UV"
@@ -111,6 +114,7 @@ write_launcher() {
 build_environment() {
     local python
     rm -rf run env
+    # Any exit from here on is a failure, until the last line cancels this trap.
     trap 'cd / && rm -rf "$directory"' EXIT
     cat >requirements.txt
 

@@ -8,6 +8,10 @@
 #   kept/KEY/  an attempt that is over, and whose files can still be fetched
 #   BATCH/     the files for one call of condor_submit, while it runs. The name is `batch.` and a random part.
 #   lock       see lock_queue
+#
+# submit.py gives each job the attributes GridtuiQueue, GridtuiKey (the attempt's key) and GridtuiExcluded (the machines
+# that it may not use, with commas). `-af NAME...` makes HTCondor's programs print these attributes, one line per job or
+# slot. A slot is a share of a machine. In ClassAd expressions, `=!=` is "is not", and also works for undefined values.
 set -u
 umask 077
 export LC_ALL=C
@@ -39,7 +43,7 @@ die() {
 }
 
 # Take the queue's lock, on file descriptor 9, until this script ends. Exits if that takes more than 45 seconds.
-# condor_submit inherits the lock, so nothing sees half a submission, even if its dispatcher was killed.
+# condor_submit inherits the lock. So no request sees half a submission, even if the gridtui that began it was killed.
 lock_queue() {
     exec 9>>lock
     flock -w 45 9 || die 'an earlier request is still running'
@@ -107,6 +111,7 @@ print_status() {
             # Executing, terminated, an error, and aborted. The second line has details.
             if ($0 ~ /^0(01|05|07|09) /) lines = 2
         }
+        # Print this line if the current event still has lines to print.
         lines > 0 {
             print FILENAME, substr($0, 1, 1000)
             lines--
@@ -116,6 +121,8 @@ print_status() {
 # nest_job_in_slots SLOTS_FILE
 # Read the ad (the attributes) of a job. Print the ads of the slots in the file, each with that job as its TARGET.
 # This is needed because `condor_status -target` has no effect in HTCondor 23.9.
+# The job's ad comes on standard input. An ad is a series of lines `NAME = VALUE`.
+# In an expression that is evaluated for a slot, TARGET is the job, and within the job, TARGET is the slot.
 nest_job_in_slots() {
     local slots_file="$1"
     awk '
@@ -124,7 +131,7 @@ nest_job_in_slots() {
             job = job ";" $0
             next
         }
-        # Each slot has one such line.
+        # Each slot has one such line. Before it, add the job as a nested ad, in which `parent` is the slot.
         /^Machine =/ { print "TARGET = [TARGET = parent" job "]" }
         { print }' - "$slots_file"
 }
@@ -135,7 +142,7 @@ nest_job_in_slots() {
 explain_jobs() {
     local expression="$1" job_id job_ad
     shift
-    # keep_jobs removes old files with such a name, in case this script is killed.
+    # The file batch.PID gets the ads of all slots. With this name, keep_jobs removes it later if this script is killed.
     trap 'rm -f batch.$$' EXIT
     list_machines -long >batch.$$ || exit 1
 
@@ -144,6 +151,7 @@ explain_jobs() {
         [ -n "$job_ad" ] || continue
         echo "$job_id"
         # sort merges equal lines from the slots of one machine. sed replaces the machine's name with the job's id.
+        # With `-ads -`, condor_status reads the slots from standard input, and prints `MACHINE VALUE` for each.
         printf '%s\n' "$job_ad" |
             nest_job_in_slots batch.$$ |
             condor_status -ads - -af Machine "$expression" |
@@ -166,8 +174,10 @@ receive_inputs() {
 # check_batch BATCH
 # Unpack a tar file from standard input into the directory BATCH, and test its submit file. Exits if that is invalid.
 # The directory is removed when this script ends.
+# The archive has the submit file `submit`, the job's scripts, and `keys`, with a line `POSITION KEY` for each attempt.
 check_batch() {
     local batch="$1" reply status
+    # This is global, because the trap needs it after this function has returned.
     batch_path=$PWD/$batch
     trap 'rm -rf "$batch_path"' EXIT
     mkdir -p "$batch_path" || exit 1
@@ -178,12 +188,12 @@ check_batch() {
     echo "0 $batch" >"$batch_path/items"
     reply=$(run_limited condor_submit -dry-run /dev/null "$batch/submit" 2>&1)
     status=$?
-    # These are the statuses of `timeout`.
+    # These statuses mean that `timeout` has ended the command.
     if [ $status = 124 ] || [ $status = 137 ]; then
         die 'condor_submit does not respond'
     fi
     case $reply in
-        # About an unknown command, condor_submit only warns.
+        # For an unknown setting in the submit file, condor_submit only warns that it was unused. Treat that as invalid.
         *'was unused'*) status=1 ;;
     esac
     if [ $status != 0 ]; then
@@ -194,8 +204,11 @@ check_batch() {
 
 # list_new_attempts BATCH
 # Print those lines `POSITION KEY` of BATCH/keys whose attempt is not in BATCH/queued, and has not run before.
+# BATCH/queued has the keys that are in HTCondor's queue now.
+# An attempt has run if it has events, a result, or is in kept/.
 list_new_attempts() {
     local batch="$1" position key
+    # grep drops the lines that have one of the queued keys as a whole word.
     grep -vwFf "$batch/queued" "$batch/keys" | while read -r position key; do
         if [ -s "$key/events" ] || [ -e "$key/result" ] || [ -e "kept/$key" ]; then
             continue
@@ -206,11 +219,13 @@ list_new_attempts() {
 
 # submit_batch BATCH
 # Read a batch like check_batch, and submit those of its attempts that HTCondor has never had.
+# So a repeated request submits nothing twice. Exits with EXIT_REJECTED if condor_submit fails.
 submit_batch() {
     local batch="$1" key
     check_batch "$batch"
     lock_queue
     query_jobs -af GridtuiKey >"$batch/queued" || exit 1
+    # The submit file makes one job for each line `POSITION KEY` of `items`.
     list_new_attempts "$batch" >"$batch/items"
     [ -s "$batch/items" ] || return 0
 
@@ -244,6 +259,7 @@ choose_jobs() {
 
 # apply_to_jobs STATUSES COMMAND...
 # Run a command with the ids of those chosen_jobs that have one of these statuses. STATUSES is a string of digits.
+# For example, `apply_to_jobs "$IDLE$HELD" condor_rm`. Runs nothing if no job has such a status.
 apply_to_jobs() {
     local statuses="$1"
     shift
@@ -285,12 +301,14 @@ forget_jobs() {
 keep_jobs() {
     local key
     choose_jobs
+    # Take those out of HTCondor's queue that are still listed there.
     apply_to_jobs "$COMPLETED$HELD" condor_rm
     for key in $chosen_keys; do
         if [ -d "$key" ]; then
             rm -f "$key/inputs.tar" "$key/job.sh" && mv "$key" kept/
         fi
     done
+    # With -prune, find judges only these entries themselves, and not their content.
     find kept/* batch.* -prune -mtime +6 -exec rm -rf {} + 2>/dev/null
     return 0
 }
@@ -307,7 +325,7 @@ list_exclusions() {
 edit_exclusions() {
     local removed="$1" added="$2" cluster machines others
     list_exclusions | while read -r cluster machines; do
-        # Each of the other machines is followed by a comma.
+        # Drop REMOVED and empty names from the list. Each other name keeps a comma: without b, `a,b,c` becomes `a,c,`.
         others=$(echo "$machines" | tr , '\n' | grep -vxF -e "$removed" -e '' | tr '\n' ,)
         run_limited condor_qedit "$cluster" GridtuiExcluded "\"$others$added\""
     done
@@ -353,6 +371,7 @@ pack_outputs() {
         rm work.tar || exit 1
     fi
     if [ -d work ]; then
+        # SCRIPT comes from engine.py, and prints the files as a series of tar files.
         cd work && eval "$script"
     fi
 }

@@ -1,6 +1,10 @@
 # shellcheck shell=sh
 # Drain a machine or open it, and wait until HTCondor's collector shows that. engine.py runs this on the access point.
 # The arguments are the machine, `true` to drain it or `false` to open it, and the reason.
+# A drained machine starts no further jobs.
+# A slot is a share of a machine, and the collector knows the state of all slots.
+# In ClassAd expressions, `=?=` is "is" and `=!=` is "is not". Unlike `==` and `!=`, they also work for undefined
+# values.
 
 machine=$1
 should_drain=$2
@@ -20,7 +24,8 @@ list_pending_slots() {
 }
 
 # Succeed if the machine runs a job that a drain would give less than a day to finish.
-# This does not apply to slots with GridtuiSampled, which have the policy of gridtui's playbook.
+# A slot with a job is "Claimed". MaxJobRetirementTime is the seconds for which its job may go on after a drain.
+# Slots with the attribute GridtuiSampled do not count, because they have the policy of gridtui's playbook.
 would_evict_jobs() {
     [ -n "$(list_slots 'State == "Claimed" && MaxJobRetirementTime < 86400 && GridtuiSampled =?= undefined')" ]
 }
@@ -31,7 +36,8 @@ run_drain() {
     if condor_drain "$@"; then
         return 0
     fi
-    # Only pools of the playbook are known to have a login with sudo. They have this setting.
+    # Try sudo only in a pool that gridtui's playbook has set up, where the login is known to have it.
+    # Such a pool has this setting. condor_config_val fails if it does not exist.
     condor_config_val GRIDTUI_ROOT_USER 2>/dev/null || return
     sudo -n condor_drain "$@" 2>/dev/null
 }

@@ -9,9 +9,10 @@ has_queue() {
 }
 
 # Succeed if this machine has a queue, and no other machine of the pool has one.
-# Otherwise a later search might choose another. That would not know the attempts, and they would run twice.
+# With several queues, a later search might choose another. That one would not know our jobs, so they would run twice.
 has_only_queue() {
     local queues
+    # This prints one line for each queue of the pool.
     queues=$(timeout 5 condor_status -schedd -af Name 2>/dev/null | wc -l)
     if ! [ "$queues" -le 1 ]; then
         echo the pool has several access points >&2

@@ -33,12 +33,15 @@ gt_pack_results() (
     chmod u+rx work || exit 0
     cd work || exit 0
     # The job may have made files unreadable.
+    # `! -perm -400` selects those that their owner cannot read.
     find . ! -type l ! -perm -400 -exec chmod u+rX {} \;
 
     # A job with inputs creates this file when it starts. Without it, or if `find` lacks -cnewer, pack everything.
+    # `-cnewer` selects what has changed since then. The `find` in the condition only tests that this works.
     gt_start_mark=../tmp/.gridtui-
     if find . -prune -cnewer $gt_start_mark >/dev/null 2>&1; then
         gt_pack -cnewer $gt_start_mark || exit
+        # Add the declared outputs that have not changed.
         gt_pack_outputs ! -cnewer $gt_start_mark
     else
         gt_pack
@@ -66,7 +69,7 @@ gt_run_wrapper() {
 # Write the job's files to `work.tar`, and the wrapper's report to `result`. If packing fails, `result` says why.
 gt_write_results() {
     if gt_error=$(gt_pack_results 2>&1 >work.tar); then
-        # The wrapper does not know whether it has run in a container.
+        # The wrapper does not know whether it has run in a container, and always reports `level=plain`. Correct that.
         sed "1s/level=plain/level=$gt_level/" report >result
     else
         : >work.tar
@@ -79,7 +82,8 @@ gt_list_machines
 : >log
 : >work.tar
 
-# HTCondor streams a copy of the log, because its stream blocks while the access point is down.
+# HTCondor streams our standard output to the access point, and that blocks while the access point is down.
+# So the job writes to `log`, and only this `tail` writes to the stream.
 tail -c +1 -f log &
 gt_tail=$!
 gt_run_wrapper

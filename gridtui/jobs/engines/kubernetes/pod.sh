@@ -34,6 +34,7 @@ run_wrapper() {
     tee log <output &
     HOME=$PWD/work /bin/sh ../order/wrapper "$JOB_COMPLETION_INDEX" "$GRIDTUI_NODE" >output &
     pid=$!
+    # Pass SIGTERM on to the wrapper, and let it write its report.
     trap 'kill $pid; wait $pid' TERM
     echo $pid >pid
     # stop_job may have run before the file `pid` existed.
@@ -46,6 +47,7 @@ run_wrapper() {
 
 # has_nothing_to_fetch REPORT STATUS
 # Succeed if the job has ended by itself with STATUS, has written no files, and its log is short enough to print.
+# REPORT is the first line of the wrapper's report, such as `exit=0 cause=exit level=plain ... files=0 bytes=0 disk=0`.
 has_nothing_to_fetch() {
     local report="$1" status="$2"
     case $report in
@@ -63,6 +65,7 @@ run_job() {
     if [ -e "../order/stop.$JOB_COMPLETION_INDEX" ]; then
         exit $GT_EXIT_TERMINATED
     fi
+    # Small inputs come in the ConfigMap. The wrapper expects them in the current directory.
     if [ -e ../order/inputs.tar ]; then
         ln -s ../order/inputs.tar inputs.tar
     fi
@@ -70,12 +73,14 @@ run_job() {
 
     run_wrapper
     [ -e report ] || exit $status
-    # Let tee finish the log. If the wrapper's FIFO is left, a detached process holds the output open, maybe forever.
+    # Let tee finish the log, unless the wrapper has left its FIFO `pipe`. That means that a detached process holds the
+    # output open, maybe forever.
     [ -p pipe ] || wait
 
     # A pod reserves its resources until all containers have ended. So let `files` end, unless it is needed.
     read -r gt_report <report
     if [ "$gt_has_outputs" = 0 ] && has_nothing_to_fetch "$gt_report" $status; then
+        # This word tells gridtui that only the log is left. The file `release` makes serve_files print it, and end.
         gt_report="released $gt_report"
         : >release
     fi
@@ -93,6 +98,7 @@ kill_job() {
         # The line is `PID (NAME) STATE PARENT GROUP ...`. NAME may contain anything, so cut at the last bracket.
         read -r stat <"$process/stat"
         case ${stat##*) } in
+            # Any state, the wrapper as its parent, and its own id as its group.
             ?" $wrapper_pid $process_id "*) kill -9 "$process_id" ;;
         esac
     done
@@ -100,8 +106,10 @@ kill_job() {
 
 # stop_job GRACE
 # Send SIGTERM to the wrapper, and return. After GRACE seconds the job is killed, and a minute later the wrapper too.
+# gridtui runs this beside run_job, which has written the wrapper's PID to the file `pid`.
 stop_job() {
     local grace="$1" wrapper_pid
+    # If the wrapper has not started yet, run_wrapper finds this file, and stops it.
     : >stop
     wrapper_pid=$(cat pid) || exit 0
     kill "$wrapper_pid" || exit 0
@@ -161,6 +169,8 @@ pack_written() {
     local started
     started=$(stat -c %Z tmp/.gridtui 2>/dev/null)
     cd work || return
+    # The inner shell gets the start time as $0, which is 0 for a job without inputs, and the files' names as its
+    # arguments.
     # shellcheck disable=SC2016 # the inner shell expands its own variables
     find . ! -type d ! -type s -exec sh -c '
         started=$0

@@ -15,6 +15,7 @@ gt_exit_unshared=78
 
 # gt_match_element INDEX POSITION KEY
 # If this job has that index in Slurm's array, set gt_position (the wrapper's argument) and gt_key (the attempt's name).
+# One submission is an array, which has an element for each attempt. A job outside an array counts as index 0.
 gt_match_element() {
     if [ "$1" = "${SLURM_ARRAY_TASK_ID:-0}" ]; then
         gt_position=$2
@@ -49,6 +50,7 @@ gt_enter_directory() {
 
 # gt_signal_session SIGNAL
 # Send a signal to all processes in the job's session, or else to its process group. Does nothing before its start.
+# gt_pid is the job's first process. It leads that session, if the node has setsid. gt_signal signals the process group.
 gt_signal_session() {
     [ -n "$gt_pid" ] || return 0
     pkill "-$1" -s "$gt_pid" || gt_signal "$1"

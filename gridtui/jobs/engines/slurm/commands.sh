@@ -2,7 +2,7 @@
 # Functions that run Slurm's programs on the login node. commands.py sends this text, followed by calls of them.
 
 # Remove the variables that change what Slurm's programs select and print. Only those that name the configuration stay.
-# Jobs would inherit some too: sbatch exports SLURM_* even with --export=NONE.
+# Otherwise jobs would inherit some of them too, because sbatch exports SLURM_* even with --export=NONE.
 clear_slurm_variables() {
     local name prefixes='SLURM|SBATCH|SQUEUE|SCANCEL|SCONTROL|SINFO|SACCT'
     # From a line such as `SQUEUE_USERS=ann`, sed prints the name.
@@ -37,6 +37,7 @@ load_profile() {
 # Succeed if jobs can be submitted from this machine. If Slurm is installed but does not work, print its error.
 test_login_node() {
     local error status
+    # A site may put Slurm in PATH only through the login profile.
     command -v sbatch >/dev/null || load_profile
     command -v sbatch >/dev/null || return
 
@@ -62,6 +63,8 @@ describe_cluster() {
     config=$(scontrol show config) || return
     printf '%s\n' "$config"
 
+    # Take the path from the line `SLURM_CONF = /etc/slurm/slurm.conf`.
+    # `Managed` says that gridtui's playbook has written it.
     config_file=$(printf '%s\n' "$config" | sed -n 's/^SLURM_CONF  *= //p')
     if grep -qs '^# Written by the playbook slurm' "$config_file"; then
         echo 'Managed = yes'
@@ -99,6 +102,7 @@ update_node() {
         return 0
     fi
     case $error in
+        # Slurm says `Invalid user id` or `Access/permission denied` to a user who lacks the right.
         *'user id'* | *denied*)
             if sudo -n "$(command -v scontrol)" update "$@"; then
                 return 0

@@ -18,6 +18,7 @@ scan_attempts() {
         read -r node <"$key/node" || continue
         read -r report <"$key/report" || report=''
         log=$(head -c 4096 "$key/log" | base64 -w 0)
+        # `%.255s` prints at most 255 characters.
         printf '%s|%.255s|%s|%.1000s\n' "$key" "$node" "$log" "$report"
     done 2>/dev/null
 }
@@ -28,7 +29,7 @@ scan_attempts() {
 print_report() {
     local directory="$1"
     cd "$directory" 2>/dev/null || return 0
-    # A killed wrapper leaves no report.
+    # The script that runs the job (../wrapper.sh) writes no report if it is killed. Then list the files now.
     head -c 4096 report || LC_ALL=C count_files
 }
 
@@ -37,6 +38,7 @@ print_report() {
 remove_attempts() {
     local root="$1"
     cd "$root" || return
+    # The inner shell gets the keys as its arguments. The last word, `sh`, is its $0.
     xargs sh -c '
         if ! rm -rf "$@" 2>/dev/null; then
             chmod -R u+rwx "$@"
@@ -68,12 +70,13 @@ mark_root() {
 # identify_file_system ROOT FOLDER HOST ARCHIVE
 # Create FOLDER, and print a name for its file system: the HOST that was the first to run this there.
 # Then print `missing` if FOLDER does not have the file ARCHIVE.
+# Hosts that share FOLDER print the same name, so the inputs, ARCHIVE, need to be uploaded to only one of them.
 identify_file_system() {
     local root="$1" folder="$2" host="$3" archive="$4"
     prepare_root "$root" || return
     mkdir -p "$folder" || return
     cd "$folder" || return
-    # This fails if another host has already left its name.
+    # Store the name as the target of a link, which is atomic. This fails if another host has already left its name.
     ln -s -- "$host" first 2>/dev/null
     readlink first || return
     if [ ! -e "$archive" ]; then
