@@ -8,6 +8,7 @@ print_interfaces() {
     ip -o addr
     set +f
     echo /sys/class/net/*/device /sys/class/net/*/lower_*
+    # `grep .` prints the content of each file. With /dev/null as a further file, it always prints the path too.
     grep -s . /dev/null /sys/class/net/*/address /sys/class/net/*/bonding_slave/perm_hwaddr
     set -f
 }

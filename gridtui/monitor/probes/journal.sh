@@ -12,6 +12,7 @@ exec </dev/null
 command -v journalctl >/dev/null || exit 78
 
 time_limit=
+# Use `timeout` only if it is installed and knows this syntax.
 if timeout 5 true 2>/dev/null; then
     time_limit="timeout 10"
 fi

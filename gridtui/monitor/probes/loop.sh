@@ -3,6 +3,7 @@
 #
 # A tick names a tier: `fast` asks for some files of /proc, `gpu` also for the GPUs, and `slow` for everything.
 # A probe measures one thing. It has a file NAME.sh with a function probe_NAME, which prints its sections of the block.
+# The "controller" is the machine that runs gridtui, and sends the ticks.
 #
 # loop.py sends these variables, then the files of the probes, and then this file:
 #   $nonce              a random word that marks the lines of the protocol
@@ -56,7 +57,8 @@ read_uptime() {
 }
 
 # Set $fresh_mount_table to the text of the mount table.
-# GRIDTUI_MOUNTINFO names another table for a local node, whose disks appear read-only inside gridtui's systemd unit.
+# If gridtui runs on this very node as a systemd unit, its sandbox makes the disks look read-only. The unit then sets
+# GRIDTUI_MOUNTINFO to the table of process 1, which shows the real mounts. If that is unreadable, use our own.
 read_mount_table() {
     if ! fresh_mount_table=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}"); then
         fresh_mount_table=$(cat /proc/self/mountinfo)
@@ -93,6 +95,7 @@ define_characters() {
 
 # Set $time_limit to a prefix that ends a program after 5 seconds. Its last word is the number.
 # It stays empty in an old busybox, whose `timeout` has another syntax. Programs then run without a limit.
+# `-k 1` also kills a program that is still there a second after the first signal, so it is preferred.
 choose_time_limit() {
     time_limit=
     if has_coreutils_timeout || timeout -k 1 5 true; then
@@ -121,12 +124,15 @@ find_cgroup_files() {
 }
 
 # In a container, much of /proc describes the host. Change $fast_files so that they describe the container.
-# Sets $uses_cgroup if the values must come from its cgroup, because lxcfs does not provide them in /proc.
+# Some containers have lxcfs, a file system that is mounted over files of /proc and shows the container's own values.
+# Without it, the values must come from the container's cgroup, and $uses_cgroup is set to tell the probes.
+# On a host, $fast_files stay as they are.
 adapt_to_container() {
     find_cgroup_files
     read_mount_table
 
-    # The fifth field of the mount table is the mount point.
+    # Find the mounts of lxcfs whose mount point, the fifth field, is in /proc. Such a line is like
+    # `612 580 0:52 /proc/meminfo /proc/meminfo rw - fuse.lxcfs lxcfs rw`. The `case` saves a process on other nodes.
     lxcfs_mounts=
     case $fresh_mount_table in
         *' - fuse.lxcfs '*)
@@ -145,6 +151,7 @@ adapt_to_container() {
 
 # With lxcfs, the CPUs and the memory in /proc are the container's. Files that still describe the host do not fit them,
 # so take these out of $fast_files. $lxcfs_mounts has the lines of the mount table for the files that lxcfs replaces.
+# The files in question are the load average, the statistics of ZFS's cache (arcstats), and those in /proc/pressure.
 drop_host_files() {
     kept_files=
     for path in $fast_files; do
@@ -170,6 +177,7 @@ is_from_lxcfs() {
 # the file shows which it is: a host has over 50 tasks that the container cannot see, in kernel threads alone.
 has_own_load_average() {
     set +f
+    # Count the threads that we can see.
     set -- /proc/[0-9]*/task/*
     set -f
     visible_tasks=$#
@@ -221,6 +229,7 @@ read_fast_files() {
 # usually fits into one SSH packet.
 print_fast_block() {
     read_fast_files
+    # The three parts are the header, the files and the trailer. The header's `-` means that the clock was not read.
     block_format='%s\n%s\n%s\n'
     if [ "$BASH_VERSION" ]; then
         # bash writes line by line, and each write can become a packet. So it sends one line, with the unit separator
@@ -239,6 +248,7 @@ print_fast_block() {
 # Set $clock to the seconds since 1970, with a fraction if `date` knows %N. Set $now to the same without the fraction.
 read_clock() {
     clock=$(date +%s.%N)
+    # A `date` that does not know %N prints it as letters, or as nothing.
     case $clock in
         *[!0-9.]* | *. | '') clock=$(date +%s) ;;
     esac
@@ -252,9 +262,10 @@ run_probes() {
     done
 }
 
-# Print the last section of a slow block. The probes `oom`, `packages` and `restarts` each make a costly search.
-# A finding names the state in which that search found nothing, and it is not repeated while this state lasts.
-# `gridtui check` stores the section and hands it to its next loop, so the short names must stay.
+# Print the last section of a slow block: the "findings" of the probes `oom`, `packages` and `restarts`.
+# Each of these probes makes a costly search. If that finds nothing, the probe notes the node's state as its finding,
+# and skips the search for as long as that state lasts.
+# `gridtui check` stores the section and hands it to its next loop, so the short names KO, KP and KR must stay.
 print_findings() {
     echo "@$nonce findings${newline}KO=$oom_finding KP=$packages_finding KR=$restarts_finding"
 }

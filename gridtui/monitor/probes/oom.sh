@@ -2,8 +2,11 @@
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, $newline, $time_limit and
 # $cgroup_files (which is set only in a container).
 #
-# $oom_finding is `BOOT_ID.COUNT` if no cgroup mattered at that count of kills. It lasts from one `gridtui check` to the
-# next.
+# A job of gridtui that exceeds its own memory limit is no problem of the node. To tell such kills apart, the probe adds
+# "details" to the kernel's count: the counters of cgroups, and the records that ended jobs have left in /tmp.
+#
+# Searching the cgroups is costly. If a search finds nothing that matters, $oom_finding is set to `BOOT_ID.COUNT`, and
+# there is no further search until that count of kills changes. It lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
 MAX_OOM_RECORDS=2000
@@ -11,8 +14,8 @@ MAX_OOM_RECORDS=2000
 oom_total=
 oom_details=
 
-# Print the kernel's count of kills, with ` container` if that is the host's count, and then the details.
-# The details are read again only when the count has changed, and in an order in which a job's kill is never missed.
+# Print the kernel's line `oom_kill COUNT`, and then the details. In a container, that count is the host's, which the
+# word `container` after it says. The details are read again only when the count has changed.
 probe_oom() {
     begin_section oom
     new_oom_total=$(grep '^oom_kill ' /proc/vmstat)
@@ -20,6 +23,8 @@ probe_oom() {
         oom_total=$new_oom_total
         oom_count=${oom_total#* }
         if [ "$oom_count" != 0 ]; then
+            # A job that ends writes its record before its cgroup goes. So in this order, one of the two shows its
+            # kills.
             read_oom_counters
             add_oom_records
         fi
@@ -27,8 +32,9 @@ probe_oom() {
     printf '%s\n' "$oom_total${cgroup_files:+ container}" "$oom_details"
 }
 
-# Set $oom_details to lines `PATH:oom COUNT` and `PATH:oom_kill COUNT` for the cgroups in which these are not 0.
-# The search is left out if $oom_finding says that it has found nothing of interest at this $oom_count.
+# Set $oom_details to the counters of cgroups that are not 0, in up to 400 lines such as
+# `/sys/fs/cgroup/user.slice/memory.events:oom_kill 2`. The counter `oom` says how often a cgroup has reached its limit.
+# Reads $oom_count, the kernel's count of kills. Updates $oom_finding, or skips the search if that is still valid.
 read_oom_counters() {
     oom_details=
     boot_id=
@@ -37,10 +43,12 @@ read_oom_counters() {
         return
     fi
 
+    # The file is memory.events in cgroup v2, and memory.oom_control in v1. /dev/null makes grep always print the path.
     oom_details=$($time_limit find /sys/fs/cgroup '(' -name memory.events -o -name memory.oom_control ')' \
         -exec grep -sE '^oom(_kill)? [1-9]' /dev/null {} + | sed 400q)
 
-    # The cgroups of our jobs matter. In a container all do, because they provide its total.
+    # If a counter matters, clear the finding, so that the next check searches again. In a container all counters
+    # matter, because they provide its total. Elsewhere only those of our jobs do, whose cgroups are named gridtui-*.
     if [ "$cgroup_files" ] && [ "$oom_details" ]; then
         oom_finding=
         return
@@ -51,7 +59,8 @@ read_oom_counters() {
     esac
 }
 
-# Add the records of jobs that have ended to $oom_details. Each is an empty directory with the name `JOB,COUNT`.
+# Add the paths of the records of ended jobs to $oom_details. jobs/sandbox/counts.sh leaves each record as an empty
+# directory, /tmp/gridtui-oom-UID/JOB,KILLS.
 add_oom_records() {
     count=0
     set +f

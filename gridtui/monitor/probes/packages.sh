@@ -3,8 +3,9 @@
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section and $clock (the node's time in seconds,
 # perhaps with a fraction). updates.sh also calls print_package_state, outside the loop.
 #
-# $packages_finding is the ctime of a database of dpkg in which nothing was broken. It lasts from one `gridtui check` to
-# the next. The mtime would not do, because a restored copy can keep it.
+# Searching dpkg's database is costly. If nothing in it is broken, $packages_finding is set to the database's ctime, and
+# there is no further search until that changes. The mtime would not do, because a restored copy can keep it.
+# $packages_finding lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
 # Print the section of this probe.
@@ -13,8 +14,9 @@ probe_packages() {
     print_package_state
 }
 
-# Print `apt CLOCK` or `dnf CLOCK`, the times of the database and the lists, and the broken packages.
-# Globbing is on in the functions that this one calls.
+# Print `apt CLOCK` or `dnf CLOCK`, the times of the database and the lists, and the broken packages. If the last
+# upgrade by gridtui has failed, also print `failed TIME`.
+# File name patterns are off in the loop. `set +f` turns them on for the functions that this one calls.
 print_package_state() {
     set +f
     if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then
@@ -22,6 +24,7 @@ print_package_state() {
         print_broken_packages
     elif command -v dnf >/dev/null; then
         print_dnf_times
+        # A node with dnf may also have packages of dpkg. print_broken_packages needs $dpkg_ctime.
         if [ -s /var/lib/dpkg/status ]; then
             dpkg_ctime=$(stat -L -c %Z /var/lib/dpkg/status)
             print_broken_packages
@@ -39,6 +42,7 @@ print_package_state() {
 print_apt_times() {
     # The lists of third parties say nothing about the distribution's, so we prefer those with its security updates.
     apt_lists=/var/lib/apt/lists
+    # "$@" gets the files of the first pattern that matches any.
     set -- $apt_lists/*security*Release
     [ -e "$1" ] || set -- $apt_lists/*Release
     [ -e "$1" ] || set -- $apt_lists/*Packages*
@@ -51,14 +55,16 @@ print_apt_times() {
     dpkg_ctime=${dpkg_ctime%%[!0-9]*}
 }
 
-# Print `dnf CLOCK`, and the time of rpm's database or else 0. Then print the time of the newest list twice, because it
-# also stands for the time of the last refresh.
+# Print `dnf CLOCK`, and then the same three kinds of times as for apt: that of rpm's database (or 0), that of the last
+# refresh, and that of the lists. The time of the newest list is printed for both of the last two.
 print_dnf_times() {
     echo "dnf $clock"
+    # The database's path depends on the version of rpm. Take the newest time; `grep .` fails if there is none.
     stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite |
         sort -n | sed -n '$p' | grep . || echo 0
 
     # Prefer the lists of the distribution: `updates-HASH` in Fedora, and `baseos` in Red Hat and its relatives.
+    # The loop prints the times for the first pattern that matches. sed prints the last line, the newest time, twice.
     for repository in 'updates-????????????????' '*baseos*' '*'; do
         if stat -c %Y /var/cache/*dnf*/$repository/repodata/*primary*; then
             break
@@ -69,6 +75,7 @@ print_dnf_times() {
 # Print `Package: NAME` for each broken package, and `interrupted` if dpkg was.
 # While dpkg is at work, such states are normal, and only `busy` is printed.
 print_broken_packages() {
+    # This first call is not in a pipeline's subshell, so its update of $packages_finding lasts.
     find_broken_packages >/dev/null || return 0
     if is_dpkg_at_work; then
         echo busy
@@ -77,16 +84,19 @@ print_broken_packages() {
     fi
 }
 
-# Print the first lines of each broken package in dpkg's database, and `interrupted` if dpkg has left a journal.
-# Succeed if there is either. Reads $dpkg_ctime, and updates $packages_finding.
+# Print the first lines of each broken package in dpkg's database, and `interrupted` if dpkg has left a journal of
+# unfinished changes. Succeed if there is either.
+# Reads $dpkg_ctime, the database's ctime. The search is skipped if that equals $packages_finding, which this updates.
 find_broken_packages() {
     # This is grep's status: 0 if it has found something, and 1 if it has not.
     search_status=1
     if [ -z "$packages_finding" ] || [ "$packages_finding" != "$dpkg_ctime" ]; then
         packages_finding=
+        # A broken package has a line such as `Status: install ok half-configured`, shortly after its `Package: NAME`.
         grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status
         search_status=$?
-        # The second of the ctime must be over, or a further change could get the same time.
+        # A ctime has whole seconds. Remember it only once that second is safely over, or a further change could get the
+        # same time. ${clock%.*} is the time now, without its fraction.
         if [ $search_status = 1 ] && [ "$dpkg_ctime" -lt $((${clock%.*} - 1)) ]; then
             packages_finding=$dpkg_ctime
         fi

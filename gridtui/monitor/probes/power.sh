@@ -7,6 +7,7 @@ SUPPLIES=/sys/class/power_supply
 # Print `PATH:VALUE` for the files of each power supply. Without a supply, no process is started.
 probe_power() {
     begin_section power
+    # File name patterns are off in the loop. A pattern without a match stays as it is, so $1 then does not exist.
     set +f
     set -- $SUPPLIES/*/type
     if [ -e "$1" ]; then

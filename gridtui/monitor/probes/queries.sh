@@ -1,8 +1,13 @@
-# The probe `queries`: what other probes could not see, and which queries of commands.sh this node needs. Each of these
-# costs an SSH session. queries.py parses the output.
+# The probe `queries`: what other probes could not see, and which queries this node needs. queries.py parses the output.
+# A "query" is a function of commands.sh that is too slow or too risky for the loop. Each costs an SSH session of its
+# own, so the controller runs only those that this probe asks for: `mounts`, `disks` and `containers`.
+#
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_uptime (sets $uptime), $newline
-# and $login_folder. It also describes what other probes leave for this one: $timed_out_probes, $mount_table,
-# $unmeasured_mounts and $needs_mount_query.
+# and $login_folder (normally the user's home). Other probes leave these variables for this one:
+#   $timed_out_probes     the names of the probes that have run out of time
+#   $mount_table          the text of /proc/self/mountinfo; empty if the probe `filesystems` is left out
+#   $unmeasured_mounts    the list of local mounts, if some of them could not be measured
+#   $needs_mount_query    set if the query `mounts` is needed
 # shellcheck disable=SC2086,SC2154
 
 # A network home hangs if it has not answered for this many seconds.
@@ -11,8 +16,8 @@ HOME_HANG_SECONDS=5
 home_test_pid=
 home_test_start=
 
-# Print the probes that ran out of time, a word for each query that is needed, the stamp, and the network home.
-# A second section has the list of local mounts if some of them were not measured.
+# Print the probes that ran out of time, the name of each query that is needed, and the lines of print_stamp and
+# print_network_home. A second section has the list of local mounts if some of them were not measured.
 probe_queries() {
     begin_section queries
     echo "$timed_out_probes"
@@ -26,6 +31,7 @@ probe_queries() {
     if [ "$needs_mount_query" ]; then
         echo mounts
     fi
+    # This word is no query. It reports that the node has a GPU which cannot be measured without this program.
     if [ -e /dev/nvidia0 ] && ! command -v nvidia-smi >/dev/null; then
         echo nvidia-smi
     fi
@@ -33,6 +39,7 @@ probe_queries() {
     may_need_root=
     request_disk_query
     request_container_query
+    # The two calls above set $may_need_root. Mounts that we could not measure may need root too.
     if [ "$may_need_root" ] || [ "$unmeasured_mounts" ]; then
         print_stamp
     fi
@@ -54,7 +61,7 @@ has_network_mount() {
 }
 
 # Print `disks` and set $may_need_root if the node has disks or smartctl.
-# Sets $disk_stamp to the paths of the disks, followed by `+` if smartctl is installed.
+# Sets $disk_stamp for print_stamp: the paths of the disks, and `+` if smartctl is installed, as in `/dev/sda/dev/sdb+`.
 request_disk_query() {
     disk_stamp=
     set +f
@@ -75,7 +82,8 @@ request_disk_query() {
 }
 
 # Print `containers` and set $may_need_root if podman or Docker is installed.
-# Also print `dormant` if there is only a Docker, and it has no socket.
+# Also print `dormant` if there is only Docker, and it has no socket: it does not run, so the controller asks less
+# often.
 request_container_query() {
     if command -v podman >/dev/null; then
         echo containers
@@ -89,9 +97,11 @@ request_container_query() {
     fi
 }
 
-# Print lines `stamp ...` that change when a query may get another result: with the login, the disks, sudoers or the
-# script of the playbook `visibility`. Unlike a call of sudo, a look at the times of its files is not logged.
+# Print lines `stamp ...`, from which the controller learns that a query may now get another result. They change with
+# the login, the disks ($disk_stamp), sudoers, and the script that the playbook `visibility` installs.
+# Unlike a call of sudo, a look at the times of its files is not logged.
 print_stamp() {
+    # GRIDTUI_MOUNTINFO is set if we run inside the sandbox of gridtui's own systemd unit.
     echo "stamp $HOME:$disk_stamp${GRIDTUI_MOUNTINFO:+ service}"
     set +f
     TZ=UTC0 stat -c 'stamp %z' /etc/sudoers* /etc/sudoers.d/* /usr/libexec/gridtui-visibility
@@ -100,6 +110,7 @@ print_stamp() {
 
 # If the login's home is on a network mount, print `home TYPE POINT SOURCE ADDRESS`, and ` hangs` if it does.
 # A new session would hang in such a home, so the loop, which is already running, tests it.
+# Reads $uses_network_mounts, which probe_queries sets if $mount_table has any network mount.
 print_network_home() {
     if [ "$mount_table" ]; then
         [ "$uses_network_mounts" ] || return 0
@@ -126,6 +137,7 @@ find_network_home() {
         # ID PARENT DEVICE ROOT POINT OPTIONS... - TYPE SOURCE SUPER_OPTIONS
         set -- $line
         point=$5
+        # ${point%/} is empty for the root directory. ${line#* - } is the three words after the dash.
         case $login_folder/ in
             "${point%/}"/*) describe_home_mount "$point" ${line#* - } ;;
         esac
@@ -154,8 +166,9 @@ describe_home_mount() {
     fi
 }
 
-# Fail if the last test of the home still runs after $HOME_HANG_SECONDS. If it has ended, start the next one in the
-# background. So there is one process at a time. The first sample starts none, because the login has just worked.
+# Fail if the home hangs. The test is a `stat` in the background, so that the loop itself never waits for the home.
+# If the last test still runs, fail once it has taken $HOME_HANG_SECONDS. If it has ended, start the next one, and
+# succeed. The first sample starts none, because the login has just worked.
 test_network_home() {
     read_uptime
     if [ "$home_test_pid" ] && kill -0 $home_test_pid; then

@@ -2,7 +2,8 @@
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section and $clock (the node's time).
 # shellcheck disable=SC2154
 
-# Print `file` and `modules` for these two signs that a reboot is needed, and the time of a scheduled reboot.
+# Print a word for each sign that a reboot is needed: `file` if an update has left the file reboot-required, and
+# `modules` if the running kernel's modules are gone. Also print the time of a scheduled reboot.
 # The last line is `ok`. Starts no process.
 probe_reboot() {
     begin_section reboot

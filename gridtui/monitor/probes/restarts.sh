@@ -3,7 +3,8 @@
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, $newline, $time_limit and $now (the
 # node's time). $inactive_units has lines of `systemctl list-units`, from the probe `units`.
 #
-# $restarts_finding is a time up to which no service had restarted. It lasts from one `gridtui check` to the next.
+# $restarts_finding is a time up to which no service had restarted, so systemd need not be asked about earlier starts.
+# It lasts from one `gridtui check` to the next.
 # shellcheck disable=SC2086,SC2154
 
 # Print the number of restarts of each service that may be restarting, and then `status N` with systemctl's status.
@@ -29,6 +30,7 @@ probe_restarts() {
         properties=$($time_limit systemctl show -p Id,NRestarts,ActiveState -- "$@")
         status=$?
     fi
+    # Advance $restarts_finding only if no service has restarted, and systemctl has succeeded.
     case $status:$properties in
         *NRestarts=[1-9]*) ;;
         # The last two seconds are left out, because a start at that time may not have been visible yet.
@@ -38,7 +40,8 @@ probe_restarts() {
 }
 
 # Set $service_starts to a line `@TIME PATH` for each service. systemd makes a link at this path at every start.
-# Set $recent_since to the time after which a start is worth a question.
+# Set $recent_since to the time after which a start counts as recent: the beginning of the window, or $restarts_finding
+# if that is inside the window.
 read_service_starts() {
     recent_since=$((now - RESTART_WINDOW))
     restarts_finding=${restarts_finding:-0}
@@ -53,6 +56,7 @@ read_service_starts() {
 }
 
 # may_be_restarting LINE: succeed, and set $service, if the line shows a recent start or a wait for a restart.
+# LINE is from $service_starts or from $inactive_units. A start is recent if it is after $recent_since.
 may_be_restarting() {
     case $1 in
         # @1790000000 /run/systemd/units/invocation:web.service

@@ -34,8 +34,9 @@ show_unit() {
     fi
 }
 
-# Print `Carrier=NAME` for the control groups of this login and of its ancestors. NAME is the last part of the path.
-# That identifies the SSH server, whatever its unit is called.
+# Print `Carrier=NAME` for the control groups of this process and of its ancestors: the units that carry our login.
+# For example, `0::/system.slice/ssh.service` gives `Carrier=ssh.service`. So the controller knows which unit is the SSH
+# server, whatever it is called, and that stopping it may lock us out.
 print_carriers() {
     pid=$$
     while [ "${pid:-0}" -gt 1 ]; do

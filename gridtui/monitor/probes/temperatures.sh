@@ -5,6 +5,7 @@
 # Print `PATH:VALUE` for the temperature, name and critical limit of each sensor. Starts no process without a sensor.
 probe_temperatures() {
     begin_section temperatures
+    # File name patterns are off in the loop. "$@" gets the files, and any pattern that matches none.
     set +f
     set -- /sys/class/hwmon/hwmon*/temp*_input /sys/class/thermal/thermal_zone*/temp \
         /sys/class/hwmon/hwmon*/name /sys/class/hwmon/hwmon*/temp*_label /sys/class/hwmon/hwmon*/temp*_crit \

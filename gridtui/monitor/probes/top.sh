@@ -17,7 +17,7 @@ print_reading() {
     cat /proc/[0-9]*/stat | sed -n -e "s/^\([0-9]* (.*) [A-Za-z]\(  *-*[0-9][0-9]*\)\{21\}\).*/\1/p"
 }
 
-# Print the boot id, and the number and name of the login's user if it has a name.
+# Print the section @login: the boot id, and then `UID NAME` of the login's user, unless that user has no name.
 print_login() {
     echo @login
     cat /proc/sys/kernel/random/boot_id
@@ -32,17 +32,19 @@ print_command_lines() {
     echo @commands
     # shellcheck disable=SC2164
     cd /proc
-    # Reading blocks on a stuck process.
+    # Reading the command line of a stuck process can hang, so use `timeout` if it works here.
     time_limit=
     if timeout 5 true; then
         time_limit="timeout 5"
     fi
+    # The empty pattern matches every line. A NUL separates the arguments. The last echo ends a line that head has cut.
     $time_limit grep -a -H -m "$MAX_PARTS" "" [0-9]*/cmdline |
         tr "\000" " " | cut -b "-$MAX_LINE" | head -c "$MAX_COMMANDS"
     echo
 }
 
-# Print all sections.
+# Print all sections: two readings, the login, the bytes in a page of memory, `USER /proc/PID` for each process, our own
+# PID, and the command lines.
 main() {
     export LC_ALL=C
     exec 2>/dev/null

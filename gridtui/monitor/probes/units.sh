@@ -23,6 +23,7 @@ query_units() {
     classify_units
 
     # A timer is `running` if it has started its service, but it stays `waiting` if a person has.
+    # So also count a waiting NAME.timer if NAME.service runs. Each name in $running_services has a space on both sides.
     for timer in $waiting_timers; do
         case $running_services in
             *" ${timer%.timer}.service "*) running_timers="$running_timers $timer" ;;
@@ -35,6 +36,7 @@ query_units() {
 
 # Go through $unit_list, whose lines are `NAME LOADED STATE SUBSTATE DESCRIPTION`. Collect names in $running_timers,
 # $waiting_timers and $running_services, and the lines of the units that are not active in $inactive_units.
+# For example: `ssh.service loaded active running OpenBSD Secure Shell server`.
 classify_units() {
     running_timers=
     waiting_timers=

@@ -3,7 +3,8 @@
 # updates.py sends packages.sh, which defines print_package_state, and then this file. It also parses the output.
 # The monitor calls count_updates_and_exit. ops/updates.sh follows this file, and calls list_updates.
 #
-# The argument DETAIL is `all` or `brief`. `brief` leaves out what only tells held and kept-back updates apart.
+# The argument DETAIL is `all` or `brief`. `all` adds the sections that show which updates cannot be installed: those
+# that an administrator has "held" at their version, and those that are "kept back" because of their dependencies.
 # shellcheck disable=SC2016,SC2034,SC2086,SC3043
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
@@ -25,8 +26,8 @@ list_updates() {
     echo @end
 } 2>/dev/null
 
-# List the updates briefly and at the lowest priority. On a busy node that can take minutes, so it also ends once the
-# controller has gone.
+# List the updates with the detail `brief`, at the lowest priority, and exit. On a busy node that can take minutes, so a
+# background process ($!) ends the script early if the controller, the machine that runs gridtui, disconnects.
 count_updates_and_exit() {
     end_with_controller </dev/null >/dev/null &
     renice -n 19 -p $$ >/dev/null 2>&1
@@ -48,14 +49,14 @@ end_with_controller() {
 # ---- apt ----
 
 # list_apt_updates DETAIL: print apt's @warnings and @sources, and the @versions of the packages that have an update.
-# If apt fails, print only @error.
+# With `all`, also print the sections of list_apt_obstacles. If apt fails, print only @error.
 list_apt_updates() {
     local listing names
     if ! listing=$(apt list --upgradable 2>&1); then
         printf '@error\n%s\n' "$listing"
         return
     fi
-    # Only the warnings about files that apt cannot read or open matter.
+    # grep keeps the section's own line, and the only warnings that matter: about files that apt cannot read or open.
     printf '@warnings\n%s\n' "$listing" | grep -e ^@ -e '^W: .*\(read\|open\)'
     # `vim/stable 2:9.0-2 amd64 [upgradable from: 2:9.0-1]` becomes `vim:amd64`.
     names=$(printf '%s\n' "$listing" | sed -n 's|^\([^/ ]*\)/[^ ]* [^ ]* \([^ ]*\) \[upgradable.*|\1:\2|p')
@@ -78,6 +79,7 @@ warn_of_missing_apt_lists() {
     # Each line is `'URL' FILE SIZE`, and FILE is a name such as deb.debian.org_debian_dists_stable_InRelease.
     # The names of all lists of that source begin like it.
     for prefix in $(apt-get update --print-uris | sed -n 's/^[^ ]* \([^ ]*\)InRelease .*/\1/p'); do
+        # The underscores in such a name stand for the slashes of the URL, which tr puts back.
         if [ -z "$(find /var/lib/apt/lists/ -maxdepth 1 -name "$prefix*")" ]; then
             echo "E: no package list from $prefix" | tr _ /
         fi
@@ -90,6 +92,7 @@ list_apt_obstacles() {
     local simulation
     echo @held
     apt-mark showhold
+    # -s only simulates, and prints `Inst NAME ...` for each package. `^@` keeps the line that begins the section.
     if simulation=$(apt-get -s -q upgrade --with-new-pkgs 2>&1); then
         printf '@possible\n%s\n' "$simulation" | grep -e ^@ -e '^Inst '
     else
@@ -102,12 +105,14 @@ list_apt_obstacles() {
 # list_dnf_updates DETAIL: print the updates that are @available, held ones included, and the security @advisories.
 # With `all`, also print the updates that are @allowed, and the @installed versions. If dnf fails, print @error.
 list_dnf_updates() {
+    # $with_held has the options that make dnf also show held packages. check_dnf_updates sets $listing.
     local listing with_held='--disableexcludes=all --disableplugin=versionlock'
     case $(readlink -f "$(command -v dnf)") in
         */dnf5) with_held='--setopt=disable_excludes=*' ;;
     esac
 
-    # dnf would silently leave out a source without a list. So we forbid that at first, to get a warning.
+    # dnf would silently skip a source whose list it lacks. So first forbid skipping. If that fails, the error becomes
+    # our warning, and the second attempt may skip.
     if ! check_dnf_updates $with_held --setopt=*.skip_if_unavailable=0; then
         printf '@warnings\n%s\n' "$listing"
         if ! check_dnf_updates $with_held; then
@@ -122,6 +127,7 @@ list_dnf_updates() {
     fi
     [ "$1" != brief ] || return 0
 
+    # Without $with_held, dnf lists only the updates that are not held.
     listing=$(dnf -q -C check-update)
     if is_dnf_success $?; then
         printf '@allowed\n%s\n' "$listing"
@@ -132,6 +138,7 @@ list_dnf_updates() {
 
 # check_dnf_updates OPTION...: set the caller's $listing to the output and errors of `dnf check-update`.
 # Fails if dnf does.
+# -C makes dnf use only its cached lists.
 check_dnf_updates() {
     listing=$(dnf -q -C "$@" check-update 2>&1)
     is_dnf_success $?

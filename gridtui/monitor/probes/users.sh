@@ -1,5 +1,6 @@
 # The probe `users`: who is logged in, and when their terminals were last used. users.py parses the output.
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, $nonce, $newline and $now (the time).
+# utmp is the traditional file of logins, which `who` reads. Some nodes have only the files of systemd's logind.
 # shellcheck disable=SC2154
 
 MAX_LOGIND_SESSIONS=500
@@ -22,7 +23,7 @@ probe_users() {
         read_logind_sessions
     fi
 
-    # This begins the two other sections in the same write.
+    # `@$nonce NAME` is the line that begin_section prints. Here, one printf begins both other sections, to save writes.
     printf '%s\n' "$who_output" "@$nonce users.sessions" "$sessions" "@$nonce users.terminals"
     if [ "$who_output" ] || [ "$sessions" ]; then
         print_terminals
@@ -36,6 +37,7 @@ read_logind_sessions() {
     # The pattern ends in a digit to skip logind's pipes ID.ref, which would block.
     set -- /run/systemd/sessions/*[0-9]
     if [ -e "$1" ]; then
+        # Keep only the last $MAX_LOGIND_SESSIONS files.
         if [ $# -gt $MAX_LOGIND_SESSIONS ]; then
             shift $(($# - MAX_LOGIND_SESSIONS))
         fi
