@@ -5,6 +5,8 @@
 #   login NAME WHEN             WHEN is a time in UTC, or `now`; a name may have several such lines
 #   account NAME UID SHELL      the following lines belong to this account; see describe_account
 #   end
+#
+# The "controller" is the machine that runs gridtui. The end of this file sets the global variables that functions read.
 # shellcheck disable=SC2016,SC3043
 export LC_ALL=C
 export TZ=UTC0
@@ -15,6 +17,7 @@ DAY_SECONDS=86400
 
 # read_sshd_settings NAME
 # Print the settings of sshd that decide this user's logins from the controller's address. Needs root.
+# Each line is `keyword value`, with the keyword in lower case.
 read_sshd_settings() {
     local name="$1"
     # The first word of SSH_CONNECTION is the client's address.
@@ -27,13 +30,15 @@ read_sshd_settings() {
 }
 
 # Print sshd's names for the files with authorized keys, such as `%h/.ssh/authorized_keys`. Reads `sshd_settings`.
+# Without root that is empty, and the usual file is assumed.
 list_key_file_patterns() {
     printf '%s\n' "${sshd_settings:-authorizedkeysfile .ssh/authorized_keys}" | sed -n 's/^authorizedkeysfile //p'
 }
 
 # choose_reader NAME UID
-# Set `as_user` to the words that run a command as this user, if that is possible, and for at most 5 seconds.
-# Root itself cannot read a home on NFS. Reads `is_root`.
+# Set `as_user` to a prefix for the commands that read this user's files. It ends a command after 5 seconds.
+# If we are root (`is_root`) and setpriv works, it also runs the command as this user, because root itself cannot read a
+# home on NFS.
 choose_reader() {
     local name="$1" uid="$2"
     as_user='timeout 5'
@@ -50,6 +55,7 @@ choose_reader() {
 # Reads `as_user`, which choose_reader sets.
 list_valid_keys() {
     local file="$1" local_time
+    # A key can have an option such as expiry-time="20260131", in the node's time zone. This script otherwise uses UTC.
     local_time=$(unset TZ && date +%Y%m%d%H%M%S)
     $as_user awk -v now="$local_time" '
         match($0, /expiry-time="[0-9]+/) {
@@ -66,6 +72,7 @@ list_valid_keys() {
 report_unsafe_path() {
     local path="$1" name="$2" uid="$3"
     # Debian's sshd tolerates write access for the user's own group, which has only one member.
+    # The three tests are: everyone may write, another user owns it, or a group other than the user's own may write.
     $as_user find -L "$path" -maxdepth 0 \( \
         -perm -002 \
         -o ! \( -user 0 -o -user "$uid" \) \
@@ -78,6 +85,8 @@ report_unsafe_path() {
 list_keys() {
     local name="$1" uid="$2" home="$3" pattern file path
     for pattern in $(list_key_file_patterns); do
+        # In sshd's patterns, %h, %u and %U stand for the home, the name and the uid. A relative path starts at the
+        # home.
         file=$(printf %s "$pattern" | sed "s|%h|$home|g; s|%u|$name|g; s|%U|$uid|g")
         case $file in
             /*) ;;
@@ -85,6 +94,7 @@ list_keys() {
         esac
 
         choose_reader "$name" "$uid"
+        # Skip a file that does not exist. Unlike `test`, ls tells that apart from a file that we may not see.
         case $($as_user ls -L "$file" 2>&1) in
             *'No such'* | *'Not a dir'*) continue ;;
         esac
@@ -103,7 +113,8 @@ list_keys() {
 
 # Print `login NAME TIME` for each user's latest login, from each of three records.
 list_past_logins() {
-    # `last` prints the newest login first.
+    # `last` prints the newest login first, as `NAME TERMINAL HOST 2026-03-04T12:00:00+00:00 ...`.
+    # `!seen[$1]++` is true only for a user's first line.
     last -w --time-format iso | awk '
         !seen[$1]++ && match($0, /[0-9]+-[0-9]+-[0-9]+T[0-9:]+/) { print "login", $1, substr($0, RSTART, RLENGTH) }'
 
@@ -120,6 +131,8 @@ list_past_logins() {
 # Print `login NAME now` for each user who has a terminal, or an open session of systemd.
 list_current_logins() {
     who | awk '{ print "login", $1, "now" }'
+    # Each session has a file with a line `USER=NAME`. -L lists the files of the sessions that are not closing, and that
+    # are neither a service manager nor a background job.
     grep -L -e ^STATE=closing -e ^CLASS=manager -e ^CLASS=background /run/systemd/sessions/*[0-9] |
         xargs -r sed -n 's/^USER=\(.*\)/login \1 now/p'
 }
@@ -157,6 +170,7 @@ list_passwd_entries() {
 
 # Read lines of /etc/passwd, and print those of root, of ordinary users, and of all others that have a real shell.
 # Reads `first_uid`, the lowest uid of an ordinary user.
+# A name that comes again is skipped.
 select_people() {
     awk -F : -v first_uid="${first_uid:-1000}" '
         BEGIN { NOBODY = 65534 }
@@ -176,11 +190,13 @@ select_people() {
 describe_account() {
     local name="$1" uid="$2" home="$3" shell="$4"
     printf 'account %s %s %s\ngroups %s\n' "$name" "$uid" "$shell" "$(id -Gn "$name")"
+    # An empty shell means /bin/sh. `no_shell` says that the account's shell is not installed.
     if [ -n "$shell" ] && [ ! -e "$shell" ]; then
         echo no_shell
     fi
 
     # Without a Match block, sshd has the same settings for everyone.
+    # `match_blocks` has the Match lines of sshd's configuration.
     if [ -n "$match_blocks" ]; then
         sshd_settings=$(read_sshd_settings "$name")
     fi

@@ -42,7 +42,8 @@ file=$(readlink -f "$file")
 # grep's status 1 only means that the key is not there.
 old_lines=$(grep -aF -- "$key" "$file") || [ $? = 1 ]
 if [ -n "$options" ]; then
-    # A line that also allows forwarding stays: this home may be that of a jump host.
+    # Nothing is to do if the key's line begins with these options. So a line with more options, which also allow
+    # forwarding, stays: this home may be that of a jump host.
     case $old_lines in
         "$options"*) exit 0 ;;
     esac
@@ -54,4 +55,5 @@ fi
 if [ -n "$options" ]; then
     append_key
 fi
+# With SELinux, sshd can only read files that have the right label.
 restorecon "$HOME/.ssh" "$file" 2>/dev/null || :

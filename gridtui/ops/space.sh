@@ -28,6 +28,7 @@ renice -n 19 -p $$ >/dev/null 2>&1
 ionice -c 3 -p $$ 2>/dev/null
 
 # fail MESSAGE
+# Print an error, and exit.
 fail() {
     printf '%s\n' "$1" >&2
     exit 1
@@ -36,6 +37,8 @@ fail() {
 # Print `BLOCKS LINK` once for each deleted file that a process has open or mapped. LINK is like /proc/812/fd/3.
 # Only files on the file system with the number `device` count.
 find_deleted_files() {
+    # The kernel shows such a link's target as `PATH (deleted)`. memfd and SYSV are shared memory, and not on a disk.
+    # stat prints `DEVICE HARD_LINKS BLOCKS INODE LINK`. A file that still has a hard link is counted under that name.
     timeout 20 find /proc/[0-9]*/fd /proc/[0-9]*/map_files -maxdepth 1 \
         -lname '/* (deleted)' ! -lname '/memfd:*' ! -lname '/SYSV*' -print0 |
         timeout 20 xargs -0 -r stat -L -c '%d %h %b %i %n' |
@@ -69,6 +72,7 @@ list_deleted_files() {
         pid=${process#/proc/}
         user=$(stat -c %U "$process")
         program=$(tr / _ <"$process/comm")
+        # The byte 1 replaces newlines in the path, so the line's own newline is printed separately.
         printf 'deleted %s %s %s %s/%s' "$blocks" "$pid" "$user" "$program" "$(readlink "$link")" | tr '\n' '\001'
         echo
     done
@@ -76,7 +80,7 @@ list_deleted_files() {
 
 # Print the lines of /proc/self/mountinfo that have the same device as the mount point in the exported `mount`.
 list_mounts_of_device() {
-    # The first pass finds the device (field 3) of the mount point (field 5).
+    # awk reads the file twice. The first pass (NR == FNR) finds the device (field 3) of the mount point (field 5).
     awk '
         NR == FNR {
             if ($5 == ENVIRON["mount"]) device = $3
@@ -91,7 +95,8 @@ list_mounts_of_device() {
 # unreadable, followed by the device number. The word `new` precedes each entry that has changed since `started`.
 list_entries() {
     local point relative pattern
-    # -xdev alone would count a bind mount twice. So collect `-o -path ./POINT` for each of those in "$@".
+    # -xdev keeps find out of other file systems, but not out of bind mounts of this one, whose files would count twice.
+    # So collect `-o -path ./POINT` in "$@" for each mount point below `root`. That is the fifth field of mountinfo.
     set --
     while read -r _ _ _ _ point _; do
         # mountinfo writes a space as \040, which `printf %b` needs as \0040.
@@ -110,7 +115,11 @@ list_entries() {
 $(list_mounts_of_device)
 END
 
-    # The upper bound of `new` is for a clock that is far behind.
+    # The expression has three parts:
+    # 1. Print `new` for an entry that has changed since `started`, and go on in any case. The upper bound is for a
+    # clock that is far behind, to which all files would look new.
+    # 2. A directory is skipped if it is one of the mount points in "$@". Otherwise it is `d`, or `x` and not entered.
+    # 3. Anything else is `f` if it has one link, and otherwise gets its inode.
     find . -xdev \
         \( -newerct "@$started" ! -newerct "@$((started + DAY_SECONDS))" -printf 'new\0' -o -true \) \
         -type d \( \
@@ -137,6 +146,9 @@ END
 #   owner_keys, owned[level, key]              its sums by owner; the key is UID for blocks, and fUID for files
 #   entry_count, entry_blocks, entry_texts     its largest entries
 #   floors                                     the size that an entry must exceed to be among them
+#
+# The input's fields are DEPTH ($1), BLOCKS ($2), UID ($3), KIND ($4) and NAME. awk has no local variables, so a
+# function declares them as further parameters, after a wide gap. `%.0f` prints large numbers in full in any awk.
 add_up() {
     awk -v device="$device" -v cache_names="/$cache_names/" -v chase_seconds="$chase_seconds" '
     BEGIN {
@@ -175,6 +187,7 @@ add_up() {
     }
 
     # Raise the floor of the directory at a level by a quarter, and drop the entries that no longer exceed it.
+    # The floor is the size that an entry must exceed to be kept. The kept entries move to the front of the arrays.
     function raise_floor(level,    at, kept) {
         floors[level] = floors[level] * 1.25 + 1
         kept = 0
@@ -188,7 +201,8 @@ add_up() {
         entry_count[level] = kept
     }
 
-    # Remember an entry of the directory at a level. Once it has twice as many as it may, drop the smaller ones.
+    # Remember an entry of the directory at a level. The text is `FILES KIND UID NAME`. Once the directory has twice
+    # as many entries as it may, drop the smaller ones. current_floor is a copy of floors[depth] that is faster to read.
     function keep_entry(level, blocks, text,    at, limit) {
         at = ++entry_count[level]
         entry_blocks[level, at] = blocks
@@ -238,6 +252,7 @@ add_up() {
     function move_owners_up(level,    n, keys, key, most_blocks) {
         for (n = split(owner_keys[level], keys, " "); n; n--) {
             key = keys[n]
+            # A key with an f counts files. The others count blocks.
             if (key !~ /f/ && owned[level, key] >= most_blocks) {
                 most_blocks = owned[level, key]
                 uids[level] = key
@@ -247,7 +262,7 @@ add_up() {
         }
     }
 
-    # Make the directory in the current line the current one.
+    # Make the directory in the input line the current one. Its own blocks, and itself as one file, become pending.
     function enter_directory(name, kind) {
         depth++
         child_depth = depth + 1
@@ -296,6 +311,7 @@ add_up() {
     # Return whether nearly all entries have been new for chase_seconds. We are then following a program that creates
     # them, and might never catch up. It is called every 1024 lines, which hold at most 512 new entries.
     function is_chasing() {
+        # Each new entry takes two lines. Fewer than 460, which is 90 percent, start the time again.
         if (new_entries < 460 || !chase_start) chase_start = now
         new_entries = 0
         return now - chase_start > chase_seconds
@@ -304,6 +320,7 @@ add_up() {
     # Return whether the inode in field 4 was seen before, and remember it.
     # To save memory, a hundred neighbouring inodes share one key, whose value lists their last two digits.
     function is_repeated_link(    key, last_digits) {
+        # For the inode 12345, the key is 00123 and the last digits are 45. The zeros are for inodes below 100.
         key = substr("00" $4, 1, length($4))
         last_digits = substr("00" $4, length($4) + 1) ","
         if (index(seen_inodes[key], last_digits)) return 1
@@ -311,6 +328,7 @@ add_up() {
         return 0
     }
 
+    # Every 1024 lines: print the progress, at most once a second, and give up if the directory keeps growing.
     NR % 1024 == 0 {
         # This reads the clock in any awk: srand() takes the time as its seed, and returns the previous seed.
         srand()
@@ -348,6 +366,7 @@ add_up() {
         kind = substr($4, 1, 1)
     }
 
+    # A directory. Its device number follows the letter in field 4.
     kind == "d" || kind == "x" {
         name = get_name()
         paths[child_depth] = child_depth ? paths[depth] "/" name : "."
@@ -360,6 +379,7 @@ add_up() {
         next
     }
 
+    # Any other file. One with several hard links counts only the first time.
     kind == "f" || !is_repeated_link() {
         pending_blocks = $2
         pending_files = 1

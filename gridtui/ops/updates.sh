@@ -5,7 +5,9 @@
 #                                      can be used without quotes.
 #   kernels.sh of the role `updates`   list_dpkg_packages, list_kernels_without_module, needs_module_packages and
 #                                      needs_kmod_packages. They are about NVIDIA's prebuilt kernel modules.
-#   reboot.sh of the role `reboot`     as the function ask_reboot_script
+#   reboot.sh of the role `reboot`     as the function ask_reboot_script. With `why`, it prints why the node needs a
+#                                      reboot. With `gpu`, the kernel that boots next, if that lacks the GPU's module.
+#                                      With `boot`, the running kernel, the newest, and those to which GRUB is pinned.
 #
 # Then it calls `main` with one of these. KEEP, WANTED, DRIVERS and UNITS are each one argument with a list of names.
 #   list                            print the node's state; needs no root
@@ -20,13 +22,17 @@
 # `start` stores $program, which is this whole script, and runs it outside the login's session. It leaves in $STATE:
 #   owner             the upgrade's process id, the boot, and the start time
 #   step              what it is doing
-#   outcome           the sections that write_outcome writes at its end
+#   outcome           written at its end, with these sections: @status (0 for success), @changes (of packages), @kept
+#                     (new versions of edited files), @units (that have failed), @stopped (units), @failure (reasons)
 #   earlier           the outcome's sections from the upgrade that this one continues
 #   blamed, stopped   the units that were down after the upgrade before it
 #   failed            `failed TIME` if it has failed, for the monitor
 #   log               the package manager's output, for root only
 #
 # `main` sets `work`, a temporary directory. $work/output has the output of the package manager's latest run.
+#
+# A kernel's "release" is what `uname -r` prints, such as 6.8.0-45-generic. A new kernel is "held", and not installed,
+# if it would lack its NVIDIA module. `apt-get -s` only simulates. `grep -vxFf FILE` drops the lines that are in FILE.
 # shellcheck disable=SC2016,SC2086,SC2154,SC3043
 STATE=/var/lib/gridtui-upgrade
 
@@ -58,6 +64,7 @@ uses_apt() {
 # Print a word that changes with each boot.
 # A container keeps the boot id of its host. So add the time of a file in /run, which each boot empties.
 identify_boot() {
+    # start_upgrade creates that file.
     echo "$(cat /proc/sys/kernel/random/boot_id)-$(stat -c %Z /run/gridtui-upgrade 2>/dev/null)"
 }
 
@@ -91,11 +98,12 @@ list_running_services() {
 # Print the enabled services that the last upgrade has stopped, and that nobody has started since.
 list_stopped_services() {
     local unit stopped_at
-    # sed prints the lines of the outcome's section `stopped`.
+    # sed prints the lines between `@stopped` and `@failure`: the units that the upgrade has stopped.
     sed -n '/^@stopped/,/^@failure/{/^@/!p;}' $STATE/outcome | while read -r unit; do
         if [ "$(systemctl is-enabled "$unit") $(systemctl is-active "$unit")" != 'enabled inactive' ]; then
             continue
         fi
+        # systemctl prints `InactiveEnterTimestamp=DATE`. If DATE is empty, `@0` below stands for the year 1970.
         stopped_at=$(TZ=UTC systemctl show -p InactiveEnterTimestamp "$unit" | cut -d = -f 2)
         # If it has stopped after the upgrade's end, it has run in between.
         if [ "$(date -d "${stopped_at:-@0}" +%s)" -gt "$(stat -c %Y $STATE/outcome)" ]; then
@@ -124,6 +132,7 @@ list_installed() {
         return 0
     fi
     # sed drops removed packages, the node's own architecture, and the first column.
+    # So `installed vim:amd64 2:9.0-1` becomes `vim 2:9.0-1`.
     dpkg-query -W -f '${db:Status-Status} ${Package}:${Architecture} ${Version}\n' | sed -n \
         -e '/^config-files /d' \
         -e '/^not-installed /d' \
@@ -160,6 +169,7 @@ describe_held_kernels() {
     echo @held_kernels
     apt-get -s -q upgrade --with-new-pkgs | list_kernels_without_module
     # Add those that automatic updates have held back (hold.sh of the role `updates`), unless they are installed by now.
+    # That file has a comment `// held: RELEASE RELEASE ...`.
     sed -n 's|^// held: ||p' /etc/apt/apt.conf.d/61gridtui-kernel | tr ' ' '\n' | while read -r release; do
         if ! list_dpkg_packages | grep -qxE "linux-image-(unsigned-)?$release"; then
             echo "$release"
@@ -199,17 +209,20 @@ wait_for_upgrade() {
 }
 
 # blame_upgrade KNOWN_UNITS
-# Add the failed units, apart from KNOWN_UNITS, to the last upgrade's outcome. Without one, create an empty outcome.
+# Record the units that have failed as caused by the last upgrade, so that the next run of `gridtui updates` stops too.
+# KNOWN_UNITS had failed before, and are left out. If there was no upgrade, first create the files of a successful one.
 blame_upgrade() {
     local known_units="$1"
     umask 022
     if [ ! -e $STATE/outcome ]; then
+        # The owner is `PID BOOT START_TIME`. This upgrade has no process and no boot.
         mkdir -p $STATE &&
             echo "0 - $(date +%s)" >$STATE/owner &&
             printf '@status\n0\n' >$STATE/outcome
     fi
     {
         echo @units || return
+        # awk copies the names that are not among the words of `known`.
         list_failed_units | awk -v known=" $known_units " '!index(known, " " $0 " ")'
     } >>$STATE/outcome
 }
@@ -252,6 +265,7 @@ retry_locked() {
 
 # Download dnf's package lists. If a source fails, print a line that begins with `Error:`.
 refresh_dnf_lists() {
+    # Forbid skipping a source at first, so that its failure shows.
     if ! dnf -q -y makecache --refresh --setopt=*.skip_if_unavailable=0 2>&1; then
         echo 'Error: dnf makecache failed'
         # Refresh at least the sources that can be reached.
@@ -262,12 +276,12 @@ refresh_dnf_lists() {
 
 # Download apt's package lists, and record the time. If a source fails, print lines that begin with `E:`.
 refresh_apt_lists() {
-    # A source that cannot be reached is only a warning for apt.
+    # A source that cannot be reached is only a warning for apt, so also look at its output.
     if retry_locked $REFRESH_LOCK_SECONDS apt-get -q update && ! grep -qE "$REFRESH_FAILED" "$work/output"; then
         : >/var/lib/apt/lists/gridtui-refreshed
         return
     fi
-    # The last grep fails if apt has given no reason.
+    # Print apt's reasons, with its warnings (W:) turned into errors (E:). The last grep fails if it has given none.
     if ! grep -E "$REFRESH_FAILED" "$work/output" | sed 's/^W:/E:/' | grep .; then
         echo 'E: apt-get update failed'
     fi
@@ -285,8 +299,9 @@ refresh_lists() {
 # --- planning
 
 # pin_packages only|except NAMES
-# Write apt's preferences to $work/pins. They freeze `only` the installed packages in NAMES, or all `except` those.
-# They also forbid the kernels in `held_kernels`, and include the node's own preferences.
+# Write a file of apt_preferences(5) to $work/pins, which freezes installed packages at their current version: `only`
+# those in NAMES, or all `except` those. The priority 1001 wins over any newer version.
+# The file also forbids the kernels in `held_kernels`, with the priority -1, and includes the node's own preferences.
 pin_packages() {
     local mode="$1" names="$2" release
     list_installed | awk -v mode="$mode" -v names=" $names " '
@@ -317,15 +332,18 @@ choose_arguments() {
         choose_dnf_arguments "$keep" "$wanted"
         return 0
     fi
+    # The rest is for nodes that get NVIDIA's module from a package for each kernel. The '' means: remove no package.
     if ! needs_module_packages; then
         choose_apt_arguments "$keep" "$wanted" ''
         return
     fi
+    # If no package has to stay as it is, first try an upgrade that also replaces the driver.
     if [ -z "$keep" ] && choose_driver_replacement "$wanted"; then
         return 0
     fi
 
-    # Simulate the plain upgrade. If it brings kernels without their module, plan again without them.
+    # Simulate the plain upgrade. If it brings kernels without their module, plan again. The second call has the same
+    # arguments, but leaves those kernels out, because it reads `held_kernels`.
     choose_apt_arguments "$keep" "$wanted" '' || return
     [ -n "$arguments" ] || return 0
     apt-get -s $arguments >"$work/output" 2>&1 || return
@@ -351,6 +369,7 @@ choose_dnf_arguments() {
 # REMOVALS are the packages to remove, each with a `-` at its end, as apt-get takes them.
 #
 # A simulation (-s) prints `Inst NAME ...` for each package that it would install or upgrade.
+# The arguments refer to $work/pins, which this writes. Kernels in `held_kernels` are left out.
 choose_apt_arguments() {
     local keep="$1" wanted="$2" removals="$3" options possible needed
     arguments=''
@@ -381,7 +400,8 @@ choose_apt_arguments() {
 # Fails unless that upgrade brings the new driver and a complete kernel, and removes nothing else.
 choose_driver_replacement() {
     local wanted="$1" removals
-    # A module's package is named like linux-modules-nvidia-550-6.8.0-45-generic.
+    # Find the modules that a full upgrade would remove, such as linux-modules-nvidia-550-6.8.0-45-generic.
+    # The simulation prints `Remv NAME ...` for each. A `-` after the name tells apt-get to remove the package.
     removals=$(apt-get -s $APT_OPTIONS dist-upgrade 2>/dev/null | awk '
         $1 == "Remv" && $2 ~ /^linux-modules-nvidia-[0-9].*-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-/ { printf "%s- ", $2 }')
     [ -n "$removals" ] || return 1
@@ -470,7 +490,9 @@ refuse_upgrade() {
 }
 
 # carry_over_outcome CONTINUES
-# Copy what the next upgrade needs from the last one's outcome. CONTINUES is 1 if it continues that one, or empty.
+# Before the last upgrade's outcome is deleted, save what the next upgrade needs in `earlier`, `blamed` and `stopped`.
+# CONTINUES is 1 if the next upgrade continues the last one, and so must also report its changes. Otherwise it is empty,
+# and `earlier` is emptied.
 carry_over_outcome() {
     local continues="$1"
     if [ -n "$continues" ]; then
@@ -517,9 +539,11 @@ start_upgrade() {
     rm -f $STATE/owner $STATE/outcome
     echo installing >$STATE/step || exit
     : >$STATE/log || exit
+    # identify_boot reads the time of this file.
     : >/run/gridtui-upgrade || exit
 
-    # Unlike a service, a scope of systemd is not restarted by needrestart.
+    # If systemd allows it, run in a scope, outside the login's unit. Unlike a service, a scope is not restarted by
+    # needrestart, the program that restarts services after an upgrade.
     if systemd-run --quiet --scope true 2>/dev/null; then
         in_scope="systemd-run --quiet --scope --unit=gridtui-upgrade-$$"
     fi
@@ -553,6 +577,7 @@ install_updates() {
         cat "$work/output" >>$STATE/log
     fi
 
+    # This sets `arguments`, which is empty if there is nothing to upgrade.
     choose_arguments "$keep" "$wanted"
     status=$?
     if [ $status = 0 ]; then
@@ -592,7 +617,11 @@ list_kept_files() {
 }
 
 # Read the log, and print dpkg's error about a package, with its cause. Then print the first error of any other kind.
-# The caller uses only the first line.
+# The caller uses only the first line. `last_words` is the previous line, unless that only reports progress. For
+# example:
+#   cannot create /var/lib/app                                   the last words of the package's script
+#   dpkg: error processing package app (--configure):
+#    installed app package post-installation script subprocess returned error exit status 1
 find_failure() {
     awk '
         # The last words of a failed script come just before this line. The next line has only its exit status.
@@ -614,7 +643,8 @@ find_failure() {
         END { print first_error }'
 }
 
-# Read the output of dnf 4 or 5, and print the first error of a package's script, with the script's last words.
+# Read the output of dnf 4 or 5, and print the first line that matches $SCRIPT_FAILED, without its prefix such as
+# `error:`. Append `last_words`: the last line that the failed script itself has printed, which usually is the cause.
 find_script_failure() {
     # dnf 5 puts `>>>` in front of the lines about scripts.
     awk -v failed="$SCRIPT_FAILED" '
@@ -623,6 +653,7 @@ find_script_failure() {
             print $0 (last_words == "" ? "" : ": " last_words)
             exit
         }
+        # Another script begins, or its output does.
         /^>>> (Running|Scriptlet output)/ {
             last_words = ""
             next
@@ -632,6 +663,7 @@ find_script_failure() {
             last_words = ""
             sub(/^.* [0-9]+[/][0-9]+/, "")
         }
+        # What is left of any line, unless it is blank, may be the output of a script.
         { sub(/^>>> */, "") }
         /[^ ]/ { last_words = $0 }'
 }
@@ -639,6 +671,8 @@ find_script_failure() {
 # Print the units in $work/running that no longer run, apart from those that start on demand and stop by themselves.
 list_ended_units() {
     local unit
+    # grep prints the lines of the file that are not in its input. A unit starts on demand if D-Bus or another unit,
+    # such as a socket, starts it.
     list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
         if ! systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)'; then
             echo "$unit"
@@ -660,6 +694,7 @@ record_state_before() {
 
 # Print `NAME OLD NEW` for each package that has changed since $work/before. A version that does not exist is `-`.
 list_changed_packages() {
+    # awk first reads $work/before (NR == FNR), and then the current list. Both have lines `NAME VERSION`.
     list_installed | awk '
         NR == FNR {
             old[$1] = $2
@@ -690,7 +725,8 @@ changes_need_reboot() {
 }
 
 # watch_services START_TIMES
-# Give the services time to fail. START_TIMES is the output of list_start_times before the upgrade.
+# Wait, so that services which the upgrade has broken have time to fail. Wait longer if any service was restarted.
+# START_TIMES is the output of list_start_times before the upgrade.
 watch_services() {
     local start_times="$1"
     # A new service may fail at once.
@@ -703,6 +739,7 @@ watch_services() {
 
 # print_failure DISABLED_UNITS
 # Print the reasons for a failed upgrade, the most precise one first. Only the first line counts.
+# DISABLED_UNITS names the units that were enabled and running before the upgrade, and now are neither.
 print_failure() {
     local disabled_units="$1"
     # grep drops empty lines.
@@ -714,6 +751,7 @@ print_failure() {
 
 # write_outcome STATUS DISABLED_UNITS
 # Write the file `outcome`, which ends the upgrade. It appears atomically. The other facts come from the files in $work.
+# STATUS is 0 if the upgrade has succeeded. DISABLED_UNITS is for print_failure. This also restores edited files.
 write_outcome() {
     local status="$1" disabled_units="$2"
     {
@@ -742,6 +780,7 @@ write_outcome() {
 run_upgrade() {
     local keep="$1" wanted="$2" drivers="$3" status start_times disabled_units
     trap '' HUP
+    # This lets set_step record the steps.
     is_detached=1
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     record_state_before
@@ -752,7 +791,8 @@ run_upgrade() {
 
     set_step 'reading the versions back'
     list_changed_packages >"$work/changes"
-    # Debian and Red Hat leave no sign of a needed reboot that every login can read.
+    # Debian and Red Hat leave no sign of a needed reboot that every login can read. So create the file that Ubuntu
+    # uses.
     if changes_need_reboot "$drivers"; then
         : >>/run/reboot-required
     fi

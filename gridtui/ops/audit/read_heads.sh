@@ -1,4 +1,5 @@
 # Print the heads of audit logs that this node has stored. witnesses.py runs this for `gridtui audit verify`.
+# A "head" is the number and the hash of a log's latest entry. A rewritten log no longer has that hash.
 #
 # Usage: MAX_BYTES
 # Root also reads what other logins have stored. The login's own file comes last, because only the end is printed.

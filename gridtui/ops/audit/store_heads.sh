@@ -1,4 +1,5 @@
 # Append standard input, which has the heads of audit logs, to this login's witness file. witnesses.py runs this.
+# A "head" is the number and the hash of a log's latest entry. A rewritten log no longer has that hash.
 umask 077
 directory="$HOME/.local/state/gridtui"
 if [ ! -f "$directory/witness" ]; then

@@ -38,6 +38,7 @@ require_readable() {
         124 | 137) fail hung ;;
     esac
 
+    # With an empty format, stat prints only its error, such as `stat: cannot statx 'x': Permission denied`.
     if ! problem=$(stat -L -c '' "$path" 2>&1); then
         case $problem in
             *'No such file or directory' | *'Not a directory') fail missing ;;
@@ -52,13 +53,15 @@ require_readable() {
 # Print the path of each mount point of a network file system, one per line.
 list_network_mounts() {
     local point
-    # /proc/mounts writes a space as \040, which `printf %b` needs as \0040.
+    # A line of /proc/mounts is `SOURCE POINT TYPE OPTIONS ...`. It writes a space as \040, which `printf %b` needs as
+    # \0040.
     grep -E "^[^ ]+ [^ ]+ ($NETWORK_TYPES) " /proc/mounts | sed 's/\\/\\0/g' | while read -r _ point _; do
         printf '%b\n' "$point"
     done
 }
 
-# Read paths, one per line. Print `NAME/` for each that is directly in the current directory.
+# Read paths, one per line. Print `NAME/` for each that is directly in the current directory, all on one line.
+# In /mnt, the paths /mnt/a, /mnt/b and /srv/c give `a/b/`.
 select_children() {
     local child
     while IFS= read -r child; do
@@ -71,7 +74,8 @@ select_children() {
 
 # list_names COMMAND...
 # Print `./NAME` and a NUL for each name in the current directory for which `COMMAND... NAME` succeeds.
-# Look at no more than `max_entries` names, and leave out those in `skipped_names`, which is like /./../NAME/.
+# Look at no more than `max_entries` names. Leave out those in `skipped_names`, which has a slash on both sides of each
+# name: `/./../nfs/` stands for `.`, `..` and `nfs`.
 list_names() {
     local remaining="$max_entries" name
     for name in .* *; do
@@ -95,7 +99,8 @@ list_names() {
 }
 
 # list_account_names FIELD passwd|group
-# Print `NAME:ID` for the ids in this field of `records`, whose fields are separated by slashes.
+# Print `NAME:ID` for the users or groups that own the listed files. If getent fails, print all local ones.
+# `records` has a line for each file, and FIELD is the position of the uid or gid among its slash-separated fields.
 # stat would look up the names again for every entry, which takes most of its time.
 list_account_names() {
     local field="$1" database="$2"
@@ -115,7 +120,8 @@ print_directory() {
     printf '%s\0' directory "$PWD" "$mounts"
     [ "$verb" != stat ] || return 0
 
-    # Each record is MODE/SIZE/MODIFIED/LINKS/UID/GID/./NAME//.
+    # Each record is MODE/SIZE/MODIFIED/LINKS/UID/GID/./NAME//, so the uid is field 5 and the gid field 6.
+    # `true` selects every name.
     records=$(list_names true | xargs -0 -r stat -c %f/%s/%Y/%h/%u/%g/%n//)
     status=$?
     printf '%s\n\0%s\0' "$records" "$status"
@@ -142,7 +148,7 @@ print_file() {
     # The dot protects newlines at the end of the name. It is removed again, with the newline that readlink adds.
     real_path=$(readlink $OPEN_FILE && echo .) || fail '/proc is not mounted'
     real_path=${real_path%??}
-    # Reading these blocks, and takes the data away from its real reader.
+    # Reading one of these files would wait for new messages, and take them away from the program that should get them.
     case $real_path in
         /proc/kmsg | /sys/*/trace_pipe*) fail special ;;
     esac

@@ -49,6 +49,7 @@ report_saved() {
 # Succeed if the file's content has this hash.
 has_hash() {
     local path="$1" hash="$2"
+    # For its standard input, sha256sum prints `HASH  -`.
     [ "$(sha256sum <"$path")" = "$hash  -" ]
 }
 
@@ -64,6 +65,7 @@ is_unchanged() {
 # Copy SOURCE over the open file without emptying that first, and then cut off what remains of its old content.
 overwrite_with() {
     local source="$1"
+    # Unlike `>`, `1<>` does not empty the file. dd copies nothing, and only cuts the file at the position `seek`.
     cat "$source" 1<>$OPEN_FILE || return
     dd if=/dev/null of=$OPEN_FILE bs=1 seek="$(stat -c %s "$source")" 2>/dev/null
 }
@@ -100,7 +102,7 @@ enter_private_directory() {
     [ "$PWD" = "$base/$work" ] || fail changed
     [ -z "$(ls -A)" ] || fail changed
 
-    # It must be ours, with no permissions for the group and for others.
+    # It must be ours, with no permissions for the group and for others. stat prints UID/MODE, such as 1000/700.
     case $(stat -c %u/%a .) in
         "$(id -u)"/*00) ;;
         *)
@@ -138,6 +140,7 @@ prepare_replacement() {
     cp -L --attributes-only --preserve=all --preserve=xattr $OPEN_FILE "$copy" || return
     # Compare MODE/LINKS/UID/GID. The copy has one link, so a file with hard links differs.
     [ "$(stat -c %f/%h/%u/%g "$copy")" = "$(stat -L -c %f/%h/%u/%g $OPEN_FILE)" ] || return 1
+    # cp has also copied the old time of modification.
     touch "$copy" || return
     flush_file "$copy" || return
     has_hash "$copy" "$new_hash"
@@ -160,7 +163,8 @@ try_atomic_save() {
 
 # Write `new` into the open file, whose content so far is in `old`.
 write_new_content() {
-    # Grow the file first, so that a full disk shows before any old byte is replaced.
+    # First append the bytes of `new` that lie beyond the old size, so that a full disk shows before any old byte is
+    # replaced.
     tail -c +$(($(stat -c %s old) + 1)) new >>$OPEN_FILE || return
     overwrite_with new || return
     flush_file $OPEN_FILE
@@ -189,6 +193,7 @@ save_in_place() {
     if [ -n "$is_saved" ]; then
         report_saved in-place
     fi
+    # Saving has failed. If the old content is back, only report why. fail_with_output and report_saved both exit.
     if has_hash $OPEN_FILE "$old_hash"; then
         fail_with_output "$output"
     fi

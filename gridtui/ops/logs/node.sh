@@ -2,6 +2,7 @@
 # and then sends one line `call MARK FUNCTION ARGUMENT...` for each request. The shell ends when that input ends.
 #
 # If sudoers allows only single programs, shell.py sets `sudo` to 1.
+# The "controller" is the machine that runs gridtui, and sends the requests.
 export LC_ALL=C SYSTEMD_COLORS=0
 sudo=''
 # Without field separators, an unquoted variable is expanded as a pattern, but is not split into words.
@@ -16,9 +17,11 @@ exec 3<&0 4>&1
 
 # call MARK FUNCTION ARGUMENT...
 # Run a function in a subshell. After its output, print `MARK STATUS ERROR`, with the first line of its standard error.
+# MARK is a word by which the controller recognises that last line.
 call() {
     local mark="$1" errors status
     shift
+    # Capture only standard error. The output goes straight to the controller, through descriptor 4.
     errors=$("$@" 2>&1 >&4 </dev/null)
     status=$?
     printf '%s %s %.500s\n' "$mark" "$status" "${errors%%"$NEWLINE"*}"
@@ -68,7 +71,8 @@ hello() {
 require_journal() {
     local denial='permission denied (needs group adm or systemd-journal)'
     command -v journalctl >/dev/null || fail 1 "journalctl is not installed"
-    # Look only at the errors. The first two groups come from sudo, and the third from journalctl.
+    # Look only at the errors. The first two branches and `must have a tty` match those of sudo, and the others those of
+    # journalctl.
     case $(run_program journalctl -n 1 2>&1 >/dev/null) in
         *"password is required"* | *"authentication is required"*) fail $DENIED "$denial" ;;
         *"afraid I can"* | *sudoers* | *"not allowed"* | *sudo*"not found"*) fail $DENIED "$denial" ;;
@@ -90,6 +94,7 @@ check_journal() {
     local unit
     require_journal
     for unit in "$@"; do
+        # The reply is `LoadState=not-found` for an unknown unit, and empty without systemd.
         case $(systemctl show -p LoadState -- "$unit" 2>/dev/null) in
             "" | *=not-found)
                 if ! has_entries --unit="$unit"; then
@@ -102,11 +107,13 @@ check_journal() {
 
 # check_boot OFFSET
 # Print `missing` if the journal lacks that boot, and `volatile` if the journal is not written to disk.
+# OFFSET is as for `journalctl --boot`: -1 is the boot before the current one.
 check_boot() {
     local offset="$1" current_boot
     if ! has_entries --boot="$offset"; then
         echo missing
     fi
+    # The journal writes a boot id without dashes. It is on the disk if /var/log/journal has entries of this boot.
     current_boot=$(tr -d - </proc/sys/kernel/random/boot_id)
     if ! has_entries -D /var/log/journal _BOOT_ID="$current_boot"; then
         echo volatile
@@ -142,6 +149,7 @@ is_podman_unused() {
 
 # find_container NAME
 # Print `ENGINE IS_RUNNING START_TIME` for the container of docker or podman that has this name, or fail with a reason.
+# The status of a failure is $DENIED if root might find the container, and otherwise 1.
 find_container() {
     local name="$1" problem='' status=1 engine reply
     # The `<` marks where the answer begins, because warnings may precede it.
@@ -151,6 +159,7 @@ find_container() {
         if [ "$engine" = podman ]; then
             # Root has its own Podman containers, so root may still find it.
             status=$DENIED
+            # Such a user has no containers, so do not ask. An earlier `problem`, from docker, is kept.
             if is_podman_unused; then
                 problem=${problem:-"unknown container $name"}
                 continue
@@ -177,7 +186,7 @@ find_container() {
     done
 
     if [ "$status" = $DENIED ] && [ -z "$sudo" ]; then
-        # Match a uid other than 0, together with an unknown container.
+        # An ordinary user (a uid other than 0) does not see root's containers. So add a hint to `unknown container`.
         case $(id -u):$problem in
             [1-9]*:unknown*) problem="$problem, unless it is root's: that needs sudo" ;;
         esac
@@ -199,7 +208,8 @@ container() {
 # --- files
 
 # has_closed_parent PATTERN
-# Succeed if we may not look into one of the directories above the files that PATTERN means.
+# Succeed if we may not list or enter one of the directories in PATTERN, such as /var/log/app in `/var/log/app/*.log`.
+# Files may then exist although the pattern matches none.
 has_closed_parent() {
     # Each step drops the last name. Nothing is left above an absolute path, and `.` above a relative one.
     local parent="${1%/*}" directory
@@ -230,9 +240,11 @@ is_plain_file() {
 # Print `DEVICE:INODE SIZE MTIME PATH` for each readable file that matches, and `denied PATH` for the other ones.
 # For a pattern that matches no plain file, print `missing PATTERN`, `unsupported PATTERN` or `denied PATTERN`.
 list_files() {
-    # The readable files are appended to "$@", behind the patterns.
+    # sh has no arrays. So the readable files are appended to "$@", and the patterns are shifted away at the end.
     local pattern_count="$#" pattern problem file
     for pattern in "$@"; do
+        # This stays `missing` if nothing matches, becomes `unsupported` with the first match, and is cleared with the
+        # first plain file.
         problem=missing
         # shellcheck disable=SC2086 # a pattern; IFS is empty
         for file in $pattern; do
@@ -252,7 +264,7 @@ list_files() {
             else
                 printf 'denied %s\n' "$file"
             fi
-            # The controller refuses far fewer files than this.
+            # Stop at about 1000 files. The controller refuses a request long before it has that many.
             [ $# -lt 1000 ] || break
         done
 
@@ -285,6 +297,7 @@ list_rotations() {
 
 # read_bytes PATH DEVICE:INODE OFFSET COUNT
 # Print COUNT bytes of a file, from OFFSET on. Print nothing if the file was replaced or removed since it was listed.
+# DEVICE:INODE is what list_files has printed for it. A file that is gone is no error.
 read_bytes() {
     local path="$1" inode="$2" offset="$3" count="$4"
     # shellcheck disable=SC2094 # the file is only read

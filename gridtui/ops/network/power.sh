@@ -21,7 +21,7 @@ count_ticks() {
         # /proc/stat is that of the host. So add up utime, stime, cutime and cstime of each process.
         cat /proc/[0-9]*/stat | awk '
             {
-                # Drop the pid and the name, which may contain spaces.
+                # Drop `PID (NAME) `, because the name may contain spaces. The four times are then fields 12 to 15.
                 sub(/.*\) /, "")
                 ticks += $12 + $13 + $14 + $15
             }
@@ -38,6 +38,7 @@ inspect_node() {
     local ticks_before percent file card
     ticks_before=$(count_ticks)
     sleep 2
+    # A hundredth of a second of CPU time in each second is one percent of a CPU.
     percent=$((($(count_ticks) - ticks_before) / 2))
     if [ "$percent" -ge $BUSY_PERCENT ]; then
         echo "busy programs use $percent % of a CPU"
@@ -56,7 +57,9 @@ inspect_node() {
     fi
 } 2>/dev/null
 
-# Print `BOOT_ID:START:SUSPENDS`. START is the start time of process 1, because a container keeps its host's boot id.
+# Print `BOOT_ID:START:SUSPENDS`, a text that changes with each boot and each suspend. So it shows whether the node has
+# slept between two calls.
+# START is the start time of process 1, because a container keeps its host's boot id.
 # SUSPENDS is the number of suspends since the boot, or `unknown`.
 print_period() {
     local boot_id init_start suspends
