@@ -6,14 +6,17 @@
 #   manages   lines of the form `KIND ENTRY`, such as `file /etc/motd` or `unit ssh.service`
 #   wanted    the names of the role's packages
 #
-# Prints `ROLE state DIGEST`. Then it prints `ROLE source PATH` and `ROLE host NAME` for each file and host name that
-# the role needs from the controller. Prints nothing for a role that has to run in any case.
+# Prints `ROLE state DIGEST`. While the digest stays the same, nothing that the role manages has changed.
+# Then it prints `ROLE source PATH` and `ROLE host NAME` for each file and host name that the role needs from the
+# controller, the machine that runs gridtui. Prints nothing for a role that has to run in any case.
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 export LC_ALL PATH
 set -f
 
-# Prints the entries of one kind, one on each line. Reads $record.
+# list_entries KIND
+# Prints the entries of that kind in $record, the record of the current role, one on each line.
+# For the kind `file`, the line `file /etc/motd` gives `/etc/motd`.
 list_entries() {
     local kind="$1"
     sed -n "s/^$kind //p" "$record/manages"
@@ -70,6 +73,7 @@ records=$1
 shift
 for role; do
     record=$records/$role
+    # A role has to run if it has no record yet, or if its record has an entry of the kind `always`.
     if [ ! -s "$record/manages" ] || [ -n "$(list_entries always)" ]; then
         continue
     fi

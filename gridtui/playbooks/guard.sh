@@ -1,4 +1,5 @@
-# Runs the guard as root, and passes all arguments on to it. guard.py sends it after setting these variables:
+# Runs the guard as root, and passes all arguments on to it. The guard is a program on the node that rolls back a risky
+# change unless it is confirmed in time. guard.py sends this script after setting these variables:
 #
 #   guard_path      the path of the guard on the node
 #   has_password    1 if the sudo password follows on standard input, or 0

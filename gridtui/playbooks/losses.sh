@@ -15,7 +15,8 @@ begin_section() {
 
 # ---- edited files
 
-# Prints the paths of those sudo rules of the playbook `users` in which people have added or changed a line.
+# Prints the paths of the sudo files that people have edited, among those that the playbook `users` has written.
+# The playbook writes a file gridtui-user-ACCOUNT with two lines: a comment and one rule.
 list_edited_user_rules() {
     local path suffix account original_rule
     for path in /etc/sudoers.d/gridtui-user-*; do
@@ -23,7 +24,7 @@ list_edited_user_rules() {
         case $suffix in
             *.* | *'~') continue ;; # sudo ignores these files
         esac
-        # That is why the file's name has a + for each dot in the account's name.
+        # Because sudo ignores a name with a dot, the file's name has a + for each dot in the account's name.
         account=$(echo "$suffix" | tr + .)
         original_rule="$account ALL=(ALL:ALL) NOPASSWD: ALL"
         # Does the file have any line other than these two?
@@ -67,6 +68,7 @@ list_listening_sockets() {
 # Prints `INODE PROGRAM` for each process that holds a listening socket.
 list_listening_programs() {
     # find prints `/proc/PID/fd socket:[INODE]` for each open socket. awk reads the tables first, and then those lines.
+    # For a listening socket, it reads the program's name from /proc/PID/comm.
     find /proc/[0-9]*/fd -lname 'socket:*' -printf '%h %l\n' | awk '
         FILENAME != "-" {
             if ($4 == "0A" || $4 == "07") listening["socket:[" $10 "]"] = 1
@@ -92,8 +94,10 @@ inspect_firewall() {
     list_listening_sockets
     begin_section programs
     list_listening_programs
+    # The first and the last port that the kernel gives to clients.
     begin_section ephemeral
     cat /proc/sys/net/ipv4/ip_local_port_range
+    # The UDP port of the mesh, gridtui's encrypted network between the nodes.
     begin_section mesh_port
     sed -n 's/^ListenPort = //p' /etc/gridtui/mesh/peers
 }
@@ -123,6 +127,7 @@ print_password_state() {
     local account="$1"
     local hash
     hash=$(getent shadow "$account" | cut -d: -f2)
+    # In shadow(5), a `!` in front of the hash locks the password, and `*` stands for none.
     case $hash in
         '!'*) echo locked ;;
         '' | '*'*) echo no ;;
@@ -132,6 +137,7 @@ print_password_state() {
 
 # print_key_types ACCOUNT UID HOME SSHD_SETTINGS
 # Prints the size and type of each key that may log in to the account, on one line: `256(ED25519) 3072(RSA) `.
+# SSHD_SETTINGS is the output of print_sshd_settings. A relative path in it starts at the home.
 print_key_types() {
     local account="$1"
     local uid="$2"
@@ -157,7 +163,8 @@ print_key_types() {
 }
 
 # list_login_accounts SSHD_SETTINGS
-# Prints `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key.
+# Prints `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key, unless the playbook
+# `users` has locked it. PASSWORD is from print_password_state, and KEYS from print_key_types.
 list_login_accounts() {
     local settings="$1"
     local account uid home shell password keys expiry
@@ -187,10 +194,11 @@ inspect_ssh() {
     settings=$(print_sshd_settings)
     echo "$settings"
 
+    # Forwarding X11 needs this program.
     begin_section xauth
     command -v xauth
 
-    # The directory services on the line `passwd:`, without comments.
+    # The network services, such as LDAP, that provide further accounts. They are on the line `passwd:`.
     begin_section directory
     sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis'
 
@@ -220,6 +228,7 @@ inspect_updates() {
 
 # Prints the uids that have a process which is not a zombie.
 list_busy_uids() {
+    # Each process has a line such as `State: Z (zombie)`, and later a line `Uid: 1000 ...`.
     grep -hE '^(State|Uid):' /proc/[0-9]*/status | awk '
         $1 == "State:" { state = $2 }
         $1 == "Uid:" && state != "Z" { print $2 }
@@ -228,6 +237,7 @@ list_busy_uids() {
 
 # Prints the sections about the accounts that the playbook `users` manages, for losses_users.py.
 inspect_users() {
+    # The playbook's own record of the people whom it manages.
     begin_section people
     cat /var/lib/gridtui/users.json
 
@@ -241,7 +251,7 @@ inspect_users() {
     begin_section busy_uids
     list_busy_uids
 
-    # The people whose keys the playbook has revoked.
+    # The people whose keys the playbook has revoked. Each line of the file is `KEY NAME`.
     begin_section revoked
     cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
 

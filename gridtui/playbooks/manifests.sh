@@ -4,6 +4,7 @@
 # line is `DIGEST RUN_ID`, where the digest covers the playbook's files and variables. The other lines are the output
 # of sha256sum for the files that the playbook manages.
 
+# has_same_files MANIFEST_PATH
 # Succeeds if all files that the manifest lists still have their checksums, or if it lists none.
 has_same_files() {
     local manifest="$1"
@@ -58,6 +59,7 @@ write_manifest() {
 }
 
 # remove_manifests DIRECTORY NAME...
+# Removes the manifests of these playbooks.
 remove_manifests() {
     local directory="$1"
     shift

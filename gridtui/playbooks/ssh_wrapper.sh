@@ -20,8 +20,9 @@ has_mark() {
     esac
 }
 
-# Copies the input from the line after the mark on. Reads $output_mark and $control_path.
-# If the mark never comes, it prints what it has read, because that explains why the account cannot run commands.
+# Copies the input, but drops the "banner": all lines up to and including the one with $output_mark.
+# If the mark never comes, it prints the banner instead, because that explains why the account cannot run commands.
+# If there is no banner, it creates $control_path.silent. $control_path is the connection's socket, or empty if unknown.
 # It is meant for the end of a pipeline: it replaces or ends its shell.
 strip_banner() {
     IFS= read -r line
@@ -47,7 +48,7 @@ strip_banner() {
     exec cat
 }
 
-# Runs ssh with the given arguments, and writes its exit status to descriptor 4.
+# Runs ssh with the given arguments, and writes its exit status to descriptor 4. ssh inherits neither 3 nor 4.
 run_ssh() {
     ssh "$@" 3>&- 4>&-
     echo $? >&4

@@ -16,7 +16,12 @@
 #   leave_out LIST                      copies the lines of the input that are not in the list
 #   list_own_files_with WORDS PATH...   prints people's own files that have one of the words outside comments
 #   is_adopted_group GROUP              succeeds if people would lose logins, rights or files with the group
-#   list_removable_packages, list_needed_packages, list_edited_files and explain_refusal
+#   list_removable_packages PLAYBOOK...             prints the packages that they have installed, and that nobody needs
+#   list_needed_packages REMOVABLE PLAYBOOK...      prints the other packages that they have installed
+#   list_edited_files REMOVABLE PLAYBOOK...         prints the files whose edits by hand the undo would lose
+#   explain_refusal EDITED_FILES                    prints a reason to refuse the undo for each file of sudo rules
+#
+# "People's own" files and units are those that administrators have made, and not gridtui.
 LC_ALL=C
 export LC_ALL
 SSHD_CONFIG=/etc/ssh/sshd_config
@@ -36,6 +41,7 @@ list_applied() {
 # list_groups PLAYBOOK...
 # Prints `group NAME` for each of the playbooks' groups that stays because people rely on it.
 # Prints `left_group NAME (MEMBERS)` for each other one that has members.
+# The playbooks' groups are those that they have created or manage.
 list_groups() {
     local group
     local members
@@ -69,6 +75,7 @@ list_accounts() {
 
     # The accounts that the playbooks manage, but have not created.
     read_records manages "$@" | sed -n 's/^user //p' | leave_out "$created" | while read -r account; do
+        # This line begins the block of keys that `base` has added. The time limit is for a home on a dead file server.
         if timeout 5 grep -qsx '# begin gridtui' "$(find_home "$account")/.ssh/authorized_keys"; then
             echo "keyless $account"
         fi
@@ -84,6 +91,7 @@ list_accounts() {
 # Prints people's own files that hold a copy of gridtui's firewall, as after `nft list ruleset >/etc/nftables.conf`.
 list_firewall_copies() {
     local table
+    # Search for the line that begins the firewall's table, `table inet NAME {`.
     table=$(grep -so -m 1 'table inet [A-Za-z0-9_-]*' /etc/gridtui/firewall.nft)
     if [ -n "$table" ]; then
         list_own_files_with "$table {" /etc
@@ -112,7 +120,8 @@ list_referring_files() {
 }
 
 # list_unit_additions PLAYBOOK...
-# Prints people's own drop-ins for the units that the undo removes, and the links of units that start with them.
+# Prints the paths of what people have added to the units that the undo removes: files that override their settings
+# (drop-ins), and links that start other units together with them.
 list_unit_additions() {
     local unit
     for unit in $(list_units "$@"); do
@@ -144,6 +153,7 @@ explain_dependent_units() {
     done
 }
 
+# read_sshd_settings CONFIG_FILE
 # Prints the settings that sshd gets from a configuration file, or nothing if the file is invalid.
 # Match blocks are not compared, because they win both before and after the undo.
 read_sshd_settings() {
@@ -152,7 +162,9 @@ read_sshd_settings() {
     sshd -T -f "$config" || sshd -T -f "$config" -C user=root,host=localhost,addr=127.0.0.1
 } 2>/dev/null
 
-# Writes sshd's configuration as it will be after the undo to a directory: sshd_config and sshd_config.d.
+# copy_own_sshd_config TARGET
+# Writes sshd's configuration as it will be after the undo to the directory TARGET: sshd_config and sshd_config.d.
+# The undo removes gridtui's file 00-gridtui.conf, and gridtui's block in sshd_config.
 copy_own_sshd_config() {
     local target="$1"
     local path

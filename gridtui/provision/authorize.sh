@@ -8,6 +8,7 @@ ssh_folder=$HOME/.ssh
 keys_file=$ssh_folder/authorized_keys
 
 # Succeeds if the playbook `users` has revoked the key with this base64 data, in $keys_file or on the whole node.
+# In $keys_file, the playbook turns the line of such a key into a comment. leavers-keys lists them for the whole node.
 is_revoked() {
     local key_data="$1"
     {
@@ -16,7 +17,8 @@ is_revoked() {
     } 2>/dev/null | grep -qF -- "$key_data"
 }
 
-# Succeeds if $keys_file has this text outside comments.
+# is_authorized 'TYPE DATA'
+# Succeeds if $keys_file has this key outside comments.
 is_authorized() {
     local type_and_data="$1"
     grep -v '^[[:space:]]*#' "$keys_file" | grep -qF -- "$type_and_data"

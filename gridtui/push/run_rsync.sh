@@ -23,6 +23,7 @@ require_programs() {
         exit 127
     fi
     if ! has_program rsync; then
+        # Tell the controller the distribution, such as `debian`, so that it can say how to install rsync.
         if [ -r /etc/os-release ]; then
             distribution=$(
                 # shellcheck source=/dev/null
@@ -40,6 +41,7 @@ require_programs() {
 create_lock_file() {
     mkdir -m 700 "$lock_directory" 2>/dev/null
     [ ! -L "$lock_directory" ] || return 1
+    # -O tests whether we own it.
     # shellcheck disable=SC3067
     if [ -e "$lock_directory" ] && [ ! -O "$lock_directory" ]; then
         return 1
@@ -55,14 +57,16 @@ create_lock_file() {
     [ ! -L "$lock_file" ]
 }
 
-# Lock $lock_file through file descriptor 9, which stays open. If another transfer holds the lock, exit with status 75.
-# Fail if no lock can be used, because the file or its directory has an unexpected type or owner.
-# The previous holder removes the file and the directory at any moment, so each step may need another attempt.
+# Lock $lock_file through file descriptor 9, which stays open. If another transfer holds the lock, exit with status 75
+# (EX_TEMPFAIL). Fail if no lock can be used, because the file or its directory has an unexpected type or owner. The
+# transfer then runs without one.
+# The previous holder may remove the file and the directory at any moment, so each step may need another attempt.
 acquire_lock() {
     local attempts=0
     while create_lock_file && [ "$attempts" -lt 50 ]; do
         attempts=$((attempts + 1))
         if [ ! -f "$lock_file" ] || [ ! -r "$lock_file" ]; then
+            # Give up if something unusable is there. If the file has just been removed, try again.
             [ ! -e "$lock_file" ] || return 1
             continue
         fi
@@ -101,6 +105,7 @@ fi
 # connection breaks.
 "$@"
 status=$?
+# sudo exits with 1 if it refuses the command.
 if [ "$1" = sudo ] && [ "$status" = 1 ]; then
     echo "$sudo_failed_mark" >&2
 fi

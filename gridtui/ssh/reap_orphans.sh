@@ -39,6 +39,7 @@ list_orphans() {
     set --
     # shellcheck disable=SC2013 # the file has words, not lines
     for child in $(cat "/proc/$sshd_pid"/task/*/children); do
+        # This script is a child of that sshd too.
         if [ "$child" != $$ ]; then
             stdout=$(readlink "/proc/$child/fd/1")
             stderr=$(readlink "/proc/$child/fd/2")

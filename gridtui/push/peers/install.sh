@@ -1,10 +1,11 @@
 # Helpers for the command that moves a broadcast's files to their destination. install.py appends that command.
 #
+# A broadcast sends one archive to many nodes. It holds the "sources", the files and directories that the user pushes.
 # onnode.sh runs the whole text on a node. It has set $stage, and has unpacked source number N into $stage/out/t/N.
 # shellcheck disable=SC2154
 
-# Give the unpacked files the modes that they would get from root's cp(1): nobody else may write to them, and no file
-# has a set-user-ID or set-group-ID bit. rsync cannot do that, because it only links the files.
+# Give the unpacked files the modes that they would get from root's cp(1): only the owner may write to them, and no file
+# has a set-user-ID or set-group-ID bit (6000). rsync cannot change the modes, because it only makes hard links to them.
 restrict_modes() {
     chmod -R go-w "$stage/out/t" || return
     find "$stage/out/t" -type f -perm /6000 -exec chmod ug-s {} +

@@ -58,7 +58,8 @@ has_program() {
 # --- Grants in $authorized_keys
 # A line is added with one write(2), and removed by renaming a new file over the old one. sshd never sees half a file.
 
-# Lock ~/.ssh against other broadcasts, through file descriptor 9. Without flock, or after 10 seconds, go on unlocked.
+# Lock ~/.ssh against other broadcasts, through file descriptor 9. Fails without flock, or after waiting for 10 seconds.
+# The callers then go on without the lock.
 lock_keys() {
     has_program flock || return 1
     exec 9<"$HOME/.ssh" || return 1
@@ -102,7 +103,8 @@ add_key() {
 # has_key MARK_PATTERN: return whether $authorized_keys has a line whose mark matches this basic regular expression.
 has_key() {
     local mark_pattern="$1"
-    # The plus is a plain character here: `add_key` may have put one after the mark.
+    # The mark ends the line. `+*` allows the plus that `add_key` may have put after it: here, a plus is a plain
+    # character.
     grep -aq -e " $mark_pattern+*\$" "$authorized_keys"
 }
 
@@ -169,6 +171,7 @@ grant_access() {
     shift 3
 
     # sshd runs this script for each delivery. It notes the PID of that sshd in `doors`, for `end_feeder_sessions`.
+    # Then it runs COMMAND ($*), and tells `process_events` that parts have arrived.
     cat >"$script" <<END
 cd $tmp || exit 1
 echo \$PPID >>doors
@@ -200,6 +203,7 @@ sweep_keys() {
     grep -aq ' gridtui-peers:' "$authorized_keys" || return 0
 
     now=$(date +%Y%m%d%H%M%S)
+    # The line of a grant is `restrict,command="...",from="...",expiry-time="..." ssh-ed25519 KEY MARK`.
     grep -a '^restrict,command=.* gridtui-peers:[A-Za-z0-9.]*+*$' "$authorized_keys" | while IFS= read -r line; do
         # Take the text between the quotes of expiry-time="20200101000000".
         expiry=${line#*expiry-time=\"}
@@ -252,6 +256,7 @@ clean_up() {
     # Ignore signals, also the one that this function sends below.
     trap '' HUP INT TERM PIPE
     trap - EXIT
+    # $run_mark is `gridtui-peers:RUN`, so this pattern matches the marks of all grants of this run.
     remove_key "$run_mark\\.[0-9]*"
     end_feeder_sessions
     # 0 means every process in our process group.
@@ -312,6 +317,7 @@ check_parts() {
     for file in "$stage"/in/*; do
         part=${file##*/}
         is_number "$part" || continue
+        # sh has no arrays, so `process_events` stores each hash in a variable of its own.
         eval "expected_hash=\${hash_$part-}"
         # If the controller has not sent the hash yet, a later call checks the part.
         [ -n "$expected_hash" ] || continue
@@ -341,7 +347,7 @@ accept_part() {
 }
 
 # Give `unpack_parts` the verified parts in their order, from $next_part up to the first one that is still missing.
-# Advances $next_part. File descriptor 4 is the pipe to `unpack_parts`.
+# Advances $next_part, the first part that is not queued yet. File descriptor 4 is the pipe to `unpack_parts`.
 queue_parts_for_unpacking() {
     while [ -e "$stage/order/$next_part" ]; do
         echo "$next_part" >&4
@@ -351,6 +357,7 @@ queue_parts_for_unpacking() {
 }
 
 # Tell `unpack_parts`, through file descriptor 4, that the archive has ended, if $next_part has reached $part_count.
+# $part_count is `none` until the controller has sent the number of parts.
 end_unpacking_if_complete() {
     if [ "$next_part" = "$part_count" ]; then
         echo end >&4
@@ -396,6 +403,7 @@ install_files() {
         return
     fi
 
+    # The installed files get the login's own umask, and not the private one of this script.
     umask "$original_umask"
     # While another transfer holds the destination's lock, try again for about 90 seconds.
     while :; do
@@ -420,10 +428,12 @@ notify_sender() {
 
 # start_feeding RECEIVER USER ADDRESS PORT HOST_KEY_ALGORITHMS FIRST_PART SKIPPED_PARTS: start a background process that
 # feeds a receiver, and add the receiver to $receivers. An earlier process for that receiver is stopped.
+# USER to HOST_KEY_ALGORITHMS are for `log_in`, and the last two arguments for `send_parts`.
 start_feeding() {
     local receiver="$1" file
     local pipe="$tmp/child.$receiver"
     stop_feeding "$receiver"
+    # Replace the pipe of an earlier process, and remove the socket of its login.
     if rm -f "$pipe" "$tmp/link.$receiver" && mkfifo "$pipe"; then
         exec 8<>"$pipe"
     fi
@@ -431,6 +441,7 @@ start_feeding() {
     # The new process inherits file descriptor 8, and reads its notices from there.
     feed_receiver "$@" &
     receivers="$receivers $receiver"
+    # Offer it the parts that we already have. `accept_part` offers the later ones.
     for file in "$stage"/have/*; do
         if [ -e "$file" ]; then
             # The file's name is the part's number.
@@ -550,6 +561,7 @@ send_parts() {
         esac
 
         # Start each transfer before waiting for the previous one, so that two run at a time.
+        # `choose_batch` sets $batch to the next parts to send.
         while choose_batch; do
             # shellcheck disable=SC2086
             send_batch "$receiver" $batch &
@@ -569,6 +581,7 @@ choose_batch() {
     batch=
     while [ "$part" -le "$highest_available" ] && [ "$batch_size" -lt 4 ]; do
         if is_sent "$part"; then
+            # All parts up to this one are sent, so later calls can begin after it.
             if [ "$part" = "$lowest_unsent" ]; then
                 lowest_unsent=$((lowest_unsent + 1))
             fi
@@ -601,7 +614,8 @@ send_batch() {
     # These options make ssh fail if the shared login is gone, and not connect by itself. So the host `x` is a dummy.
     ssh_command="ssh -F /dev/null -S $tmp/link.$receiver -o ControlMaster=no -o ProxyCommand=false -o BatchMode=yes"
     if [ -e "$tmp/after.$receiver" ]; then
-        # The receiver's login shell prints text, and this script removes it. It cannot work with non-blocking pipes.
+        # The receiver's login shell prints text, which would confuse rsync. `process_events` has stored a script that
+        # runs ssh and removes that text. The script cannot work with non-blocking pipes.
         ssh_command="sh $tmp/after.$receiver $ssh_command"
         blocking_option=--blocking-io
     fi
@@ -624,6 +638,7 @@ send_batch() {
 
 # measure_latency NODE ADDRESS PORT: measure the time to connect to another node's sshd. Runs in the background.
 # Reports "trip NODE MICROSECONDS". Instead of a number, "none" means unreachable, and "unknown" that we cannot measure.
+# NODE is that node's number, and is only repeated in the report.
 measure_latency() {
     local node="$1" address="$2" port="$3" microseconds
     if ! has_program bash || ! has_program timeout; then
@@ -632,6 +647,7 @@ measure_latency() {
     fi
 
     # bash can open a TCP connection. Its $EPOCHREALTIME without the decimal point is the time in microseconds.
+    # The time counts only if an SSH server answers, whose first four bytes are `SSH-`.
     # shellcheck disable=SC2016
     local connect='
         before=${EPOCHREALTIME/[.,]/}
@@ -651,7 +667,8 @@ measure_latency() {
 # They come from the controller, except for `wake`, which follows each delivery of parts.
 process_events() {
     local verb arg1 arg2 arg3 arg4 arg5 arg6 arg7
-    # The functions that this one calls share these variables.
+    # The functions that this one calls share these variables: the numbers of the nodes that we feed, the next part to
+    # unpack, and the number of parts in the archive once that is known.
     receivers=
     next_part=0
     part_count=none
@@ -769,9 +786,11 @@ prepare_tmp() {
     ln -s "$stage/in" "$tmp/in"
     mkfifo "$tmp/events" "$tmp/order"
     exec 3<>"$tmp/events" 4<>"$tmp/order"
+    # The number of the controller's pings so far, for `run_watchdog`.
     echo 0 >"$tmp/beat"
 
-    # The controller runs this script as rsync's server when it delivers parts itself.
+    # The controller runs this script as rsync's server when it delivers parts itself. Its `wake` tells `process_events`
+    # that parts have arrived.
     cat >"$tmp/take" <<END
 cd $tmp || exit 1
 rsync "\$@"
@@ -781,8 +800,9 @@ exit \$status
 END
 }
 
-# Write to $tmp/speaks the command that our rsync asks a receiver to run. A grant must name that command exactly, and it
-# depends on rsync's version. So this runs rsync as `send_batch` does, with a script in the place of ssh.
+# Find out which command (`rsync --server ...`) our rsync asks a receiver to run, and write it to $tmp/speaks.
+# A grant must name that command exactly, and it depends on rsync's version. So this runs rsync as `send_batch` does,
+# but with the script $tmp/show in the place of ssh. Nothing is sent, and the file and the host `x` are dummies.
 record_server_command() {
     # The script drops its first argument, the host, and records the others.
     cat >"$tmp/show" <<END

@@ -1,4 +1,5 @@
 # Read-only questions about a node, which the controller asks before a transfer.
+# The controller is the machine that runs gridtui. A "push" copies files to the node, and a "pull" copies them from it.
 #
 # script.py appends calls of these functions, and sends the whole text to a shell on the node. That shell belongs to the
 # login user, or to root if the transfer uses sudo.
@@ -98,7 +99,8 @@ find_ids() {
 # print_gid GROUP: print the number of the group with this name, without a newline. Print nothing if it is unknown.
 print_gid() {
     local group="$1"
-    # Both commands print lines of the form NAME:PASSWORD:GID:MEMBERS.
+    # Both commands print lines of the form NAME:PASSWORD:GID:MEMBERS. awk gets the name through its environment,
+    # because `-v` would interpret backslashes in it.
     if command -v getent >/dev/null; then
         getent group -- "$group"
     else
@@ -162,7 +164,8 @@ describe_unwritable() (
     end_field
 )
 
-# find_hidden PATH...: print the first of the paths that is a directory which we may not enter.
+# find_hidden PATH...: print the first of the paths that is a directory which we may not enter, so that its files are
+# hidden from us. The field is empty if there is none.
 find_hidden() {
     local path
     for path in "$@"; do
@@ -175,7 +178,8 @@ find_hidden() {
 }
 
 # --- Foreign links
-# A link is foreign if it belongs neither to root nor to the login. Its owner decides where it leads root.
+# A symbolic link is foreign if it belongs neither to root nor to the login. Such a link is dangerous for a transfer
+# with sudo, because another user can point it at any file, which root would then read or overwrite.
 
 # find_foreign_link PATH: print three fields: the first foreign link on the way to PATH, its owner, and its text.
 # The fields are empty if there is none.
@@ -184,7 +188,8 @@ find_foreign_link() {
     print_foreign_link "$path" || printf '\0\0\0'
 }
 
-# find_foreign_source PATTERN: the same as find_foreign_link, for every path that a source of a pull matches.
+# find_foreign_source PATTERN: print three fields, as find_foreign_link does, for the first foreign link on the way to
+# any path that PATTERN matches. PATTERN is what the user wants to pull, such as `/home/*/logs`.
 find_foreign_source() {
     local pattern="$1"
     visit_matches print_foreign_parent "$pattern" && return
@@ -277,6 +282,7 @@ visit_matches() {
 
     # Compare the name of each entry in the directory, including hidden ones, with the pattern's first part.
     for path in "$prefix"* "$prefix".*; do
+        # $first_part has no quotes, so it is a pattern. $rest is empty or begins with a slash.
         # shellcheck disable=SC2254
         case ${path##*/} in
             . | ..) ;;
@@ -300,7 +306,8 @@ print_type() {
     return 1
 }
 
-# expand_source PATTERN: print the record of print_type for each match. Without one, rsync takes the pattern as a name.
+# expand_source PATTERN: print the record of print_type for each path that PATTERN matches, all in one field.
+# If nothing matches, try PATTERN as a plain name, as rsync does.
 expand_source() {
     local pattern="$1" matches
     matches=$(visit_matches print_type "$pattern")
@@ -333,6 +340,7 @@ find_attributes() (
     local directory="$1" pattern="$2"
     shift 2
     if cd -P "$directory"; then
+        # Use the first program that works: getfattr, Python or ls.
         if command -v getfattr >/dev/null; then
             getfattr --absolute-names -m "$pattern" "$@" | grep -a '^# file: '
         else

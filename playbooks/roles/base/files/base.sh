@@ -37,7 +37,7 @@ die() {
     exit 1
 }
 
-# Succeeds if the script must only say what it would change.
+# Succeeds if the script must only say what it would change. The end of this file sets CHECK from the arguments.
 is_dry_run() {
     [ "$CHECK" = 1 ]
 }
@@ -54,6 +54,7 @@ is_container() {
 
 # list_sysctl_files SYSCTLS
 # Prints `PATH VALUE` for each file in /proc/sys that belongs to one of the lines NAME=VALUE, and that is writable.
+# For example, `vm.swappiness=10` gives `/proc/sys/vm/swappiness 10`.
 list_sysctl_files() {
     local sysctls="$1"
     local name value path
@@ -74,7 +75,7 @@ is_settable_sysctl() {
     case $setting in
         net.ipv[46].*) ;;
         *)
-            # Other settings may belong to the host, even if a container can write them.
+            # A container has its own network settings. All others may belong to the host, even if it can write them.
             if is_container; then
                 return 1
             fi
@@ -82,7 +83,7 @@ is_settable_sysctl() {
     esac
     case $setting in
         kernel.unprivileged_bpf_disabled=[02])
-            # 1 is stricter than 2, and locked until the next boot.
+            # If the current value is 1, the kernel refuses 0 and 2 until the next boot. 1 is stricter than both.
             if grep -qsx 1 $BPF_SYSCTL; then
                 return 1
             fi
@@ -100,6 +101,7 @@ print_possible_limits() {
     for limit in $limits; do
         name=${limit%%=*}
         value=${limit#*=}
+        # Try it as the soft and the hard limit of a command that does nothing.
         if ! prlimit "--$name=$value:$value" true 2>/dev/null; then
             value=$(prlimit "--$name" --noheadings --raw --output=HARD) || exit
         fi
@@ -121,7 +123,7 @@ look() {
         fi
     done
 
-    # As on NFS with root_squash.
+    # Even root cannot write to /home if that is on NFS with root_squash.
     if [ -e /home ] && [ ! -w /home ]; then
         echo 'home locked'
     fi
@@ -163,7 +165,8 @@ list_original_sysctls() {
 
 # write_sysctl PATH VALUE WANTED
 # Gives a file of /proc/sys this value, and says so, unless it has the value already.
-# If the kernel refuses, this exits for a path in the lines WANTED. For an original value, it only prints a note.
+# WANTED has a line `PATH VALUE` for each sysctl that the role asks for. If the kernel refuses one of these, this exits.
+# It only prints a note if it cannot restore an original value, or change $BPF_SYSCTL, which may be locked.
 write_sysctl() {
     local path="$1"
     local value="$2"
@@ -213,6 +216,7 @@ set_sysctls() {
 find_leaver() {
     local line="$1"
     [ -f $LEAVERS_KEYS ] || return 0
+    # In each line of $LEAVERS_KEYS, $1 is a key and $2 the name of its owner.
     LINE=$line awk '
         index(ENVIRON["LINE"], $1) {
             print $2
@@ -259,6 +263,7 @@ list_other_keys() {
     local old_text="$1"
     local keys="$2"
     local blobs
+    # sed drops empty lines, and keeps only the blob of each other line.
     blobs=$(printf '%s\n' "$keys" | sed -E '/^$/d; s,.* (AAAA[A-Za-z0-9+/]+).*,\1,')
     print_our_block "$old_text" | grep -v '^#' | grep -vF -e "$blobs"
 }
@@ -283,7 +288,8 @@ report_lost_options() {
     local old_text="$2"
     local keys="$3"
     local blob options
-    # sed turns `OPTIONS TYPE BLOB COMMENT` into `BLOB OPTIONS`, and drops comments and keys without options.
+    # grep drops the old lines that are unchanged. sed turns `OPTIONS TYPE BLOB COMMENT` into `BLOB OPTIONS`, and drops
+    # comments and keys without options. A blob that is not in KEYS at all is a removed key, and gets no note.
     print_our_block "$old_text" |
         grep -vxF -e "$keys" |
         sed -nE 's/^([^#].*) [^ ]+ (AAAA[^ ]+).*/\2 \1/p' |
@@ -322,14 +328,15 @@ write_as_user() {
     if [ -z "$text" ]; then
         runuser -u "$user" -- rm -f "$file"
     else
-        # Several nodes may share the home, so the temporary file has the name of this one.
+        # Several nodes may share the home, so the temporary file has this node's name. `keys` is only the shell's $0.
         printf '%s\n' "$text" | runuser -u "$user" -- sh -c "$write_input" keys "$file" "$file.gridtui.$(uname -n)"
     fi
 }
 
 # update_keys_file USER FILE add|replace KEYS
-# Puts the keys into our block of an authorized_keys file. With `add`, the other keys in that block stay.
-# It reads and writes as the user, whose home may hold links to root's files.
+# Puts the keys into our block of an authorized_keys file. With `add`, the other lines in that block stay: the keys of
+# earlier runs, and the comments with revoked keys. The keys of leavers are written as comments.
+# Prints the change and notes about it. It reads and writes as the user, whose home may hold links to root's files.
 update_keys_file() {
     local user="$1"
     local file="$2"
@@ -411,6 +418,8 @@ enable_time_service() {
 # Zombies do not count. Neither do the user's service manager, its message bus and podman's idle process.
 describe_work() {
     local user="$1"
+    # A line of ps is `STATE PID PROGRAM`, and the state Z is a zombie. podman's idle process is catatonit or
+    # `podman pause`.
     ps -u "$user" -o stat=,pid=,comm= | awk '
         $1 ~ /^Z/ { next }
         / (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$/ { next }
@@ -437,6 +446,7 @@ require_idle_user() {
 stop_background_processes() {
     local user="$1"
     if [ -d /run/systemd/system ]; then
+        # Stop the user's service manager. With lingering, systemd would keep it running without a login.
         loginctl disable-linger "$user" || :
         systemctl stop "user@$(id -u "$user").service" "user-runtime-dir@$(id -u "$user").service" || :
     fi

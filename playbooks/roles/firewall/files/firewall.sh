@@ -25,6 +25,7 @@ UNIT=gridtui-firewall.service
 UNIT_FILE=/etc/systemd/system/$UNIT
 # Holds the digest of what describe_installation printed after the last `load`.
 LOADED=/var/lib/gridtui/firewall
+# The checksums of the files that `load` has written, for the role `record`, which undoes playbooks.
 CHECKSUMS=/var/lib/gridtui/record/firewall/checksums
 
 # Prints the SHA-256 of the input.
@@ -32,8 +33,10 @@ print_digest() {
     sha256sum | cut -d' ' -f1
 }
 
-# Prints the loaded table, without the sets that change between runs.
-# The output is numeric, because protocol names depend on /etc/protocols.
+# print_table TABLE
+# Prints the loaded table, without the sets that change between runs: `counted...`, in which the kernel counts recent
+# SSH connections, and `mesh...`, which allow_mesh fills. A set ends with a brace that is indented by one tab.
+# The output has no counters (-s), and is numeric (-n), because protocol names depend on /etc/protocols.
 print_table() {
     local table="$1"
     nft -s -n list table inet "$table" 2>/dev/null | awk '
@@ -76,6 +79,8 @@ print_ruleset() {
 # A line is `closed NAME` if the table drops packets by default, and `open NAME` if it drops only some.
 list_filtering_tables() {
     local own_table="$1"
+    # nft prints `table FAMILY NAME {`, and within that `chain NAME {`. A chain for incoming packets begins with a line
+    # such as `type filter hook input priority filter; policy drop;`, and its rules follow.
     print_ruleset | awk -v own="inet $own_table" '
         $1 == "table" { name = $2 " " $3 }
         $1 == "chain" { in_input_chain = 0 }
@@ -93,6 +98,7 @@ list_filtering_tables() {
             for (name in kind) print kind[name], "the nftables table " name
         }' | sort
 
+    # iptables drops by default if that is the policy of its chain INPUT, or a rule there has no condition.
     if iptables-save | grep -qE '^:INPUT DROP|^-A INPUT -j (DROP|REJECT)'; then
         echo closed iptables
     fi
@@ -104,10 +110,11 @@ uses_ufw() {
     if ufw status | grep -q '^Status: active'; then
         return 0
     fi
-    # The value may be in quotes.
+    # At a boot, the unit loads the rules if ufw.conf has ENABLED=yes. The value may be in quotes.
     if grep -qi '^ENABLED=.\{0,1\}yes' /etc/ufw/ufw.conf && is_active_or_enabled ufw.service; then
         return 0
     fi
+    # Without the program, we cannot ask for the status. Then an active unit counts.
     ! command -v ufw >/dev/null && systemctl is-active --quiet ufw.service
 }
 
@@ -120,7 +127,8 @@ list_other_firewalls() {
     if uses_ufw; then
         echo ufw
     fi
-    # Where our rules are already set up, somebody has decided to use both.
+    # Other tables that drop by default count only before our first `load`. Where our rules are already set up, somebody
+    # has decided to use both.
     if [ ! -e $RULES ]; then
         list_filtering_tables "$own_table" | sed -n 's/^closed //p'
     fi
@@ -134,7 +142,8 @@ list_open_sshd_addresses() {
     # Turns `LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:(("sshd",pid=7,fd=3))` into `0.0.0.0:22 7`.
     local address_and_pid='s/^[^ ]* *[^ ]* *[^ ]* *\([^ ]*\) .*("sshd",pid=\([0-9]*\),.*/\1 \2/p'
     ss -Hltnp | sed -n "$address_and_pid" | while read -r address pid; do
-        # Sessions ("sshd: USER") listen too, for forwarded ports.
+        # Leave out sessions, which listen for forwarded ports. Their command line is `sshd: USER`, and that of the
+        # server is `sshd: /usr/sbin/sshd ...`.
         if ! grep -qa '^sshd: [^/]' "/proc/$pid/cmdline"; then
             echo "$address"
         fi
@@ -163,6 +172,7 @@ list_sshd_socket_addresses() {
     local socket
     for socket in ssh.socket sshd.socket; do
         if systemctl -q is-active $socket || systemctl -q is-enabled $socket; then
+            # A line is like `Listen=[::]:22 (Stream)`.
             systemctl show -p Listen $socket | sed -n 's/^Listen=\(.*\) (Stream)$/\1/p'
             # systemd may not have read these files yet.
             sed -n 's/^ *ListenStream *= *//p' /etc/systemd/system/$socket /etc/systemd/system/$socket.d/*.conf
@@ -184,6 +194,7 @@ list_sshd_ports() {
 
 # ---- the mesh
 
+# read_mesh_element mesh_interface|mesh_port
 # Prints what belongs in one of the table's two sets for the mesh: its interface, in quotes, or its UDP port.
 # It prints nothing if this node has no mesh.
 read_mesh_element() {
@@ -198,6 +209,7 @@ read_mesh_element() {
 # The mesh calls this too, so the two playbooks can run in either order.
 allow_mesh() {
     local table set_name
+    # The file with the rules names its table in a line `add table inet NAME`. The loop prints commands for nft.
     table=$(sed -n 's/^add table inet //p' $RULES)
     for set_name in mesh_interface mesh_port; do
         echo "flush set inet $table $set_name"
@@ -207,7 +219,8 @@ allow_mesh() {
 
 # ---- the current state
 
-# Prints the state of everything that `load` sets up: the table, the files and the unit.
+# Prints the state of everything that `load` sets up: the table, the files and the unit. Only its digest is used, to
+# notice drift. The mesh may change its two sets, so they get a line only if they differ from the mesh's settings.
 describe_installation() {
     local table="$1"
     local set_name elements
@@ -234,6 +247,11 @@ print_digest_if_intact() {
 }
 
 # Prints what the controller needs to plan the rules. Each section is a line `== NAME`, followed by its text.
+# printf repeats its format for each pair of a name and a text. These names need a word:
+#   others   the other firewalls
+#   tables   the other tables that filter incoming packets, without the word `open` or `closed`
+#   file     the installed rules; `table` has the loaded ones
+#   intact   the digest of the installed rules, or nothing after drift
 print_facts() {
     local table="$1"
     printf '== %s\n%s\n' \
@@ -260,6 +278,7 @@ print_state() {
 
 # ---- changes
 
+# write_file PATH MODE
 # Writes the input to a file, completely or not at all.
 write_file() {
     local path="$1"
@@ -285,6 +304,7 @@ restart_unit() {
     systemctl restart $UNIT
 }
 
+# load_rules TABLE UNIT_TEXT SCRIPT_TEXT
 # Installs the rules from the input, this script and the unit, and loads the rules. Exits if that fails.
 load_rules() {
     local table="$1"
@@ -304,9 +324,11 @@ load_rules() {
         nft -f $RULES || exit 1
     fi
 
+    # Remember this state, so that print_digest_if_intact can notice later changes.
     describe_installation "$table" | print_digest | write_file $LOADED 0600
 }
 
+# unload_rules TABLE DRY_RUN
 # Disables the unit and removes the table, and prints a line for each. If `dry_run` is 1, it only prints.
 unload_rules() {
     local table="$1"
