@@ -332,7 +332,8 @@ choose_arguments() {
         choose_dnf_arguments "$keep" "$wanted"
         return 0
     fi
-    # The rest is for nodes that get NVIDIA's module from a package for each kernel. The '' means: remove no package.
+    # Only a node that gets NVIDIA's module from a package for each kernel needs more than a plain upgrade.
+    # The argument '' means that no package is to be removed.
     if ! needs_module_packages; then
         choose_apt_arguments "$keep" "$wanted" ''
         return
