@@ -11,8 +11,16 @@
 #   levels-VERSION          The output of the probe, which tests which sandbox levels work. This is $levels.
 #   prober                  The PID and start time of a probe that is running.
 #
-# The directories (home, spool, kept, run), `refuse`, and the functions for processes come from common.sh.
-# find_process and read_process set process_id and process_start. installer.py adds the function `probe`.
+# From common.sh (installer.py adds the function `probe`):
+#   home, spool, kept, run   the runner's directory, and in it those of running jobs, ended jobs and this boot
+#   host                     this node's name. $run is $home/run/HOST@BOOT
+#   read_process PID|self    sets process_id and process_start, which together identify a process
+#   find_process FILE        does the same for the process that the file names, and fails if that has ended
+#   is_alive PID START       succeeds if that process still runs
+#   read_clock               sets `now` to the centiseconds since boot
+#   refuse REASON            sets `refusal` to the reason, and fails
+#   explain_write_error      prints a reason such as `: No space left on device`, or nothing
+#   restore_login            restores the login's umask and locale. login_path is the login's PATH
 
 # exit_unfit REASON
 # Tell the controller why this node cannot run its jobs, and exit.
@@ -45,6 +53,7 @@ admit_controller() {
 
     IFS=' ' read -r known_epoch adopter 2>/dev/null <"$file"
     [ "$known_epoch" -le "$own_epoch" ] || exit_unfit "$adopter has adopted this queue"
+    # If our epoch is newer, record it with a rename, so that nobody reads a half-written file.
     if [ "$known_epoch" != "$own_epoch" ]; then
         mkdir -p "${file%/*}" || return
         echo "$controller" >"$file.$$" || return
@@ -62,15 +71,17 @@ remove_stale_channels() {
     for directory in "$run"/ears/*; do
         [ -d "$directory" ] || continue
         name=${directory##*/}
-        # This is PID.START.
+        # The name is QUEUE.PID.START. `server` is its PID.START, and identifies the channel's process `serve`.
         server=${name#*.}
         if find_process "$directory/main"; then
+            # Its listener runs, with the PID process_id. Leave it alone unless it serves our queue. Several channels
+            # without a queue may exist at once.
             if [ "${name%%.*}" != "$own_queue" ] || [ "$own_queue" = - ]; then
                 continue
             fi
             kill "$process_id" 2>/dev/null
         elif is_alive "${server%%.*}" "${server#*.}"; then
-            # Its listener is still starting.
+            # Its process `serve` runs, so its listener is still starting.
             continue
         fi
         remove_channel "$name"
@@ -108,6 +119,7 @@ remove_channel() {
 # Succeed if systemd-logind will kill our processes when this SSH session ends.
 is_killed_at_logout() {
     local user settings setting kills=no spared_users='' only_users=''
+    # logind kills only the processes in a session's cgroup, such as session-12.scope.
     case $(cat /proc/self/cgroup 2>/dev/null) in
         *session-*) ;;
         *) return 1 ;;
@@ -136,7 +148,8 @@ is_killed_at_logout() {
 }
 
 # check_scope --system|--user
-# Refuse unless that systemd manager can give us a scope: a place for our processes outside the session.
+# Test whether that systemd manager can give us a scope: a place for our processes outside the SSH session, where logind
+# does not kill them. If it cannot, set `refusal` to the reason, and fail.
 check_scope() {
     local manager="$1" problem='logind kills processes at logout (KillUserProcesses)'
     if [ "$manager" = --user ]; then
@@ -170,15 +183,18 @@ is_probe_current() {
 # A slow node may need longer than a controller waits. So the probe has its own session, and the next channel waits for
 # the same probe.
 await_probe() {
+    # This tells the controller what it is waiting for.
     echo probing
     while find_process "$run/prober"; do
         sleep 1
     done
+    # $0 is this script. Its task `probe` is store_probe.
     is_probe_current || setsid "$@" "$0" probe >/dev/null 2>&1 </dev/null
     [ -s "$levels" ] || exit_unfit "cannot write to $home$(explain_write_error)"
 }
 
-# Run the probe, and store its output atomically.
+# Run the probe, and store its output atomically as the file $levels. Meanwhile, the file `prober` names this process,
+# so that other channels wait for it (await_probe). If the probe fails, $levels stays as it was.
 store_probe() {
     local output="$levels.$$"
     read_process self
@@ -226,7 +242,9 @@ furnish_channel() {
     local directory="$1"
     read_clock
     mkfifo "$directory/fifo" || return
+    # The time has a fixed width, so that a later one fits in its place.
     printf '%012d\n' "$now" >"$directory/beat" || return
+    # This only reserves the space. The listener writes its PID there.
     echo >"$directory/main"
 } 2>/dev/null
 
@@ -251,6 +269,7 @@ serve() {
 
 # run_channel NAME DIRECTORY SHELL...
 # Start the listener, and forward standard input to its FIFO until one of the two ends.
+# NAME and DIRECTORY are those of the channel. SHELL is the command with which to run this script.
 # The FIFO also gets the keepers' reports. It is needed because a shell cannot wait for two inputs.
 run_channel() {
     local name="$1" directory="$2" fifo="$2/fifo" shell manager=--user logout_problem='' line forwarder
@@ -263,6 +282,8 @@ run_channel() {
     if command -v nice >/dev/null; then
         set -- nice -n 1 "$@"
     fi
+    # Jobs must outlive this SSH session. If they cannot, the listener still starts, and gets the reason in
+    # logout_problem.
     if is_killed_at_logout; then
         if [ "$(id -u)" = 0 ]; then
             manager=--system
@@ -279,7 +300,8 @@ run_channel() {
     # shellcheck disable=SC2094
     exec 4<>"$fifo" 5>"$fifo" 6<&0 3<"$fifo" 4>&-
 
-    # The forwarder holds the only lasting write end, so the listener exits with it.
+    # The forwarder copies the controller's requests to the FIFO.
+    # It holds the only lasting write end, so the listener exits with it.
     (
         exec 3<&- >/dev/null
         while IFS= read -r line <&6; do
@@ -289,6 +311,7 @@ run_channel() {
     forwarder=$!
     exec 5>&- 6<&-
 
+    # Start the listener as a new run of this script, $0. It reads from descriptor 3, and replies on our output.
     (
         restore_login && exec "$@" "$0" listen "$name" "$logout_problem" "$login_path" "$shell" "$directory"
     ) </dev/null 2>/dev/null &

@@ -15,8 +15,10 @@
 
 job=${0%/*}
 
-# Be the placeholder job, and exit with the session's status. If it sends none, exit with gt_status (command.py), or 0.
+# Be the placeholder job: wait until the session ends, and exit with the status that it sends through `door`.
+# If it sends none, exit with gt_status, which command.py may set before this script, or else with 0.
 hold_reservation() {
+    # The background process is a watchdog: it kills this shell ($$) when the controller stops creating `beat`.
     : >"$job/beat"
     mkfifo "$job/door" || exit
     (
@@ -40,13 +42,17 @@ unit=gridtui-${job##*/}
 . "$job/launcher"
 
 # Move this process into the job's existing cgroups. This replaces the launcher's function, which would create new ones.
-# box_held gets the limits that those cgroups enforce. box_enter then uses ulimit for the remaining ones.
+# box_v2 and box_v1 list the paths of those cgroups, of version 2 and 1. `uid` is our login's user id.
+# Sets box_held to the limits that the cgroups enforce, such as `memory tasks`. It stays empty if we cannot move. The
+# caller, the launcher's box_enter, then uses ulimit for the remaining limits.
 box_join() {
     box_held=''
     for path in $box_v2 $box_v1; do
+        # 0 stands for the process that writes it.
         if { echo 0 >"$path/cgroup.procs"; } 2>/dev/null; then
             continue
         fi
+        # The path is .../NAME.scope/$unit, where the scope is a systemd unit and $unit is its subgroup for this job.
         # Without root, only systemd can move the process. `ssau` are the types: unit, subgroup, and an array of PIDs.
         scope=${path%/*}
         XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl --user --quiet call \
@@ -62,6 +68,7 @@ box_join() {
 # Take on the job's GPUs, limits and temporary directory.
 box_reset
 box_visible
+# With any value but `ulimit`, box_enter calls box_join.
 box_limits=joined
 box_enter
 if box_find tmp "$job/box.tmp"; then
@@ -71,6 +78,7 @@ fi
 # These signals are meant for the child.
 trap : INT QUIT
 # Descriptor 9 keeps the door open. The child does not get it, so its background processes cannot prolong the job.
+# Only a guest with a script does not open the door. Without a second argument, `guest` would be a command.
 if [ "$1" != guest ] || [ -z "${2-}" ]; then
     exec 9>"$job/door"
 fi

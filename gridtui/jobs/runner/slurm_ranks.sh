@@ -5,6 +5,7 @@
 # GRIDTUI_HOSTS, GRIDTUI_RANK and MASTER_PORT. GRIDTUI_SLOTS is the number of processes per node.
 
 # Use the addresses that Slurm has for the nodes, or else their names.
+# `scontrol -o` prints one line per node, and sed takes ADDRESS from its word NodeAddr=ADDRESS.
 GRIDTUI_HOSTS=$(scontrol -o show node "$SLURM_JOB_NODELIST" | sed -n 's/.* NodeAddr=\([^ ]*\).*/\1/p' | tr '\n' ' ')
 if [ -z "$GRIDTUI_HOSTS" ]; then
     GRIDTUI_HOSTS=$(scontrol show hostnames | tr '\n' ' ')

@@ -16,7 +16,15 @@
 # If the job's files are to stay on the node, the directory moves to $kept, with only work/ and report.
 #
 # Background processes here close descriptor 3 and their output, because those are the controller's connection.
-# home, spool, kept, boot, now (centiseconds since boot) and the functions for processes come from common.sh.
+#
+# From other parts of the runner:
+#   common.sh    home, spool, kept, boot (the current boot id), nl (a newline), write_fifo, remove_trees
+#                read_clock, which sets `now` to the centiseconds since boot
+#                `read_process PID`, which sets process_start, and `is_alive PID START`
+#                `create_exclusively FILE`, which fails if the file exists
+#   backlog.sh   `find_entry KEY` succeeds if the attempt waits in the backlog
+#                `drop_entries '' KEY...` removes these attempts from the backlog, if they wait there
+#                `continue_job KEY lost` puts the job's next attempt there, if this one came from there
 
 # The result of inspect_attempt and describe_attempt, as in a reply: `unknown`, or a phase with its details.
 attempt_status=''
@@ -24,7 +32,12 @@ attempt_status=''
 # --- states
 
 # inspect_attempt KEY
-# Set attempt_status. If the attempt's keeper has died, this also kills the job.
+# Find out the attempt's state from its files. If its keeper has died, this also kills the job.
+# Sets attempt_status to one of these, where `age` and `took` are the centiseconds since the attempt started:
+#   unknown                           there is no such attempt
+#   running took=150 level=bwrap      or another phase, such as `frozen`
+#   ended age=900 exit=0 ...          with the first line of its report. `age` is missing after a reboot
+#   lost REASON
 inspect_attempt() {
     local key="$1" attempt="$spool/$1" id='' start since keeper_boot='' its_level line='' age=''
     if [ -e "$attempt/forgotten" ] || [ ! -e "$attempt/keeper" ]; then
@@ -46,6 +59,7 @@ inspect_attempt() {
             attempt_status='lost cannot read the exit report'
         fi
     elif [ -e "$attempt/buried" ]; then
+        # It is lost, and its job has been killed already.
         return 0
     elif [ -z "$id" ]; then
         # The keeper is starting, or was killed at its start. It gets a minute. If it is only slow, it can no longer
@@ -69,8 +83,9 @@ inspect_attempt() {
 } 2>/dev/null
 
 # describe_attempt KEY
-# Like inspect_attempt, but this knows the backlog.
-# An attempt there is `waiting`, and a lost one from there is repeated.
+# Set attempt_status as inspect_attempt does, but take the backlog into account. An attempt that waits there is
+# `waiting`. If a lost attempt came from there, the job's next attempt is put there, as long as it has tries left. The
+# status then is `lost continued=1 REASON`.
 describe_attempt() {
     local key="$1"
     # An entry leaves the backlog only after the file `keeper` exists.
@@ -98,6 +113,7 @@ has_keeper() {
         return 1
     fi
     IFS=' ' read -r id start _ keeper_boot _ 2>/dev/null <"$attempt/keeper"
+    # The file is empty while the keeper is starting.
     if [ -z "$id" ]; then
         return 0
     fi
@@ -107,18 +123,20 @@ has_keeper() {
 # kill_orphaned_job KEY
 # Kill the job of an attempt whose keeper has died, or prevent its start. Then mark the attempt as buried.
 kill_orphaned_job() (
-    # The launcher reads `pid`, and the variables that enter_attempt (keeper.sh) sets. That also changes the directory.
+    # enter_attempt (keeper.sh) changes to the attempt's directory, and sets `job` to its path. The launcher's `sweep`
+    # reads that variable, and also `pid`, the job's first process.
     local pid='' start
     enter_attempt "$1"
 
-    # The job may be about to start. Either this file prevents that, or the job has created it and writes its PID there.
+    # The job may be about to start. It starts only if it can create the file `pid`, so try to create that first.
+    # If the job was faster, give it a moment to write its PID there.
     if ! create_exclusively pid; then
         for _ in 1 2 3 4 5; do
             [ -s pid ] || sleep 0.1 || sleep 1
         done
     fi
     IFS=' ' read -r pid start <"$job/pid"
-    # The PID may have been reused, though not while the job's session still has a process.
+    # Forget the PID if another process has it now. That cannot happen while the job's session still has a process.
     if read_process "$pid" && [ "$process_start" != "$start" ]; then
         pid=''
     fi
@@ -145,7 +163,8 @@ send_event() {
 # --- removal
 
 # forget_attempts KEY...
-# Remove attempts with all their files, also from the backlog. A running job is killed by its keeper.
+# Remove attempts with all their files, also from the backlog. An attempt that still has a keeper only gets the event
+# `forget`, on which the keeper kills the job. The others are marked as `forgotten` now, and removed in the background.
 forget_attempts() {
     local key path has_kept=''
     drop_entries '' "$@"
@@ -162,6 +181,7 @@ forget_attempts() {
             continue
         fi
 
+        # The job of a lost attempt may still run, if the attempt got as far as its launcher.
         if [ ! -e "$spool/$key/ended" ] && [ -s "$spool/$key/launcher" ]; then
             kill_orphaned_job "$key"
         fi
@@ -223,15 +243,20 @@ list_lost_files() (
     local key="$1" keeper_boot files
     cd "$spool/$key" || exit
     IFS=' ' read -r _ _ _ keeper_boot _ <keeper || exit
+    # It is lost if it has been buried, or if the node has rebooted since its start.
     [ -e buried ] || [ "$keeper_boot" != "$boot" ] || exit
 
-    # As at a normal end, leave in work/ only what the job has written. It may have begun, so it may have results.
+    # As at a normal end, leave in work/ only what the job has written:
+    #   leave_workspace 1   fetches the results from the job's workspace. 1 means that the job may have begun
+    #   unnest_work         moves into work/ what the job has written to directories above it
+    #   remove_unchanged    removes the inputs that the job has not changed
     if [ -L workspace ]; then
         leave_workspace 1
     fi
     unnest_work
     remove_unchanged
 
+    # This gives a line `files=N bytes=N disk=N`, and then some of the names.
     files=$(count_files)
     case $files in
         'files=0 '*)
@@ -239,12 +264,15 @@ list_lost_files() (
             exit 1
             ;;
     esac
+    # The exit status is unknown, and a line with a dot ends the report. `1<>` overwrites in place, and so needs no new
+    # space on a full disk.
     printf 'exit=- %s\n.\n' "$files" 1<>report
 ) 2>/dev/null
 
 # This awk program chooses the kept attempts to remove. It reads the output of list_kept. `missing` is the number of
 # bytes to free. It prints the line `RECLAIMABLE_BYTES IS_SHORT`, and then the paths to remove.
-# IS_SHORT is 1 if so many bytes cannot be freed. Nothing is removed for their sake then.
+# RECLAIMABLE_BYTES is how much more could be freed after that. IS_SHORT is 1 if `missing` bytes cannot be freed.
+# In that case, attempts are removed only for their age, or for the limit on the total size.
 CHOOSE_KEPT='
     BEGIN {
         MAX_BYTES = 10 * 1024 * 1024 * 1024
@@ -304,6 +332,7 @@ prune_kept() {
 
     # Remove what an interrupted keep_files has left.
     find . -mindepth 2 -maxdepth 2 ! -name work ! -name report -exec rm -rf {} +
+    # awk prints a line with two numbers, and then the paths to remove. See CHOOSE_KEPT.
     list_kept | awk -v missing="$missing_bytes" "$CHOOSE_KEPT" | {
         IFS=' ' read -r reclaimable_bytes is_short
         while IFS= read -r path; do

@@ -6,9 +6,15 @@
 # where they wait on the node.
 #
 # The functions check_* set `refusal` to a reason, and fail, if the job must not run. From other parts of the runner:
-#   common.sh   home, spool, run, refuse, login_locale, login_umask, check_cleaning, create_exclusively
-#   policy.sh   read_policy, which sets the owner's rules policy_*. A limit of 0 is none
-#   owner.sh    check_opt_out, check_idle
+#   common.sh   home, spool, run, login_locale, login_umask, nl (a newline), remove_trees
+#               `refuse REASON`, which sets `refusal` and fails; `create_exclusively FILE`, which fails if it exists
+#               check_cleaning, which refuses while `gridtui clean` runs
+#               explain_write_error, which prints a reason such as `: No space left on device`, or nothing
+#   policy.sh   read_policy, which sets the rules of the node's owner for our login:
+#                 policy_closed    why it may not run jobs now, or empty
+#                 policy_sandbox   1 if its jobs need a sandbox
+#                 policy_wall      the seconds that a job may run, or 0 for no limit
+#   owner.sh    `check_opt_out jobs`, which refuses if the owner has forbidden all jobs, and check_idle
 #   spool.sh    print_free_space, and `prune_kept BYTES`, which frees space by removing the files of old attempts
 
 # About this process. prepare_starts sets these. A channel is named QUEUE.PID.START.
@@ -58,7 +64,8 @@ slots=0
 has_fixed_slots=''
 
 # An idle job runs only while the owner does not use the node. idle_after is empty for any other job.
-# These three are the arguments of check_idle.
+# These three are the arguments of check_idle: the seconds without user activity that the job needs, the other load that
+# it tolerates (in thousandths per core), and 1 if it may run on battery.
 idle_after=''
 idle_load=''
 idle_battery=''
@@ -68,12 +75,14 @@ idle_freeze=''
 idle_evict=''
 idle_until=''
 
-# The pool has prepared directories for attempts. These are its serial number, and how many directories are left.
+# The pool is a directory in $run with empty directories for attempts, which are created ahead to make starts faster.
+# These are the serial number of the current pool, and how many it has left. Their names are 0 to pool_size - 1.
 pool_number=0
 pool_size=0
 
 # prepare_starts CHANNEL PERSON ENVIRONMENT
-# Set the variables about this process. ENVIRONMENT is the output of print_environment.
+# Set the variables about this process, which the head of this file describes. CHANNEL is QUEUE.PID.START, PERSON is the
+# user on the controller, and ENVIRONMENT is the output of print_environment.
 prepare_starts() {
     local kilobytes
     channel=$1
@@ -102,6 +111,7 @@ print_environment() {
         case $name in
             PATH) value=$path ;;
             LC_ALL) value=$login_locale ;;
+            # Read the variable whose name is in $name.
             *) eval "value=\${$name-}" ;;
         esac
         # Leave out a value that is empty, or that cannot be quoted simply on one line.
@@ -122,14 +132,15 @@ parse_request() {
 }
 
 # parse_start_arguments "KEY LAUNCHER COMMAND SCRIPT INPUTS WALL GRACE OUTPUT_LIMIT DISK LEVEL IDLE [gated]"
-# Set the variables for these words. IDLE is `-`, or AFTER,LOAD,BATTERY,FREEZE,EVICT,UNTIL.
+# Set the variables about the attempt from the words of this one argument. The head of this file describes them.
+# IDLE is `-` for an ordinary job. For an idle job, it is AFTER,LOAD,BATTERY,FREEZE,EVICT,UNTIL, the variables idle_*.
 parse_start_arguments() {
     # Split at spaces and commas.
     local IFS=' ,'
     # shellcheck disable=SC2086
     set -- $1
     key=$1
-    # These four are names. The text with the name NAME was received earlier, into the variable text_NAME.
+    # These four words only name texts. The controller has sent each text earlier, and it is in the variable text_NAME.
     eval "launcher=\${text_$2-}"
     eval "job_command=\${text_$3-}"
     eval "job_script=\${text_$4-}"
@@ -156,7 +167,9 @@ parse_start_arguments() {
 }
 
 # parse_resources "MILLICORES BYTES SLOTS [shared] [GPU...]"
-# Set the variables for these words. SLOTS is `-` if jobs may use all CPUs of the node.
+# Set the variables about the job's needs from the words of this one argument, such as `2000 1073741824 - shared 0`.
+# SLOTS is the millicores that the inventory gives to all jobs on this node, or `-` if they may use all its CPUs.
+# `shared` means that the job needs only a part of a GPU.
 parse_resources() {
     local IFS=' ,'
     # shellcheck disable=SC2086
@@ -202,6 +215,7 @@ check_request() {
         check_idle "$idle_after" "$idle_load" "$idle_battery" || return
     fi
     check_time_limit || return
+    # Refuse an idle job if nothing is left of its allowed hours.
     if [ "$idle_after" ] && [ "$idle_until" = 0 ]; then
         refuse 'outside the allowed hours'
         return 1
@@ -210,6 +224,7 @@ check_request() {
 }
 
 # Refuse if the job asks for more time than the owner allows. A job without a time limit gets the owner's.
+# The owner's policy_wall is in seconds, and the job's `wall` in centiseconds.
 check_time_limit() {
     [ "$policy_wall" != 0 ] || return 0
     if [ "$wall" = - ]; then
@@ -228,6 +243,7 @@ check_disk_space() {
         return 0
     fi
 
+    # prune_kept runs in a subshell, because it changes the directory.
     if (prune_kept $((need_disk - free))); then
         free=$(print_free_space)
     fi
@@ -257,6 +273,7 @@ ensure_pool() {
     if [ "$pool_size" -gt 0 ] || fill_pool; then
         return 0
     fi
+    # Free as many bytes as the job's output may take. It runs in a subshell, because it changes the directory.
     (prune_kept "$output_limit") && fill_pool
 }
 
@@ -285,7 +302,8 @@ fill_pool() {
 
 # start_keeper [COMMAND...]
 # Start the attempt's keeper in the background, unless it has had one already.
-# For an attempt from the backlog, COMMAND takes its entry there. If that fails, the attempt is removed, and this fails.
+# For an attempt from the backlog, COMMAND records there that it has started, for example by moving its entry to
+# started/. If COMMAND fails, the attempt's directory is removed, and this fails.
 start_keeper() {
     # Only one process can create this file, so an attempt never gets two keepers.
     create_exclusively "$spool/$key/keeper" || return 0
@@ -301,9 +319,11 @@ start_keeper() {
             # shell would keep a copy of them open.
             exec </dev/null >/dev/null 2>&1 3<&-
             if [ $# != 0 ]; then
-                # Otherwise, the backlog could start the attempt again after a power cut.
+                # Write the file `keeper` to disk. Otherwise, the backlog could start the attempt again after a power
+                # cut.
                 sync "$spool/$key/keeper"
             fi
+            # This is the keeper's main function (keeper.sh).
             supervise_attempt
         ) &
     ) 8<>"$spool/$key/ctl"

@@ -21,9 +21,11 @@
 # The functions that it calls must keep their names and arguments, because nodes store such scripts.
 #
 # From other parts of the runner:
-#   common.sh        home, spool, nl (a newline), remove_trees, explain_write_error
-#   workspace.sh     unlink_data, list_changed_paths, list_changed_data
-#   changes.sh       remove_environments
+#   common.sh        home, spool, nl (a newline), remove_trees (like `rm -rf`, but also for read-only directories)
+#                    explain_write_error, which prints a reason such as `: No space left on device`, or nothing
+#   workspace.sh     unlink_data, which removes the links to data sets from the workspace
+#                    list_changed_paths and list_changed_data, which print the records `!` and `*` of print_changes
+#   changes.sh       remove_environments, which removes the bulk of each venv below a directory
 #   checkpoints.sh   log_warning, which adds a line to the job's log
 #   installer.py     APPLY_PLAN, the text of apply_plan.py
 
@@ -69,7 +71,8 @@ AWK_FUNCTIONS='
 
 # --- lists of files
 
-# Filter output in STATUS_FORMAT into one line per file: remove the final `//`, and put \037 for line breaks in a name.
+# Filter output in STATUS_FORMAT into one line per file. A name with line breaks spans several lines, of which only the
+# last ends with `//`. So collect lines up to that one, join them with \037, and remove the `//`.
 join_lines() {
     awk '
         { line = line $0 }
@@ -87,7 +90,8 @@ split_names() {
 }
 
 # decode_name NAME
-# Set `decoded` to the real name for a name from a list.
+# Set `decoded` to the real name for a name from a list: each \037 becomes a line break again.
+# Only a name with a control character costs a process.
 decode_name() {
     local name="$1"
     case $name in
@@ -114,7 +118,9 @@ list_workspace() {
 # Print the status of everything in root/, in STATUS_FORMAT. The caches of Python and uv are left out.
 # Of the many packages in an environment, this lists only the RECORD files, in which each package names its files.
 list_files() (
-    # This script gets the format as $0, and a directory site-packages as $1. It fails unless that is in an environment.
+    # This script gets the format as $0, and a directory site-packages as $1. If that is in an environment, as in
+    # ENV/lib/python3.12/site-packages, it lists the RECORD files and succeeds, and find then skips (prunes) the
+    # directory. Otherwise it fails, and find treats the directory like any other.
     local list_packages='
         [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
         stat -c "$0" "$1" "$1"/*.dist-info/RECORD
@@ -127,17 +133,19 @@ list_files() (
 # --- before the job
 
 # update_workspace DIGEST...
-# Make root/ equal to the index, whose parts have these digests. Call it in the workspace's directory. Exits on failure.
+# Make root/ equal to the index. The controller has sent the index in parts, which are in the cache under these digests.
+# Call it in the workspace's directory. Exits on failure.
 # An interruption leaves files that differ from the manifest, which is harmless.
 update_workspace() {
     local status objects="$home/cache/objects"
     remove_trees new
     mkdir -p root new || fail_update
+    # A new workspace gets an empty manifest.
     : >>manifest || fail_update
     list_workspace || fail_update
 
     if ! assemble_index "$objects" "$@"; then
-        # A part may be damaged. Without them, the controller sends them again.
+        # A part may be damaged. Remove them all from the cache, so that the controller sends them again.
         (cd "$objects" && rm -f "$@")
         fail_for_missing_input
     fi
@@ -203,6 +211,7 @@ PLAN_UPDATE='
     }
 
     # Add the steps for the line of the index that is in $0. The number makes its ITEM unique.
+    # This reads `listed` and `sources` (see collect_mismatches), and removes the name from `listed`.
     function plan_entry(number,    name, mode, time, digest, is_optional, old, was_directory, item, source) {
         name = get_name()
         mode = $1
@@ -230,7 +239,8 @@ PLAN_UPDATE='
         print digest, name >>"touched"
     }
 
-    # Record in `sources` the unchanged files whose content is needed elsewhere. The 64 digits precede the name.
+    # Find the unchanged files whose content is also needed under another name, and record their names in `sources`, by
+    # digest. In a line of the index, the digest is the 64 characters before the name.
     function find_unchanged_sources(    i) {
         for (i = 1; i <= unchanged_count; i++) {
             if (substr(unchanged[i], index(unchanged[i], " ./") - 64, 64) in is_needed) {
@@ -240,7 +250,8 @@ PLAN_UPDATE='
         }
     }
 
-    # Record what is there but matches no line of the index: in `listed` by name, and in `sources` by digest.
+    # Record the files that are there, but match no line of the index. `listed` maps their names to their lines for the
+    # manifest, and `sources` maps their digests to their names, so that a content can be copied from there.
     # was_sent gets the names that have or had a known digest. These belong to the project, even in an environment.
     function collect_mismatches(    line, name) {
         for (line in recorded) {
@@ -259,7 +270,8 @@ PLAN_UPDATE='
         }
     }
 
-    # Remove what remains in `listed`, because the index does not have it. Environments and their parents stay.
+    # Remove what remains in `listed`, because the index does not have it. Environments and their parents stay:
+    # is_sheltered has these directories. What is in an environment stays too, unless the controller has sent it.
     function plan_removals(    name, parent, is_sheltered) {
         for (name in environments) {
             for (parent = name; parent != ""; parent = get_parent(parent)) is_sheltered[parent] = 1
@@ -269,7 +281,7 @@ PLAN_UPDATE='
             if (name in is_sheltered || (!(name in was_sent) && find_environment(name) != "")) {
                 print listed[name] >>"manifest.new"
             } else if (!(parent in listed) || parent in is_sheltered || find_environment(name) != "") {
-                # In the other cases, it goes with its parent.
+                # It needs a step of its own only if it does not disappear with its parent directory.
                 add_removal(name)
             }
         }
@@ -288,6 +300,7 @@ PLAN_UPDATE='
     FILENAME == "listing" {
         note_environment()
         digest = "-"
+        # $4 is the mode and $5 the time. Only a file or link whose status is unchanged has a known digest.
         if ($4 !~ /^4/ && $0 in recorded) digest = recorded[$0]
         if (digest != "-") delete recorded[$0]
         time = ($4 ~ /^8/) ? $5 : 0
@@ -295,7 +308,7 @@ PLAN_UPDATE='
         next
     }
 
-    # The remaining lines are those of the index. This one needs no step.
+    # The remaining lines are those of the index. If one is in `present`, its file is as wanted and needs no step.
     $0 in present {
         print present[$0] >>"manifest.new"
         unchanged[++unchanged_count] = $0
@@ -303,7 +316,8 @@ PLAN_UPDATE='
         next
     }
 
-    # This one needs steps. The last 64 characters of $3 are the digest without a `?`.
+    # This line of the index needs steps, and so its content is needed. The last 64 characters of $3 are the digest
+    # without a `?`.
     {
         entries[++entry_count] = $0
         if ($3 != "-") is_needed[substr($3, length($3) - 63)] = 1
@@ -335,6 +349,7 @@ plan_update() {
 run_plan() {
     local objects="$1"
     [ -s plan ] || return 0
+    # With -I and -S, Python ignores the user's settings and packages.
     if python3 -I -S -c 'import hashlib' 2>/dev/null; then
         python3 -I -S -c "$APPLY_PLAN" "$objects" <plan
     else
@@ -343,7 +358,8 @@ run_plan() {
 }
 
 # apply_plan CACHE
-# Carry out the plan on standard input, like apply_plan.py, but at several processes per file. Exits on failure.
+# Carry out the plan on standard input, like apply_plan.py, but at the cost of several processes per file.
+# Each line is `ACTION MODE TIME ITEM ./NAME`, and PLAN_UPDATE describes the actions. Exits on failure.
 apply_plan() {
     local objects="$1" step action mode time item path
     while IFS= read -r step; do
@@ -390,6 +406,7 @@ fetch_item() {
         if ! cp --reflink=auto "$source" "$target" 2>/dev/null; then
             cp "$source" "$target" || fail_update
         fi
+        # For its standard input, sha256sum prints `DIGEST  -`.
         if [ "$(sha256sum <"$target")" = "$digest  -" ]; then
             return 0
         fi
@@ -399,7 +416,8 @@ fetch_item() {
 }
 
 # finish_item PATH MODE TIME
-# Give a fetched file its mode and time. If the mode is that of a link, replace the file with a link to its content.
+# Give a fetched file its mode and time. A symbolic link (its MODE begins with `a`) has been fetched as a file that
+# contains the link's target. Replace such a file with the link.
 finish_item() {
     local path="$1" mode="$2" time="$3" target
     case $mode in
@@ -450,6 +468,8 @@ remove_damaged_objects() (
 # After the plan, add the files in `touched` to the new manifest, with their new status, and let it replace the old one.
 # Those of them that do not exist are optional files that could not be fetched. They go to the file `absent`.
 complete_manifest() {
+    # `touched` has lines `DIGEST ./NAME`. awk first reads the digests from it. It then gets the new status of these
+    # files on its input, and puts the digest before each. The names that had no status are left over at the end.
     cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) |
         join_lines | awk "$AWK_FUNCTIONS"'
             FILENAME == "touched" {
@@ -471,16 +491,18 @@ complete_manifest() {
 # unconfigure_cmake FOLDER...
 # Remove CMake's configuration from those build folders that were configured in another workspace, and warn of it.
 # CMake stores absolute paths. Here, it would build the sources of the other workspace, and report success.
+# Each FOLDER is a path below root/ that begins with a slash. The cleaned ones are noted for keep_cmake_files.
 unconfigure_cmake() {
     local folder cache warning
     for folder in "$@"; do
         cache=workspace/root$folder/CMakeCache.txt
+        # CMAKE_HOME_DIRECTORY is the path of the sources. Skip the folder if that is in no workspace, or in this one.
         grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "$cache" || continue
         if grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "$cache"; then
             continue
         fi
 
-        # Clean each directory that contains CMakeFiles/.
+        # Clean each directory that contains CMakeFiles/. A Makefile or build.ninja goes only if CMake has generated it.
         find "workspace/root$folder" -depth -name CMakeFiles -type d -exec sh -c '
             cd "${1%/*}" || exit
             rm -rf CMakeFiles CMakeCache.txt CTestTestfile.cmake || exit
@@ -520,9 +542,12 @@ warn_of_absent() {
 
 # Write a new manifest from the workspace as it is, so that what is there now will not count as a result.
 # An unchanged file keeps its digest.
+# Call it in the attempt's directory.
 accept_workspace() (
     cd -P workspace || exit
     list_workspace || exit
+    # `digests` maps each line of the old manifest, without its first word, to that word. So a line of the listing is
+    # found there only if the file's status is unchanged.
     awk '
         FILENAME == "manifest" {
             digests[substr($0, length($1) + 2)] = $1
@@ -538,7 +563,8 @@ accept_workspace() (
 
 # leave_workspace MAY_HAVE_BEGUN
 # Take the job's results out of its workspace, and free the workspace. Call it in the attempt's directory.
-# The results go to root/ there, and `work` then links to the job's folder in it, as unnest_work (files.sh) expects.
+# The results go to root/ in the attempt's directory. `work` then links to the job's folder in that root/, which is the
+# layout that unnest_work (files.sh) expects. Removing the link `workspace` is what frees the workspace.
 # The argument is empty if the job's command has certainly not begun, so that there are no results.
 leave_workspace() {
     local may_have_begun="$1" folder
@@ -548,6 +574,7 @@ leave_workspace() {
     folder=${folder#"$(cd -P workspace && pwd)"/}
 
     if [ -z "$may_have_begun" ] || [ "${folder#root/}" = "$folder" ]; then
+        # The job has not run in the workspace, so it has no results. Leave an empty work/.
         if [ -L work ]; then
             rm work && mkdir work
         fi
@@ -562,6 +589,7 @@ leave_workspace() {
 # Probably the disk is full, and renaming needs no space.
 move_workspace() {
     remove_own_files workspace/root "$(stat -c %.Z tmp/.gridtui)"
+    # Remove what copy_results has begun. The manifest goes too, because the workspace is about to be empty.
     remove_trees root workspace.changes workspace/manifest tmp/.gridtui
     if [ -d workspace/root ]; then
         mv workspace/root root && remove_environments root
@@ -570,19 +598,21 @@ move_workspace() {
 
 # remove_own_files DIRECTORY START_TIME
 # Remove what gridtui itself has put into a workspace: uv's files, and the repository that ../workspaces/git.py makes.
-# These are no results, and may not enter the project, so they would stay on the node until someone fetches them.
-# What the job has written to that repository since its start stays.
+# These files are no results. They may not enter the project, so otherwise they would stay on the node until someone
+# fetches them. What the job has written to that repository since START_TIME (seconds since the epoch) stays.
 remove_own_files() {
     local directory="$1" start="$2" repository
     # Read lines `CTIME PATH`, and print the paths that have not changed since the start.
     local print_older='$1 + 0 < start + 0 { print substr($0, length($1) + 2) }'
     find "$directory" -name .gridtui-uv -prune -exec rm -rf {} +
 
+    # Paths with a line break are skipped, here and below, because the lists are read line by line.
     find "$directory" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
         # Only our repository has this file.
         [ -f "$repository/gridtui" ] || continue
         rm -f "$repository/index"
-        # We write neither loose objects nor logs. So the job's commits also stay if the clock was set back.
+        # Remove the repository's files that are older than the job, except loose objects (objects/??/) and logs.
+        # We write neither of those. So the job's commits also stay if the clock was set back.
         find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' \
             -exec stat -c '%.Z %n' {} + |
             awk -v start="$start" "$print_older" | tr '\n' '\0' | xargs -0 -r rm -f
@@ -594,8 +624,10 @@ remove_own_files() {
 # and update the manifest. Call it in the attempt's directory, and in a subshell, because it changes the directory.
 copy_results() {
     local attempt="$PWD" start
+    # This is when the job started. It is empty if the job has not got that far.
     start=$(stat -c %.Z tmp/.gridtui)
     remove_trees root
+    # Note the changes outside the workspace. print_changes adds them to workspace.changes.
     if [ "$start" ]; then
         {
             list_changed_paths
@@ -606,6 +638,7 @@ copy_results() {
 
     cd -P workspace || return
     list_workspace || return
+    # Besides `changes`, this writes the lists `copied` (the result files) and `created` (the new directories).
     compare_workspace "$start" >changes || return
     keep_cmake_files "$attempt" || return
 
@@ -614,6 +647,7 @@ copy_results() {
         copy_changed_files "$attempt/root" || return
     fi
     if [ -s ../created ]; then
+        # Create the new directories too, because an empty one has not come with any copied file.
         split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
     fi
     if [ -s ../absent ] || [ -s ../changes ] || [ -s ../created ] || [ -s "$attempt/workspace.notes" ]; then
@@ -650,7 +684,8 @@ COMPARE_WORKSPACE='
         is_same_type = substr(old[5], 1, 1) == substr($4, 1, 1)
         if (is_same_type) delete recorded[name]
 
-        # If only the ctime differs, and is before the start, then a sandbox has changed it (files.sh).
+        # Compare both lines without the digest and the ctime. If only the ctime differs, and is before the start, then
+        # a sandbox has changed it (files.sh), and not the job. A directory that was one before has not changed either.
         old_rest = substr(old_line, length(old[1] old[2]) + 3)
         is_untouched = old_rest == substr($0, length($1) + 2) && $1 + 0 < start + 0
         if (is_same_type && (is_untouched || $4 ~ /^4/)) {
@@ -674,6 +709,7 @@ COMPARE_WORKSPACE='
     }
 
     # Sort the changed line of the listing in $0 into the lists, and print it if it is a result.
+    # A file that the controller has sent belongs to the project, even if it is inside an environment.
     function report_change(    name, mode, environment) {
         name = get_name()
         mode = $4
@@ -760,6 +796,8 @@ compare_workspace() {
 # keep_cmake_files ATTEMPT_DIRECTORY
 # Remove from the list `changes` the deletions that unconfigure_cmake has caused, so that the project keeps these files.
 # They count as deleted only if the job has configured the build folder again, or has removed it.
+# Call it in the workspace's directory. The file workspace.unconfigured has the folders that unconfigure_cmake has
+# cleaned.
 keep_cmake_files() {
     local folders="$1/workspace.unconfigured" folder
     [ -e "$folders" ] || return 0
@@ -767,7 +805,7 @@ keep_cmake_files() {
         if [ ! -d "root$folder" ] || [ -e "root$folder/CMakeCache.txt" ]; then
             continue
         fi
-        # The status 1 of grep only means that no line remains.
+        # Drop the lines `- ./FOLDER/...`. The status 1 of grep only means that no line remains.
         { grep -vF -e "- .$folder/" changes || [ $? = 1 ]; } >changes.new || return
         mv changes.new changes || return
     done <"$folders"
@@ -785,7 +823,8 @@ copy_changed_files() {
         done' sh
 
     split_names <../hashed | xargs -0 -r sha256sum >../sums &
-    # The inner shell gets the target as $0. Not every `cp` has --reflink.
+    # The inner shell gets the target as $0. Not every `cp` has --reflink. The other options keep the modes and times
+    # (-p), symbolic links (-P), and the directories in each name (--parents).
     split_names <../copied | xargs -0 sh -c '
         cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"' "$target"
     status=$?
@@ -805,6 +844,7 @@ copy_changed_files() {
 #   @ ./NAME             followed by a record with the target of that link
 print_changes() {
     local attempt="$1" start="$2" name
+    # These two lists already have the records `?`, `-` and `+`. workspace.notes has the records `!` and `*`.
     echo "= $start" | cat - ../absent ../changes | split_names
     cat "$attempt/workspace.notes"
     while IFS= read -r name; do
@@ -814,7 +854,10 @@ print_changes() {
 }
 
 # Add the lines in `touched` to the new manifest, with their digests from `sums`, and let it replace the old one.
+# Call it in the workspace's directory. `touched` has the listing's lines of what the job has changed, and `sums` has
+# lines `DIGEST  ./NAME` from sha256sum. A file that is not in `sums` gets `-`, an unknown digest.
 add_results_to_manifest() {
+    # `sums` does not exist if nothing was copied.
     : >>sums || return
     awk "$AWK_FUNCTIONS"'
         FILENAME == "sums" {

@@ -23,7 +23,9 @@
 # 66 for a missing input, and 73 if something cannot be written.
 #
 # $home/cache/objects is the cache: the contents that the controller has sent, each named by its SHA-256 digest.
-# home, spool, remove_trees and explain_write_error come from common.sh, and `key` from start.sh.
+# From common.sh: home, spool, remove_trees (like `rm -rf`, but also for read-only directories), and
+# explain_write_error, which prints a reason such as `: No space left on device`. `key` is the current attempt's
+# (start.sh).
 
 workspaces=${home%/*}/workspaces
 
@@ -34,6 +36,7 @@ workspaces=${home%/*}/workspaces
 is_workspace_free() {
     local directory="$1" lock holder
     for lock in "$directory"/lock.*; do
+        # If there is no lock, the loop gets the pattern itself.
         [ -e "$lock" ] || return 1
         holder=${lock##*/lock.}
         [ ! -L "$spool/$holder/workspace" ] || return 1
@@ -46,6 +49,7 @@ lock_workspace() {
     local directory="$1" new_lock="$1/lock.$2" lock holder
     for lock in "$directory"/lock.*; do
         holder=${lock##*/lock.}
+        # Skip the lock if the attempt that it names still holds it.
         if [ -L "$spool/$holder/workspace" ]; then
             continue
         fi
@@ -69,6 +73,7 @@ take_workspace() {
         if lock_workspace "$workspaces/$prefix$number" "$key"; then
             return 0
         fi
+        # The workspace is in use, or does not exist. Whoever creates it gets its first lock.
         if mkdir "$workspaces/$prefix$number" 2>/dev/null; then
             printf '' >"workspace/lock.$key"
             return
@@ -82,7 +87,8 @@ take_workspace() {
 }
 
 # has_generation DIRECTORY GENERATION
-# Succeed if the workspace is at least as fresh as the controller asks for.
+# Succeed if the workspace may be used as it is. The controller raises the number GENERATION when it wants a fresh
+# workspace. The file `generation` has the number for which this one was last emptied, and a missing file counts as 0.
 has_generation() {
     local directory="$1" wanted="$2" generation=0
     read -r generation <"$directory/generation"
@@ -93,6 +99,7 @@ has_generation() {
 
 # enter_workspace PREFIX GENERATION FOLDER DIGEST...
 # Take a workspace, make it equal to the project, and let `work` point to the job's FOLDER in it. Exits on failure.
+# PREFIX is as for take_workspace. FOLDER is a path below root/ that begins with a slash.
 # A workspace of an older GENERATION is emptied first. The digests name the parts of the project's index (update.sh).
 enter_workspace() {
     local prefix="$1" generation="$2" folder="$3"
@@ -136,6 +143,7 @@ use_data() {
 # Unlike a symbolic link, that is a directory for `find` and `tar` too.
 link_data() {
     local name="$1" target="workspace/root$2"
+    # Note the path for unlink_data.
     printf '%s\0' "$target" >>workspace.linked || exit
     cp -al "$workspaces/data/sets/$name/data" "$target" || exit
 }
@@ -157,6 +165,8 @@ add_tools() {
 # Undo link_data. Files that the job has added stay. Only root can add any, because the directories are read-only.
 unlink_data() {
     [ -e workspace.linked ] || return 0
+    # In the linked trees, make the directories writable, delete the files that have another hard link (in the data set)
+    # and all symbolic links, and then remove the directories that are empty.
     xargs -0 sh -c '
         find "$@" -type d -exec chmod u+w {} +
         find "$@" -depth \( -type f -links +1 -o -type l \) -delete
@@ -166,6 +176,7 @@ unlink_data() {
 
 # keep_changed_data NAME
 # Link the changed and added files of a data set into data/changed/NAME.TIME, because they have no other copy.
+# Those are the files that are newer than the set's file `complete`. TIME is the time of that file.
 keep_changed_data() (
     local name="$1" folder
     cd "$workspaces/data/sets/$name" || exit
@@ -183,10 +194,12 @@ list_changed_paths() {
     [ -e workspace.watched ] || return 0
     while IFS= read -r path; do
         case $path in
+            # Replace the two characters `~/` with the home.
             \~/*) path=$HOME/${path#??} ;;
         esac
 
-        # Our own files always change. So skip a path above them, and a path among them.
+        # gridtui's own files always change. So skip a path that contains the workspaces, and one in gridtui's
+        # directory.
         case $workspaces/ in
             "${path%/}"/*) continue ;;
         esac
@@ -194,7 +207,8 @@ list_changed_paths() {
             "${workspaces%/*}"/*) continue ;;
         esac
 
-        # The arguments are what to search. A missing path below the top level may be the start of a name.
+        # The arguments are what to search. A missing path below the top level may be the start of a name: for
+        # /data/out, search /data/out*.
         set -- "$path"
         case $path in
             /*/*) [ -e "$path" ] || set -- "$path"* ;;
@@ -205,7 +219,8 @@ list_changed_paths() {
     done <workspace.watched
 }
 
-# Read paths, and print a record for the first file or directory that is ours and has changed since the job started.
+# Read paths, one per line, and print `! INODE MTIME PATH` and NUL for the first file or directory that belongs to this
+# login and has changed since the job started. The file tmp/.gridtui has the time of that start.
 print_first_changed() {
     local file
     while IFS= read -r file; do
@@ -259,6 +274,7 @@ survey_workspace() {
         fi
     done
     echo "machine $(uname -m)"
+    # Print `data NAME.used` for each data set that exists.
     for marker in data/sets/*.used; do
         if [ -d "${marker%.used}" ]; then
             echo "data ${marker##*/}"
@@ -266,7 +282,7 @@ survey_workspace() {
     done
     [ "$prefix" ] || return 0
 
-    # Each name begins with `./`.
+    # Each name is `./DIGEST`, so the characters 3 to 18 are the first 16 of the digest.
     (cd "$home/cache/objects" && find . -type f) | cut -c 3-18
     echo workspace
     while [ -d "$prefix$number" ] && ! is_workspace_free "$prefix$number"; do
@@ -282,6 +298,7 @@ survey_workspace() {
 receive_objects() {
     local directory status
     directory=$(mktemp -d "$home/cache/new.XXXXXX") || exit
+    # With -o and -m, tar restores neither owners nor times. Only complete files are moved into the cache.
     (cd "$directory" && tar -xomf - && mv -f -- * ../objects/)
     status=$?
     rm -rf "$directory"
@@ -290,7 +307,8 @@ receive_objects() {
 
 # check_data [NAME]
 # Remove data sets that a job has changed, as root can do, and print `changed` for each of them.
-# NAME is a set that is about to be used. Without it, all sets are checked.
+# NAME is a set that is about to be used, so its use is dated too. Without it, all sets are checked.
+# A set has changed if something in it is newer than its file `complete`. The changed files are saved first.
 check_data() {
     local wanted="$1" name
     cd "$workspaces/data/sets" || exit
@@ -322,9 +340,11 @@ check_data() {
 expire_workspaces() (
     local path
     cd "$workspaces" || exit
+    # The time of the file `expired` is that of the last run.
     [ -z "$(find expired -mmin -60)" ] || exit
     : >expired || exit
 
+    # These are the workspaces: QUEUE.PROJECT/1, QUEUE.PROJECT/bwrap-2, and so on.
     for path in ./*.*/*[0-9]; do
         expire_workspace "$path"
     done
@@ -344,11 +364,13 @@ expire_workspace() {
         */1 | *-1) days=14 ;;
         *) days=2 ;;
     esac
+    # Keep it if anything directly in it, such as its lock, has changed within these days.
     if [ ! -d "$path" ] || [ "$(find "$path" -maxdepth 1 -mtime -$days)" ]; then
         return 0
     fi
 
-    # Lock it in the name of a pretended attempt. After the rename, it is gone before anyone can lock it again.
+    # Lock it, so that no job takes it meanwhile. A lock counts only if its holder has a link `workspace` in $spool, so
+    # create a dummy attempt with such a link. After the rename, the workspace is gone before anyone can lock it again.
     if is_workspace_free "$path" && mkdir -p "$spool/$holder" && ln -sfn . "$spool/$holder/workspace"; then
         lock_workspace "$path" "$holder" && mv "$path" "trash-$$" && remove_trees "trash-$$"
     fi
@@ -361,12 +383,14 @@ expire_workspace() {
 expire_data_set() {
     local marker="$1" directory="${1%.used}" name days=14
     name=${directory##*/}
+    # The name is PATH_HASH-VERSION. Look for a newer marker with the same PATH_HASH.
     if [ "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$marker")" ]; then
         days=1
     fi
 
     # `-mtime +N` means at least N + 1 days.
     [ "$(find "$marker" -mtime +$((days - 1)))" ] || return 0
+    # The files text_* of a backlog include the input scripts of its waiting jobs.
     if grep -qsF -e "$name" "$spool"/*/workspace.data "$home"/backlog/*/text_*; then
         return 0
     fi
@@ -384,6 +408,7 @@ expire_other_files() {
         find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
     fi
 
+    # Remove the saved changes of data sets after 14 days.
     for path in data/changed/*; do
         if [ "$(find "$path" -prune -mtime +13)" ]; then
             remove_trees "$path"
