@@ -16,10 +16,12 @@ find_limits() {
         may_scope=1
     fi
 
+    # This is the reason unless the checks below find a better one. It is cleared at the end if nothing is lacking.
     lacking='the kernel has a cgroup controller disabled;'
     lacking="$lacking fix: boot with cgroup_enable=memory, and without cgroup_disable"
     read_controllers
     if [ "$user_id" = 0 ]; then
+        # Root needs only a writable tree of cgroups: that of version 2, or one of version 1.
         if [ ! -w "$cgroups/cgroup.procs" ] && [ ! -w "$cgroups/pids/cgroup.procs" ]; then
             rule_out_limits 'cgroups are missing or read-only, as in a container; fix: limit the container itself'
         fi
@@ -42,6 +44,7 @@ find_limits() {
 # Set `controllers` to those that the kernel has in the directory `cgroups`. Both are variables of find_limits.
 read_controllers() {
     local name
+    # Only version 2 has this file. It lists them on one line.
     if [ -e "$cgroups/cgroup.controllers" ]; then
         read -r controllers <"$cgroups/cgroup.controllers"
         return
@@ -53,6 +56,7 @@ read_controllers() {
 }
 
 # For a login other than root, reduce `controllers` to those that its systemd service manager gets, and set `lacking`.
+# Also clears may_scope if the login does not linger, which means that its manager ends after a logout.
 # This uses the variables of find_limits.
 check_user_manager() {
     local manager="$cgroups/user.slice/user-$user_id.slice/user@$user_id.service"

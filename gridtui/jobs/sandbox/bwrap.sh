@@ -18,6 +18,7 @@
 # The order matters, because a later mount covers an earlier one. Variables begin with box_, so that they cannot replace
 # one in the job's environment.
 
+# This tells control.sh that the job has its own PID namespace.
 box_nested=1
 
 # Turn this subshell into the job. This first step shows the node's system, read-only.
@@ -26,7 +27,8 @@ launch() {
     box_begin
     set -- --die-with-parent --new-session --unshare-pid --unshare-ipc --unshare-uts --unshare-cgroup-try
 
-    # Check each of the job's mounts with box_can_mount, which may set this to 1.
+    # script.py replaces `: places` with a call of box_can_mount for each of the job's mounts. That sets box_new_root to
+    # 1 if a mount point needs a new directory in /.
     box_new_root=0
     : places
     if [ $box_new_root = 0 ]; then
@@ -68,7 +70,9 @@ box_hide_private() {
         esac
     fi
 
-    # The workspaces are beside ALL_JOBS. The job could not traverse parents that bubblewrap creates by itself.
+    # Hide the workspaces, the lasting copies of projects, which are beside ALL_JOBS. Then create the parents of what
+    # may be mounted there: data sets, and the job's own workspace. The job could not traverse parents that bubblewrap
+    # creates by itself.
     box_path=${job%/*/*/*}/workspaces
     if [ -d "$box_path" ]; then
         set -- "$@" --tmpfs "$box_path" --dir "$box_path/data/sets"
@@ -80,7 +84,9 @@ box_hide_private() {
 # box_show_job OPTION...
 # The third step: show the job's mounts, its own directory and its devices, and make the empty directories read-only.
 box_show_job() {
+    # script.py replaces this line with commands that add an option --bind or --ro-bind for each of the job's mounts.
     : mounts
+    # box_begin has set HOME to the job's directory. A job that has mounted the real home gets that instead.
     box_is_mounted "$box_home" && HOME=$box_home
 
     # Hide the other jobs only now, because a mount may contain them.
@@ -112,10 +118,12 @@ box_show_job() {
 box_drop_root() {
     box_choose_user
     box_name_users
+    # Show the copies of /etc/passwd and /etc/group in which the job's user has a name.
     for box_file in passwd group; do
         [ -L /etc/$box_file ] || set -- "$@" --ro-bind-try "$box_users/$box_file" /etc/$box_file
     done
 
+    # Turn the groups of the job's GPU devices into an option of setpriv, such as `--groups 44,109`.
     box_groups=$(box_device_groups)
     if [ -n "$box_groups" ]; then
         box_groups="--groups $(echo $box_groups | tr ' ' ,)"
@@ -135,6 +143,7 @@ box_run_bwrap() {
     box_inner='umask 077; cd "$1" || exit 70; echo began >&0; '
     if [ "$box_limits" = ulimit ]; then
         # bubblewrap does not wait for its child. So without a cgroup, this shell must stay and measure the CPU time.
+        # It survives the signals that are meant for the job, and keeps the job's exit status in $1 meanwhile.
         box_inner=$box_inner'trap : TERM INT HUP QUIT USR1 USR2; /bin/sh "$0" </dev/null 3>&-; '
         box_inner=$box_inner'set -- $?; times >&3; exit "$1"'
     else
@@ -181,6 +190,7 @@ box_can_mount() {
 usage() (
     box_reset
     if [ -n "$box_v2$box_v1" ]; then
+        # Keep the counters in a file, because the function `oom` (control.sh) reads them later.
         box_counts >"$job/box.counts"
         cat "$job/box.counts"
     else

@@ -37,6 +37,7 @@ box_try_join() {
     box_plan_cgroups
     box_make_cgroups
     printf 'v2 %s\nv1 %s\n' "$box_v2" "$box_v1" >"$job/box"
+    # Fail if no cgroup could be created.
     [ -n "$box_v2$box_v1" ] || return
 
     box_check_limits || return
@@ -49,6 +50,8 @@ box_try_join() {
 }
 
 # Set box_v2 and box_v1 to the paths that the job's cgroups should get, below box_base.
+# For example, box_v2 may be /sys/fs/cgroup/gridtui/UNIT, and box_v1 may list /sys/fs/cgroup/memory/gridtui/UNIT.
+# Each stays empty if the node does not have that version.
 box_plan_cgroups() {
     local controllers parent
     box_v2=''
@@ -77,6 +80,7 @@ box_make_cgroups() {
     if [ "$box_limits" = tree ]; then
         # Nobody else creates the parents.
         option=-p
+        # In version 2, a cgroup has only the controllers that each of its ancestors has enabled, from the root on.
         if [ -n "$box_v2" ]; then
             mkdir -p "$parent" 2>/dev/null
             box_delegate "$box_unified"
@@ -106,7 +110,8 @@ box_delegate() {
 } 2>/dev/null
 
 # Set box_held to the limits that the new cgroups enforce. box_enter (limits.sh) uses ulimit for the others.
-# Users are told of the limits that the probe has found. If one of those is missing, remove the cgroups and fail.
+# The probe has recorded which limits this node enforces, and users rely on that. So if the new cgroups lack one of
+# those, remove them and fail.
 box_check_limits() {
     local cgroup limit
     box_held=''
@@ -120,7 +125,8 @@ box_check_limits() {
         fi
     done
 
-    # The probe's line is like `limits scope cpu memory tasks`, so the first word of box_rest equals box_limits.
+    # The probe's line is like `limits scope cpu memory tasks`. Its word `scope` is no limit, but it equals box_limits.
+    # So box_limits is in the list below, to let that word pass.
     box_find limits "$levels" || return 0
     for limit in $box_rest; do
         case " $box_limits$box_held " in
@@ -140,9 +146,11 @@ box_set_limits() {
     local cgroup="$1" quota=$((box_cpus * 1000))
     [ "$box_tasks" = 0 ] || box_put "$cgroup/pids.max" "$box_tasks" || return
     if [ "$box_memory" != 0 ]; then
+        # Version 2: the limit, no swap, and an out-of-memory kill takes the whole job.
         box_put "$cgroup/memory.max" "$box_memory" || return
         box_put "$cgroup/memory.swap.max" 0 || return
         box_put "$cgroup/memory.oom.group" 1 || return
+        # Version 1: the limit, and the same limit for memory and swap together.
         box_put "$cgroup/memory.limit_in_bytes" "$box_memory" || return
         box_put "$cgroup/memory.memsw.limit_in_bytes" "$box_memory" || return
     fi

@@ -45,16 +45,19 @@ box_make_tmp() {
     [ -d "$job/tmp" ] || mkdir -p "$job/tmp" || box_fail "cannot write to $job"
 }
 
-# The first step at every level except plain: set TMPDIR and HOME, and drop the variables of our SSH session.
+# Prepare the environment of a sandboxed job. `launch` calls this at every level except plain.
+# It sets TMPDIR and HOME, drops the variables of our SSH session, and selects the job's GPUs.
 # Sets box_home to the login's real home.
 box_begin() {
     box_make_tmp
+    # The file stays empty until the command starts. See `began`.
     : >"$job/began"
     export TMPDIR=/tmp GRIDTUI_UNIT="$unit"
     box_home=$HOME
     HOME=$work
     unset SSH_CONNECTION SSH_CLIENT SSH_TTY SSH_AUTH_SOCK XDG_RUNTIME_DIR XDG_SESSION_ID XDG_SESSION_TYPE \
         XDG_SESSION_CLASS DBUS_SESSION_BUS_ADDRESS MAIL OLDPWD
+    # `alone` tells the version in gpus.sh that the sandbox hides all other GPUs.
     box_visible alone
 }
 

@@ -22,6 +22,7 @@
 #
 # sh has only one list, "$@". So each step of `launch` adds its options to that, and passes it on to the next step.
 
+# This tells control.sh that the job has its own PID namespace.
 box_nested=1
 
 # The probe's line is `engine docker`, `engine podman` or `engine podman --cgroups=disabled`. With that option, which
@@ -42,6 +43,7 @@ fi
 # Run the job, and exit with its status. This first step chooses its files, variables, network and user.
 launch() {
     box_reset
+    # Remember the runtime directory, because box_begin unsets XDG_RUNTIME_DIR.
     box_session=${XDG_RUNTIME_DIR-/run/user/$uid}
     box_begin
     [ -n "$box_engine" ] || box_refuse 'neither podman nor docker is available'
@@ -51,8 +53,9 @@ launch() {
         export XDG_RUNTIME_DIR="$box_session"
     fi
 
-    # Z relabels a volume for SELinux.
+    # Let every user read the job's command, because it may run as another user.
     box_share_command
+    # Z relabels a volume for SELinux.
     set -- --name "$unit" --read-only --cap-drop ALL --security-opt no-new-privileges --entrypoint '' \
         --workdir "$work" --volume "$work:$work:Z" --volume "$job/tmp:/tmp:Z" --volume "$job/tmp:/var/tmp:Z" \
         --volume "$job/cmd:$job/cmd:ro,Z" --env TMPDIR=/tmp --env "HOME=$work" --env "GRIDTUI_UNIT=$unit"
@@ -62,6 +65,8 @@ launch() {
     done
     [ "$box_network" = 1 ] || set -- "$@" --network none
 
+    # A job must not run as the node's root. Rootless podman needs no option, because it maps the container's root to
+    # our login.
     if [ "$box_root" = 1 ]; then
         box_choose_user
         set -- "$@" --user "$box_uid:$box_uid"
@@ -87,6 +92,7 @@ box_add_limits() {
         [ "$box_disk" = 0 ] || set -- "$@" --ulimit "fsize=$((box_disk * 1024)):$((box_disk * 1024))"
     fi
 
+    # With this option, the container stays in our cgroups, so we apply the limits. Otherwise the engine must do it.
     if [ -n "$box_cgroup_option" ]; then
         box_enter
         # A container in the job's own cgroup gets its GPUs as plain devices, not by name.
@@ -101,6 +107,8 @@ box_add_limits() {
 
 # box_add_devices OPTION...
 # The third step: add the job's GPUs and mounts. CDI, the Container Device Interface, gives a container a GPU by name.
+# The GPUs are added in the first way that the node has: with Docker's --gpus, with CDI, or as plain device files.
+# The first two need box_gpu_names, such as ` 0 1`, with a space before each name.
 box_add_devices() {
     local names="${box_gpu_names-}" has_cdi='' path name
     for path in /etc/cdi/nvidia* /var/run/cdi/nvidia*; do
@@ -121,6 +129,7 @@ box_add_devices() {
             set -- "$@" --device "$path"
         done
     fi
+    # script.py replaces this line with commands that add an option --mount for each of the job's mounts.
     : mounts
     box_run_engine "$@"
 }
@@ -133,13 +142,15 @@ box_run_engine() {
     # PID 1 ignores signals without a handler, so the job runs as its child.
     local inner status
     if [ "$box_engine" = podman ]; then
-        # podman passes on the file `began` as fd 3. The shell also writes the CPU times there.
+        # podman passes on the file `began` as fd 3. The shell writes `began` there, runs the job, keeps its exit status
+        # in $1, and adds the CPU times, which `usage` reads.
         inner='echo began >&3; umask 077; trap : INT; /bin/sh "$0" </dev/null 3>&-; set -- $?; times >&3; exit "$1"'
         # shellcheck disable=SC2086
         podman --log-level=error run $box_cgroup_option --preserve-fds=1 "$@" "$box_image" \
             /bin/sh -c "$inner" "$job/cmd" </dev/null 3<>"$job/began"
         status=$?
     else
+        # docker cannot pass on a descriptor. So we conclude from its exit status whether the job has begun.
         inner='umask 077; trap : INT; /bin/sh "$0" </dev/null; exit $?'
         docker run "$@" "$box_image" /bin/sh -c "$inner" "$job/cmd" </dev/null
         status=$?
@@ -149,6 +160,7 @@ box_run_engine() {
             *) echo began >"$job/began" ;;
         esac
     fi
+    # From 125 on, a status can mean an error of the engine, or that a signal has killed the job.
     [ $status -lt 125 ] || box_inspect_end $status
     exit $status
 }
@@ -163,11 +175,13 @@ box_inspect_end() {
     case $state in
         # The year 1 means never.
         'started 0001-'*) ;;
+        # With podman, the container's shell has written this file itself.
         'started '*) [ "$box_engine" = podman ] || echo began >"$job/began" ;;
     esac
     case $state in
         *' oom true') echo oom >"$job/box.end" ;;
     esac
+    # `began` (common.sh) tests that file. If the job has not begun, find out whether its image is the cause.
     began && return
 
     "$box_engine" image inspect "$box_image" >/dev/null 2>&1 || box_refuse "the image $box_image is not available"
@@ -191,7 +205,8 @@ thaw() (box_pause unpause 0)
 box_pause() {
     local cgroup process
     box_reset
-    # Use the job's cgroup if it has a process from inside the container's PID namespace.
+    # Use the job's cgroup if the container really is in it. box_is_inside (control.sh) shows that: it succeeds for a
+    # process in the container's PID namespace.
     for cgroup in ${box_v2:-$box_v1}; do
         while read -r process; do
             if box_is_inside "$process"; then
@@ -219,7 +234,8 @@ usage() (
     }' "$job/began"
     grep ^throttled "$job/box.counts"
 
-    # The line `held` lists the limits that the cgroups enforce.
+    # Report the peak memory only if our cgroups enforce the memory limit. The line `held` lists what they enforce.
+    # The final `:` lets this function succeed in any case.
     box_find held "$job/box"
     case $box_rest in
         *memory*) box_find memory "$job/box.counts" && echo "memory $box_rest" ;;
@@ -236,6 +252,7 @@ oom() {
 sweep() (
     box_reset
     # The container and its volumes go first, while the engine's state is still accurate. Not every engine has --time.
+    # Without the file `began`, even an empty one, `launch` has not got as far as the engine.
     if [ -e "$job/began" ]; then
         "$box_engine" rm --force --volumes --time 0 "$unit" || "$box_engine" rm --force --volumes "$unit"
     fi

@@ -22,7 +22,8 @@ box_v1=''
 # A level sets this to 1 if its jobs have their own PID namespace.
 box_nested=0
 
-# Undo the keeper's settings for splitting and globbing, and set box_v2 and box_v1 from the file $job/box.
+# Restore the shell's default word splitting and globbing, which the keeper may have changed. Then set box_v2 and box_v1
+# from the lines `v2 PATH` and `v1 PATH...` of the file $job/box, which exists once the job has cgroups.
 box_reset() {
     unset IFS
     set +f
@@ -58,7 +59,9 @@ box_list_cgroup() {
 # Print the job's PIDs without the help of a cgroup: the processes in its session, those with its GRIDTUI_UNIT in their
 # environment, and all their descendants.
 box_search_proc() {
+    # grep -z searches the environments, whose entries end with NUL, and sed turns each path into `mark PID`.
     # awk gets `PID (NAME) STATE PARENT GROUP SESSION ...` for each process, and `mark PID` for each with the variable.
+    # It collects the job's processes in `mine`, and skips zombies (Z). `root` is the job's first process.
     {
         cat /proc/[0-9]*/stat
         grep -lsz "^GRIDTUI_UNIT=$unit\$" /proc/[0-9]*/environ | sed 's,/proc/\([0-9]*\)/.*,mark \1,'
@@ -118,8 +121,9 @@ freeze() (box_reset && box_freeze 1)
 thaw() (box_reset && box_freeze 0)
 
 # box_freeze 1|0
-# Pause the job (1) or let it continue (0), with cgroup v2, v1 or SIGSTOP. A process can detect SIGSTOP but not block
-# it. With version 1, this also changes box_cgroup, the loop variable of box_remove_cgroups.
+# Pause the job (1) or let it continue (0). Use the first way that exists: the freezer of cgroup v2, that of v1, or
+# SIGSTOP, which a process can detect but not block. The file box.stopped records that SIGSTOP was used.
+# With version 1, this also changes box_cgroup, the loop variable of box_remove_cgroups.
 box_freeze() {
     local frozen="$1" state=FROZEN process
     if [ "$frozen" = 0 ]; then
@@ -165,14 +169,16 @@ box_continue() {
 # --- CPU share and usage
 
 # weight low|normal
-# Give the job little CPU time, or its normal share. Fails if `low` cannot help other users.
+# Give the job little CPU time, or its normal share. `low` is meant to leave the CPUs to the node's other users, and
+# fails if there is no way to achieve that.
 weight() (
-    # A cgroup's weight counts only against its siblings, so lower its quota: the microseconds in each period of 100000.
+    # A cgroup's weight counts only against its siblings, so we change its quota instead. That is the CPU time in
+    # microseconds that it may use in each period of 100000. So one hundredth of a CPU is 1000.
     local nice=0 quota=$((box_cpus * 1000)) cgroup process
     box_reset
     if [ "$1" != normal ]; then
         nice=19
-        # This is a twentieth, but at least the kernel's minimum.
+        # This is a twentieth of the normal quota, but at least 1000, the kernel's minimum.
         quota=$((box_cpus < 20 ? 1000 : box_cpus * 50))
     fi
     # "Unlimited" is `max` in version 2, and -1 in version 1.
@@ -182,7 +188,8 @@ weight() (
         [ -e "$cgroup/cpu.cfs_quota_us" ] && echo "${quota:--1}" >"$cgroup/cpu.cfs_quota_us" && return
     done
 
-    # Only nice is left. It is useless if users have the cpu controller: the kernel then gives each an equal share.
+    # Only nice is left. It is useless if each user has a cgroup with the cpu controller, because the kernel then gives
+    # each user an equal share. The first test is for version 2, and the second for version 1.
     grep -qsw cpu "$box_unified/user.slice/cgroup.subtree_control" && return 1
     grep -Eq '[:,]cpu[:,].*/user-' /proc/self/cgroup && return 1
     for process in $(box_members); do
@@ -217,7 +224,8 @@ sweep() (
     box_sweep
 ) 2>/dev/null
 
-# The part of `sweep` that all levels share. Fails if processes remain.
+# The part of `sweep` that all levels share: kill the job's processes, and remove its cgroups if it has any.
+# Without cgroups, kill and search again, up to 20 times, until none is found. Fails if processes remain.
 box_sweep() {
     local tries=0
     if [ -n "$box_v2$box_v1" ]; then
@@ -256,7 +264,9 @@ box_remove_cgroups() {
 # Such a process has a PID between the job's and the newest one, and a session that is no older than the job.
 box_may_have_processes() {
     local newest process stat
+    # The fifth word is the PID of the newest process on the node.
     read -r _ _ _ _ newest </proc/loadavg
+    # Without the job's PID, we cannot tell.
     case ${pid-} in
         '' | *[!0-9]*) return 0 ;;
     esac
@@ -269,6 +279,7 @@ box_may_have_processes() {
     while [ "$process" -le "$newest" ]; do
         if read -r stat <"/proc/$process/stat"; then
             # After `PID (NAME) `, $1 is the state (Z for a zombie) and $4 the session.
+            # So succeed for a live process whose session has begun with the job or later.
             # shellcheck disable=SC2086
             set -- ${stat##*') '}
             [ "$1" = Z ] || [ "$4" -lt "$pid" ] || return 0
@@ -278,7 +289,7 @@ box_may_have_processes() {
     return 1
 } 2>/dev/null
 
-# Kill the processes of a job without a cgroup. Succeeds if there were none.
+# Kill the processes of a job without a cgroup. Succeeds only if there were none, so call it until it succeeds.
 # It first stops them, until it finds no new ones, so that they cannot fork.
 # shellcheck disable=SC2086 # the lists are split on purpose
 box_kill_all() {

@@ -30,6 +30,7 @@ box_counts() {
     for cgroup in $box_v2 $box_v1; do
         # A shell reads slowly, so skip this for jobs that have used less than two seconds.
         if [ "${cpu:-0}" -ge 2000000 ]; then
+            # This is how long the CPU limit has held the job back: in microseconds in version 2, and nanoseconds in 1.
             box_find throttled_usec "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000))"
             box_find throttled_time "$cgroup/cpu.stat" && echo "throttled $((box_rest / 1000000000))"
         fi
@@ -46,6 +47,7 @@ box_counts() {
 # Print `oom` if the kernel has killed a process of this cgroup for lack of memory.
 box_report_oom() {
     local cgroup="$1" kills
+    # The line `oom_kill COUNT` is in the first file in version 2, and in the second in version 1.
     box_find oom_kill "$cgroup/memory.events" || box_find oom_kill "$cgroup/memory.oom_control" || return 0
     kills=$box_rest
     [ "$kills" != 0 ] || return 0
@@ -55,6 +57,7 @@ box_report_oom() {
     if box_find oom "$cgroup/memory.events" && [ "$box_rest" = 0 ]; then
         return 0
     fi
-    # Monitors do not report kills by the job's own limit (probes/oom.py). The cgroup is about to go, so leave a note.
+    # The job has exceeded its own limit. The monitor must not report that as a problem of the node
+    # (../../monitor/probes/oom.py). The cgroup is about to go, so leave it a note: an empty directory `NAME,COUNT`.
     (umask 022 && mkdir -p "/tmp/gridtui-oom-$(id -u)/${cgroup##*/},$kills")
 }

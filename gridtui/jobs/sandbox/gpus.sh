@@ -22,8 +22,11 @@ box_devices() {
 # box_visible [alone]
 # Export the variables that select the job's GPUs, and keep them in box_selection as NAME=VALUE words. Also sets
 # box_files and box_gpu_names. `alone` means that the job will see no other GPU, so that programs count only its own.
+# box_files lists the device files that the job may need, and box_gpu_names has NVIDIA's cards as INDEX or INDEX:MIG.
 box_visible() {
-    # box_add_amd and box_add_nvidia fill these. The first four are lists with a comma before each item.
+    # box_add_amd and box_add_nvidia fill these. The first four are lists with a comma before each item, as in `,0,1`:
+    #   cuda, uuids   NVIDIA's cards, as CUDA numbers them and by UUID
+    #   hip, rocr     AMD's cards, as the libraries HIP and ROCm number them
     local cuda='' uuids='' hip='' rocr='' amd_count=0 nvidia_count=0
     # `listing` is what nvidia-smi has printed. is_certain is cleared if we cannot tell how CUDA numbers the cards.
     local listing='' is_certain=1 is_alone="${1-}" number
@@ -35,15 +38,18 @@ box_visible() {
         elif [ -e "$box_dev/nvidiactl" ] || [ -d "$box_nvidia" ]; then
             box_add_nvidia "$number"
         else
+            # NVIDIA's usual files are missing. The card may still be NVIDIA's, as under WSL.
             box_add_amd "$number" || box_add_nvidia "$number"
         fi
     done
 
     # Many programs expect numbers. But a wrong number would select the card of somebody else, and a UUID cannot.
     [ "$is_certain" ] || cuda=${uuids:-$cuda}
+    # With only AMD's cards, CUDA's variable gets HIP's numbers.
     cuda=${cuda:-$hip}
     box_selection="CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=${cuda#,}${uuids:+ GRIDTUI_GPU_UUIDS=${uuids#,}}"
-    # verl refuses ROCR_VISIBLE_DEVICES beside NVIDIA's variable, and Ray refuses it without HIP's.
+    # Set AMD's variables only for AMD's cards, and then both. The framework verl refuses ROCR_VISIBLE_DEVICES beside
+    # NVIDIA's variable, and Ray refuses it without HIP's.
     [ -z "$rocr" ] || box_selection="$box_selection HIP_VISIBLE_DEVICES=${hip#,} ROCR_VISIBLE_DEVICES=${rocr#,}"
     # shellcheck disable=SC2086,SC2163
     export $box_selection
@@ -53,20 +59,24 @@ box_visible() {
 # Add an AMD card to box_files and to the variables of box_visible. Fails if the node has no such card.
 box_add_amd() {
     local to_skip="$1" card file minor position="$amd_count"
-    # Other vendors have such directories too, and 0x1002 is AMD. The empty word marks the end of the list.
+    # Set `card` to the directory of AMD's card number INDEX, counted from 0. Other vendors have such directories too,
+    # and 0x1002 is AMD. The empty word marks the end of the list.
     for card in "$box_sys"/class/drm/card[0-9]/device "$box_sys"/class/drm/card[0-9][0-9]/device ''; do
         [ -n "$card" ] || return 1
         grep -qs 0x1002 "$card/vendor" || continue
         [ "$to_skip" != 0 ] || break
         to_skip=$((to_skip - 1))
     done
+    # `minor` is the N of its device file /dev/dri/renderDN.
     for file in "$card"/drm/renderD*; do
         minor=${file##*renderD}
     done
     box_files="$box_files $box_dev/kfd $box_dev/dri/renderD$minor"
 
     if [ -z "$is_alone" ]; then
-        # ROCm counts the usable cards in the order of its topology. grep -n prints `N:...`, and counts from 1.
+        # The job sees all cards, so find this one's position among them. ROCm counts the usable cards in the order of
+        # its topology, where each has a line `drm_render_minor MINOR`. grep -n prints `N:...`, and counts from 1.
+        # If the topology does not have the card, the position is INDEX.
         position=$(cd "$box_sys/class/kfd/kfd/topology/nodes" && cat [0-9]/properties [0-9][0-9]/properties |
             grep '^drm_render_minor [1-9]' | grep -n " $minor\$") || position=$(($1 + 1))
         position=$((${position%%:*} - 1))
@@ -77,12 +87,14 @@ box_add_amd() {
     amd_count=$((amd_count + 1))
 }
 
-# Ask nvidia-smi for the cards, and set `listing` and is_certain of box_visible. Add the devices that all cards share.
+# Ask nvidia-smi for the cards, and set `listing` and is_certain of box_visible. Also add to box_files the devices that
+# all cards share.
 box_list_nvidia() {
     local name
     # The listing has a line `GPU 0: NAME (UUID: GPU-...)` per card, with its MIG devices below it. A line `Enabled`
     # means that a card is in MIG mode. The final dot keeps the listing from being empty.
     # After a reboot, the first program creates the devices. In a sandbox it could not, so nvidia-modprobe does that.
+    # The inner shell gets /dev as $0. A stuck nvidia-smi cannot be killed, so it writes through cat, which can.
     listing=$(PATH=$PATH:/usr/lib/wsl/lib timeout -k 1 30 sh -c '
         {
             nvidia-smi --query-gpu=mig.mode.current --format=csv,noheader | grep Enabled &
@@ -91,8 +103,10 @@ box_list_nvidia() {
         [ -e "$0/nvidia-uvm" ] || nvidia-modprobe -u -c 0 >/dev/null
         echo .' "$box_dev" 2>/dev/null)
     case $listing in
+        # A card in MIG mode, or one that does not answer, may shift the numbers of the others.
         *Enabled* | *'Unable to determine'*) is_certain='' ;;
         *'GPU 0: '*) ;;
+        # nvidia-smi has listed no card.
         *) is_certain='' ;;
     esac
 
@@ -112,13 +126,17 @@ box_list_nvidia() {
 box_add_nvidia() {
     local card="$1" mig='' uuid minor position
     [ -n "$listing" ] || box_list_nvidia
+    # The number of a MIG device is 1000 + 100 * card + mig.
     if [ "$1" -ge 1000 ]; then
         card=$(($1 / 100 - 10))
         mig=$(($1 % 100))
     fi
+    # This sets `uuid` and `minor`, the N of /dev/nvidiaN.
     box_identify_card "$card"
 
-    # CUDA counts the cards that it can open, in the order of the bus. WSL has one device, dxg, for all cards.
+    # `position` is the number by which CUDA will know the card. CUDA counts the cards that it can open, in the order of
+    # the bus. So if the job sees only its own cards, they count from 0. That does not hold under WSL, which has one
+    # device, dxg, for all cards.
     position=$card
     if [ "$is_alone" ] && [ ! -e "$box_dev/dxg" ]; then
         position=$nvidia_count
@@ -141,13 +159,16 @@ box_add_nvidia() {
 # Set the caller's `uuid` and `minor` to the card's UUID and the N of its /dev/nvidiaN. Each is empty if it is unknown.
 box_identify_card() {
     local file
+    # The listing has lines like `GPU 0: NAME (UUID: GPU-...)`.
     uuid=$(printf '%s\n' "$listing" | sed -n "s/^GPU $1: .*(UUID: \(GPU-[^)]*\)).*/\1/p")
     if [ -z "$uuid" ]; then
         # The driver has a file for each card, in the order of the bus. It shows an unknown UUID as question marks.
+        # So take the line `GPU UUID:` number INDEX + 1 of those files, unless it has question marks.
         uuid=$(cat "$box_nvidia"/*/information 2>/dev/null |
             sed -n 's/^GPU UUID:[[:space:]]*//p' | sed -n "$(($1 + 1))p" | grep -v '?')
     fi
     minor=''
+    # Find the driver's file that has this UUID. The text `no UUID` matches none, whereas an empty one would match all.
     if file=$(grep -ls "${uuid:-no UUID}" "$box_nvidia"/*/information); then
         minor=$(sed -n 's/^Device Minor:[[:space:]]*//p' "$file")
     fi

@@ -17,7 +17,9 @@
 #   box_start_service      runs systemd-run with the restrictions of this level
 #   box_nap, box_fail      wait 20 ms; exit with a message
 
+# This tells control.sh that the job has its own PID namespace.
 box_nested=1
+# This is ALL_JOBS.
 box_jobs=${job%/*/*}
 box_hall=${levels%/*}/holder-$box_mark
 
@@ -28,7 +30,8 @@ launch() {
     box_begin
     box_await_holder
 
-    # The job's user has one of the 4336 ids that systemd has for dynamic users.
+    # The job's user has one of the 4336 ids from 61184 on, which systemd has for dynamic users. Our PID chooses it.
+    # In a subshell, $$ is not our own PID, but the first word of /proc/self/stat is.
     read -r self _ </proc/self/stat
     box_uid=$((61184 + self % 4336))
     set -- "$work" "$job/tmp" "$job/cmd"
@@ -41,10 +44,12 @@ launch() {
         tries=$((tries + 1))
         # Hide the shell's message that box_ask_holder was killed. That function gets our real standard error, via fd 7.
         { reply=$(box_ask_holder 2>&7); } 7>&2 2>/dev/null
+        # The holder answers `here` when it takes the job, and adds a line with the exit status when the job ends.
         case $reply in
             # The holder has ended before it took the job.
             '') box_await_holder ;;
             # There is no exit status, so the job was killed (128 + SIGKILL), or its sandbox could not be set up.
+            # `began` (common.sh) succeeds if its command was started. 70 is the status of box_fail.
             *here)
                 began && exit 137
                 exit 70
@@ -56,18 +61,22 @@ launch() {
     box_fail 'the sandbox service does not accept the job'
 }
 
-# Send the request to the holder, and wait. Call it in $(...), which then gives `here` and the job's exit status.
-# The holder takes over this process's output and kills it, so the caller goes on reading until the job ends.
+# Ask the holder to run the job, and wait. Call it in $(...), which then gives `here` and the job's exit status.
+# This process prints nothing itself. The holder opens this process's output through /proc and kills the process. So the
+# caller's $(...) goes on reading, now from the holder's side, until the job ends.
 # If the holder dies first, this returns without output.
 box_ask_holder() {
     local self alive="$box_hall/alive.$box_holder_pid"
+    # The holder recognises this process by its working directory.
     cd "$work" || exit
     # The holder finds our output as fd 9, because the shell redirects fd 1 during the printf below.
     # fd 6 reads from `alive`. fd 5 is a writer for a moment, so that opening fd 6 cannot block.
     # shellcheck disable=SC2094
     exec 7>&- 9>&1 5<>"$alive" 6<"$alive" 5<&-
     read -r self _ </proc/self/stat
+    # The request is our PID and spool/KEY. Opened with `1<>`, the FIFO does not block if the holder has gone.
     printf '%s %s\n' "$self" "${job#"$box_jobs/"}" 1<>"$box_hall/door.$box_holder_pid"
+    # Nothing is ever written to `alive`. So this waits until we are killed, or the holder ends.
     read -r _ <&6
 }
 
@@ -75,10 +84,13 @@ box_ask_holder() {
 box_write_order() {
     # The holder sees the job's directory at this path.
     local source="/run/gridtui/${job#"$box_jobs/"}"
+    # The holder sources this file. `groups` are the job's cgroups, `place` is its directory, and `bounds` has its
+    # ulimit commands.
     printf '%s\n' "groups='$box_v2 $box_v1' uid=$box_uid place='$job' bounds='$box_ulimits'" \
         "export TMPDIR=/tmp HOME='$work' USER='$unit' LOGNAME='$unit' SHELL=/bin/sh GRIDTUI_UNIT='$unit'" \
         "export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES=-1" >"$job/box.order"
     {
+        # Each line is `SOURCE POINT TYPE OPTIONS 0 0`, and printf repeats its format for each argument.
         # New file systems get the job's unique name as their source, because `mount -a` skips what looks mounted.
         printf "$unit %s 0 0\n" \
             '/proc proc nosuid,nodev,noexec' \
@@ -86,6 +98,7 @@ box_write_order() {
             '/dev/mqueue mqueue nosuid,nodev,noexec' \
             '/run/sys sysfs nosuid,nodev,noexec' \
             "$box_jobs tmpfs mode=755,size=64k,nosuid,nodev"
+        # Rebuild the job's directory with only its own files. /run/empty is the holder's template, with mount points.
         printf '%s 0 0\n' \
             "/run/empty $job none bind,ro,X-mount.mkdir=0755" \
             "$source/work $work none bind" \
@@ -102,6 +115,7 @@ box_write_order() {
 box_await_holder() {
     local naps=0
     until box_find_holder; do
+        # Start one only in the first round. box.hire gets the error, if there is one.
         [ $naps != 0 ] || box_start_holder >"$job/box.hire" 2>&1
         naps=$((naps + 1))
         [ $naps -lt 250 ] || box_fail "cannot start the sandbox service: $(tail -n 1 "$job/box.hire")"
@@ -118,6 +132,8 @@ box_find_holder() {
 } 2>/dev/null
 
 # Start the holder's service. Concurrent callers choose the same name, and systemd lets only one of them create it.
+# Inside the service, ALL_JOBS appears as /run/gridtui. The holder's script is main.PID in its directory, and its
+# argument `hall` is the path of that directory below ALL_JOBS.
 box_start_holder() {
     local self home hall="${box_hall#"$box_jobs/"}"
     mkdir -p "$box_hall"
@@ -126,6 +142,8 @@ box_start_holder() {
 
     # The first caller chooses a unique name for this directory. The service is named after it and the previous holder.
     ln -s "$(cat /proc/sys/kernel/random/uuid)" "$box_hall/name"
+    # The holder may mount and create namespaces, because it builds each job's sandbox. With KillMode=process, its end
+    # does not kill the jobs.
     set -- --unit="gridtui-holder-$(readlink "$box_hall/name")-${box_holder_pid:-0}" \
         --description='gridtui job sandbox' -p KillMode=process \
         -p 'SystemCallFilter=mount umount2' -p 'SystemCallFilter=~@keyring' -p 'RestrictNamespaces=ipc mnt net pid' \

@@ -31,6 +31,7 @@ forbid_devices() {
     local point flags
     # Read a copy, because remounting changes the list.
     cat /proc/self/mountinfo >mounts || exit 1
+    # Each line is `ID PARENT DEVICE ROOT POINT OPTIONS ...`. /dev, /proc, /sys and mounts with nodev stay as they are.
     while read -r _ _ _ _ point flags _; do
         case $point,$flags, in
             /dev,* | /dev/* | /proc,* | /proc/* | /sys,* | /sys/* | *,nodev,*) ;;
@@ -40,8 +41,11 @@ forbid_devices() {
     done <mounts
 }
 
-# Turn this subshell into the job in `folder`, which the process `caller` has asked for.
+# Turn this subshell into a job. The loop below sets `folder` to its directory below /run/gridtui, and `caller` to the
+# PID of the process that has asked for it (box_ask_holder in held.sh). That process waits until we kill it. Its parent
+# reads our answer from a pipe: `here` when we have taken the job, and later the exit status.
 start_job() {
+    # The job must not read the requests of others.
     exec 3<&-
     # The PID may have been reused. It is still the caller if it works in the job's directory.
     cd "/run/gridtui/$folder/work" && [ "/proc/$caller/cwd" -ef . ] || exit
@@ -52,16 +56,18 @@ start_job() {
     # (ulimits).
     . ../box.order || exit
     for cgroup in $groups; do
-        # Our own view of the cgroups is read-only, so use the caller's.
+        # Join the cgroup: 0 stands for the writer. Our own view of the cgroups is read-only, so use the caller's.
         echo 0 >"/proc/$caller/root$cgroup/cgroup.procs" || exit
     done
 
-    # Take over the caller's pipe for the answer (fd 9) and its log (fd 2). Then it is no longer needed.
+    # Take over the caller's pipe for the answer (fd 9) and its log (fd 2). Then the caller is no longer needed.
+    # fd 8 is for init_script.
     exec 8<>../began 9>"/proc/$caller/fd/9" || exit
     exec >>"/proc/$caller/fd/2" 2>&1 || exit
     echo here >&9
     trap - EXIT
     kill -s KILL "$caller"
+    # Close `alive`, or waiting callers would not notice the holder's end while this job runs.
     exec 4<&-
 
     # If the node runs out of memory, the kernel should prefer to kill a job.
@@ -72,7 +78,8 @@ start_job() {
 }
 
 # Start a watcher that writes to our door: `ACTION PATH` for each change of the node's mounts, and `idle` after 15
-# minutes without one. Both of its processes die with the holder.
+# minutes without one. Both of its processes die with the holder (--pdeathsig). `self` is the holder's PID.
+# findmnt watches the mounts of process 1, and its timeout is in milliseconds.
 watch_mounts() {
     setpriv --pdeathsig TERM /bin/sh -c '
         setpriv --pdeathsig TERM findmnt --poll --task 1 --timeout 900000 --raw --noheadings --output ACTION,TARGET
@@ -96,6 +103,7 @@ echo "$self" >holder.new && mv -f holder.new holder || exit 1
 was_used=''
 while read -r caller folder <&3; do
     case $caller:$folder in
+        # The watcher has ended after its 15 minutes. Exit too, unless a job has come since the last `idle`.
         idle:*)
             [ "$was_used" ] || exit 0
             was_used=''

@@ -12,7 +12,8 @@ if box_find limits "$levels"; then
     box_limits=${box_rest%% *}
 fi
 
-# Put this process under the job's limits. Call it just before exec.
+# Put this process under the job's limits. Call it just before exec. It joins the cgroups, if there are any, and uses
+# ulimit for the rest: no core dumps, the size of files, and the number of tasks unless a cgroup limits that.
 # Sets box_ulimits to the ulimit commands that it has run, so that a holder (held.sh) can repeat them.
 box_enter() {
     local tasks
@@ -26,7 +27,7 @@ box_enter() {
             # ulimit counts all processes of the login, so add the number of existing ones.
             set -- /proc/[0-9]*
             tasks=$((box_tasks + $#))
-            # The option is -u in most shells, but -p in dash.
+            # The option is -u in most shells, but -p in dash. A subshell first tries -u, with an arbitrary number.
             box_ulimits="$box_ulimits; if (ulimit -u 100000); then ulimit -u $tasks;"
             box_ulimits="$box_ulimits else ulimit -p $tasks; fi 2>/dev/null"
             ;;

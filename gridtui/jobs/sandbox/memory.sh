@@ -22,6 +22,7 @@ box_measure() {
     box_reset
     box_pids=$(box_members)
     bytes=$(box_sum_memory status)
+    # smaps_rollup has the totals of `smaps`, but old kernels lack it.
     [ -e /proc/self/smaps_rollup ] || smaps=smaps
     if [ "$bytes" -le "$box_watched" ]; then
         echo "$bytes"
@@ -32,7 +33,9 @@ box_measure() {
 
 # box_sum_memory FILE...
 # Print the bytes that the processes box_pids use, according to these files in /proc/PID.
-# Linux before 5.3 has no Pss_Anon, and a process can hide all files but `status`.
+# Each process counts with the smaller of two sums: `simple` from `status`, and `exact` from `smaps`. Without `exact`,
+# the simple sum counts, because a process can hide all files but `status`.
+# Linux before 5.3 has no Pss_Anon, so there `exact` uses the whole Pss.
 box_sum_memory() {
     local process file
     # /dev/null makes grep print the path. So awk gets lines like `/proc/123/status:RssAnon:  456 kB`.

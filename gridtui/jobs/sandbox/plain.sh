@@ -18,12 +18,14 @@ launch() {
     box_make_tmp
     # Prefer a short, local path: that of a Unix socket has at most 107 bytes, and the home may be on the network.
     TMPDIR=$(mktemp -d "${TMPDIR:-/tmp}/gridtui-job.XXXXXX" 2>/dev/null) || TMPDIR=$job/tmp
+    # Note the path, so that `sweep` can remove it.
     printf 'tmp %s\n' "$TMPDIR" >"$job/box.tmp"
     export TMPDIR GRIDTUI_UNIT="$unit"
 
     box_visible
     box_enter
     cd "$work" || box_fail "cannot enter $work"
+    # This tells the keeper that any exit from now on is the job's own, and not a failure of the node.
     echo began >"$job/began" || box_fail "cannot write to $job"
     exec setsid /bin/sh "$job/cmd" </dev/null
 }

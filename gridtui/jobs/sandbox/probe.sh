@@ -55,6 +55,7 @@ is_installed() {
 # try_level LEVEL
 # Run the script test_job at this level, in a new directory below `base`. Succeeds if the job does.
 # Sets `job`, `work` and `unit`, which a launcher needs: the job's directory, where it runs, and its unique name.
+# test_job is the text of a script, EMPTY_JOB or ISOLATED_JOB. `base` is the probe's temporary directory.
 try_level() {
     test_count=$((test_count + 1))
     job=$base/spool/try$test_count
@@ -73,6 +74,7 @@ try_level() {
 # run_test_job LEVEL
 # Start the job, wait for it and clean up, as a keeper would. Exits with 0 if the job has succeeded, so use a subshell.
 run_test_job() {
+    # This defines `launch`, `sweep` and `began` for the level.
     "level_$1"
     (launch) >"$job/out" 2>&1 </dev/null &
     pid=$!
@@ -92,7 +94,8 @@ run_test_job() {
 
 # Kill the job `pid` after test_seconds. Run this in the background, and cancel it with SIGTERM.
 kill_if_hung() {
-    # $! is the sleep as soon as that has started, and the job before. A new child can lose a TERM, so KILL it.
+    # On SIGTERM, kill the `sleep` too. $! is its PID once it has started. Before that, $! is still the job's PID, which
+    # must be spared. A new child can lose a TERM, so use KILL.
     trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
     sleep "$test_seconds" &
     wait $!
@@ -116,6 +119,8 @@ report_level() {
 }
 
 # Set `method` to the best way to enforce limits that works: a systemd scope, our own tree of cgroups, or ulimit.
+# It tests a method by writing its line to the file `levels`, and running a job. The result is `scope`, `tree` or
+# `ulimit`. If a scope fails and `lacking` has no reason yet, that gets the error.
 choose_limit_method() {
     method='ulimit'
     find_limits
@@ -135,7 +140,8 @@ choose_limit_method() {
     fi
 }
 
-# Print the lines `limits`, `version` and `unlimited`. Keep the first two in base_levels, and write them to `levels`.
+# Print the lines `limits`, `version` and `unlimited`, for the `method` that choose_limit_method has found.
+# The first two also go to the file `levels`, and to base_levels, from which later tests restore that file.
 report_limits() {
     local limits="limits $method" enforced version
     if [ "$method" != ulimit ]; then
@@ -146,6 +152,7 @@ $(sed -n 's/^held//p' "$job/box" | tr ' ' '\n' | sort -u | tr '\n' ' ')
 HELD
         limits="$limits${enforced:+ $enforced}"
     fi
+    # The first line is like `systemd 255 (255.4-1)`.
     version=$(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
 
     base_levels="$limits
@@ -161,10 +168,12 @@ report_systemd() {
     report_level systemd || return 0
     [ "$method" != ulimit ] || return 0
 
+    # With this line in `levels`, the launcher starts the job through a holder.
     echo holder >>"$levels"
     if try_level systemd; then
         echo holder
     fi
+    # End the holder that the test has started. This file has its PID.
     for file in "$base"/holder-*/holder; do
         read -r holder_pid <"$file" && kill "$holder_pid"
     done 2>/dev/null
@@ -172,12 +181,14 @@ report_systemd() {
 }
 
 # import_image ENGINE
-# Build the image gridtui-probe from the node's shell and its libraries. with_timeout is a command prefix, or empty.
+# Build the image gridtui-probe from the node's shell and its libraries, so that the test needs no download.
+# ENGINE is podman or docker. with_timeout is a prefix such as `timeout 20`, or empty.
 import_image() (
     umask 022
     folder=$base/image
     shell=$(command -v busybox || readlink -f /bin/sh)
     mkdir -p "$folder/bin" && cp "$shell" "$folder/bin/sh" || return 1
+    # grep takes the paths from lines like `libc.so.6 => /lib/libc.so.6 (0x...)`.
     for library in $(ldd "$shell" 2>/dev/null | grep -o '/[^ ]*'); do
         mkdir -p "$folder${library%/*}" && cp -L "$library" "$folder$library"
     done
@@ -202,6 +213,7 @@ report_container() {
         with_timeout="timeout $test_seconds"
     fi
 
+    # Rootless podman leaves an idle "pause" process behind. Note whether there was one before, for end_pause_process.
     had_pause_process=$(list_processes "$PAUSE_NAMES")
     for engine in podman docker; do
         is_installed $engine || continue
@@ -237,6 +249,7 @@ list_processes() {
 end_pause_process() {
     local process
     [ -z "$is_root" ] && [ -z "$had_pause_process" ] || return 0
+    # conmon is the process with which podman watches a running container.
     [ -z "$(list_processes 'podman|conmon')" ] || return 0
     for process in $(list_processes "$PAUSE_NAMES"); do
         kill -s KILL "$process"

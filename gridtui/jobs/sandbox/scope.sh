@@ -24,6 +24,7 @@ box_enter_scope() {
         box_list_own_pids
         if [ "$box_root" = 1 ]; then
             box_enter_root_scope && return
+        # 4 is the number of properties: only those that box_start_scope always sets.
         elif box_start_scope --user "$unit.scope" 4; then
             box_await_scope "$unit.scope" && return
         fi
@@ -36,6 +37,7 @@ box_find_scope() {
     local controllers path
     while IFS=: read -r _ controllers path; do
         case $controllers:$path in
+            # With no controllers before the colon, this is the line of version 2.
             :*/gridtui-*.scope/keepers)
                 box_base=${path%/keepers}
                 return 0
@@ -48,6 +50,7 @@ box_find_scope() {
 # Set box_pids to the processes that must move: the listener, this process, and up to two ancestors between them.
 box_list_own_pids() {
     local process stat count=0
+    # This is our own PID. We run in a subshell, where $$ is still the listener's.
     read -r process _ </proc/self/stat
     box_pids=''
     [ ! -d "/proc/$$" ] || box_pids=$$
@@ -65,8 +68,10 @@ box_list_own_pids() {
 # Move into the scope of root's jobs, and create it if needed. Sets box_base. Fails if it does not appear.
 box_enter_root_scope() {
     local name=gridtui-jobs.scope naps=0
+    # If the scope exists already, we only have to move into it.
     box_base=/grid.slice/$name
     box_move_keepers && return
+    # There are five properties: the four of box_start_scope, and Slice, whose type `s` is a string.
     if box_start_scope --system $name 5 Slice s grid.slice; then
         box_await_scope $name
         return
@@ -88,6 +93,8 @@ box_start_scope() {
     local manager="$1" name="$2" count="$3"
     shift 3
     # The call's types are: name, mode, properties, and further units (0). PIDs is an array, so its length comes first.
+    # `set -- $box_pids && echo $#` counts them. The mode `fail` rejects a conflict with a pending job of systemd.
+    # Delegate lets us create cgroups in the scope, and CollectMode removes the scope even if it has failed.
     # shellcheck disable=SC2086
     XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl "$manager" --quiet call \
         org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
@@ -104,6 +111,7 @@ box_await_scope() {
         naps=$((naps + 1))
         while IFS=: read -r _ controllers path; do
             case $controllers:$path in
+                # This is the line of version 2, or that of systemd's own tree in version 1.
                 :*/"$name" | name=systemd:*/"$name")
                     box_base=$path
                     box_move_keepers && box_vacate_scope && return
@@ -119,6 +127,7 @@ box_await_scope() {
 # With version 1, they go into the scope itself. Fails if the scope does not exist.
 box_move_keepers() {
     local scope="$box_unified$box_base" process controllers file
+    # With version 2, move them into `keepers`. Without it, only check that systemd's own tree has the scope.
     if [ -e "$box_unified/cgroup.procs" ]; then
         [ -e "$scope/cgroup.procs" ] || return 1
         mkdir "$scope/keepers"
@@ -134,6 +143,7 @@ box_move_keepers() {
     while IFS=: read -r _ controllers _; do
         [ -n "$controllers" ] || continue
         file=$box_mount/${controllers#name=}$box_base/cgroup.procs
+        # Skip a controller in whose tree systemd has not created the scope.
         [ -e "$file" ] || [ "$controllers" = name=systemd ] || continue
         for process in $box_pids; do
             echo "$process" >"$file"
@@ -142,8 +152,9 @@ box_move_keepers() {
     return 0
 } 2>/dev/null
 
-# Also move to `keepers` what they have forked between systemd's move and ours. One process that is left in the scope's
-# own cgroup prevents its controllers from being enabled (cgroups(7), "no internal processes").
+# Move all processes that are left in the scope box_base itself to its cgroup `keepers`. These are children that our
+# processes have forked between systemd's move and ours. Even one of them would prevent the scope's controllers from
+# being enabled (cgroups(7), "no internal processes").
 box_vacate_scope() {
     local scope="$box_unified$box_base" tries=0 left process
     while left=$(box_list_cgroup "$scope") && [ -n "$left" ] && [ $tries -lt 20 ]; do

@@ -22,11 +22,13 @@ box_read_version() {
 box_start_service() {
     local file
     box_read_version
+    # Options are put in front, because the arguments end with the command.
     box_has_systemd 242 && set -- -p ProtectHostname=yes -p RestrictSUIDSGID=yes "$@"
     box_has_systemd 244 && set -- -p ProtectKernelLogs=yes "$@"
     box_has_systemd 245 && set -- -p ProtectClock=yes "$@"
 
     box_name_users
+    # Show these copies in place of the files in /etc, so that the job's user has a name.
     for file in passwd group; do
         # With the minus, a missing file is no error.
         set -- -p "BindReadOnlyPaths=-$box_users/$file:/etc/$file" "$@"

@@ -26,7 +26,8 @@ launch() {
     box_reset
     box_begin
     box_join
-    # Every user can read these settings, so the job's own environment is in cmd.
+    # Every user can read a service's settings. So the job's own variables, which may be secret, are not set here but in
+    # its file `cmd`.
     set -- --wait --pipe --unit="$unit" --description="Job $unit" \
         --setenv=TMPDIR=/tmp --setenv=HOME="$work" --setenv=GRIDTUI_UNIT="$unit" \
         -p DynamicUser=yes -p ProtectHome=tmpfs -p CapabilityBoundingSet= -p RestrictNamespaces=yes \
@@ -34,8 +35,9 @@ launch() {
     for variable in $box_selection; do
         set -- "$@" --setenv="$variable"
     done
-    # Newer systemd gives the empty /root mode 0700, and the job cannot reach its folder below. ProtectHome=tmpfs must
-    # stay: without it, DynamicUser implies read-only, which overrides this mount and shows the real homes.
+    # Newer systemd gives the empty /root mode 0700, and then the job cannot reach its folder below. So mount our own.
+    # ProtectHome=tmpfs must stay all the same: without it, DynamicUser implies ProtectHome=read-only, which overrides
+    # this mount and shows the real homes.
     [ ! -d /root ] || set -- "$@" -p TemporaryFileSystem=/root:ro,mode=0755
 
     box_read_version
@@ -54,6 +56,7 @@ launch() {
 box_add_access() {
     local device group
     if [ "$box_network" = 1 ]; then
+        # /etc/resolv.conf may be a link into this directory, and /run is hidden below.
         set -- "$@" -p BindReadOnlyPaths=-/run/systemd/resolve
     else
         set -- "$@" -p PrivateNetwork=yes
@@ -66,12 +69,14 @@ box_add_access() {
     done
 
     # Hide /run and ALL_JOBS, and then show the job's own files.
+    # box_run_service writes box.start, box.stop and box.end. box.start looks up the job's user in dynamic-uid.
     set -- "$@" -p TemporaryFileSystem=/run:ro -p TemporaryFileSystem=/dev/shm:mode=1777 \
         -p "TemporaryFileSystem=${job%/*/*}:ro" \
         -p BindPaths="$work" -p BindPaths="$job/tmp:/tmp" -p BindPaths="$job/tmp:/var/tmp" \
         -p BindReadOnlyPaths="$job/cmd" -p BindReadOnlyPaths="-$job/script" \
         -p BindReadOnlyPaths="$job/box.start" -p BindReadOnlyPaths="$job/box.stop" -p BindPaths="$job/box.end" \
         -p BindReadOnlyPaths=/run/systemd/dynamic-uid
+    # script.py replaces this line with commands that add an option for each of the job's mounts.
     : mounts
     box_run_service "$@"
 }
@@ -83,6 +88,7 @@ box_run_service() {
     # box.start gives the job's directories to its dynamic user. box.stop writes the status and the counters to box.end.
     printf '%s\n' 'user=$(readlink "/run/systemd/dynamic-uid/direct:$USER") || user=$(id -u "$USER") || exit' \
         'chown -R -h "$user:$user" "$@"' >"$job/box.start"
+    # Let the dynamic user read the job's command and script.
     box_share_command
     printf '%s\n' "job='$job'" "box_v2='$box_v2'" "box_v1='$box_v1'" "$box_stop" >"$job/box.stop"
     : >"$job/box.end"
@@ -97,6 +103,7 @@ box_run_service() {
     # Prefer box.end. The status of systemd-run hides signals, treats SIGTERM as success, and is meaningless after it
     # has lost the bus.
     box_find status "$job/box.end" && exit "$box_rest"
+    # `began` (common.sh) succeeds if the file of that name is not empty. Otherwise the service has failed to start.
     began || exit $status
     # The end is unknown. Clear `began`, so that this counts as the node's failure and not as the job's.
     : >"$job/began"
@@ -114,6 +121,7 @@ box_join() {
 }
 
 # Print what the job has used, as lines like `cpu SECONDS`.
+# They come from box.end, which box.stop has written at the end of the service. Its other lines are left out.
 usage() {
     local name value
     while read -r name value; do
@@ -130,6 +138,7 @@ oom() {
 
 # Stop the service, which kills its whole cgroup. Fails if processes remain.
 sweep() (
+    # This file exists as long as systemd knows the service.
     [ ! -e "/run/systemd/transient/$unit.service" ] || systemctl stop "$unit.service"
     # A job that was started before the last probe may belong to a holder (held.sh) instead. Then its cgroups remain.
     box_reset

@@ -13,7 +13,9 @@ print_index() {
     gzip -dc <"$index" 2>/dev/null || cat "$index"
 }
 
-# In the new tree, give the files their times and modes, and make the directories read-only. Exits if that fails.
+# Give the files of the new set their times and modes, and make its directories read-only. Exits if that fails.
+# Call it in $new/tree. $new is the unpacked index, which has two kinds of lists beside tree/: `times`, if the times
+# matter, and a file such as modes/0755 for each mode, with the names of the files that have it.
 set_attributes() {
     local list
     if [ -e ../times ]; then
@@ -38,11 +40,13 @@ fi
 new=$PWD/$(mktemp -d sets/new.XXXXXX) || exit
 ln -s ../../objects "$new/o" || exit
 trap 'find "$new" -type d -exec chmod u+w {} +; rm -rf "$new"' EXIT
+# With these options, tar keeps the modes (-p), but not the owners (-o) and times (-m).
 print_index | tar -xopmf - -C "$new" || exit
 cd "$new/tree" || exit
 set_attributes
 
-# Go to sets/. Other sets share files whose times were just set, and that must not look like a change by a job.
+# Go to sets/. A file that is newer than `complete` in its set counts as changed by a job. But other sets may share the
+# files whose times were just set, so renew their `complete`.
 cd ../.. || exit
 for stamp in */complete; do
     [ ! -e "$stamp" ] || touch "$stamp"

@@ -55,18 +55,22 @@ verify_index() {
 }
 
 # Unpack the index to a new in/. Sets link_status, which is not 0 if tar could not create all hard links.
+# That is not an error yet: an object may be missing, or unpack_from_copies may help. Exits if even in/need is missing.
 unpack_index() {
     [ ! -e in ] || rm -rf in
     if ! mkdir -m 700 in || ! ln -s "../$objects" in/o; then
         abort_placing $EXIT_UNWRITABLE "cannot write to the job directory"
     fi
+    # With these options, tar keeps the modes (-p), but not the owners (-o) and times (-m).
     tar "-x$compression" -opmf "$index" -C in 2>/dev/null
     link_status=$?
     [ -e in/need ] || abort_placing $EXIT_UNWRITABLE "cannot unpack the inputs"
 }
 
-# Exit if one of the first objects is missing. verify_objects notices the others.
-# Sets object_count, which stops just above MAX_READ_OBJECTS, and used_objects, the digests of the index and of those.
+# Check that the cache has the first objects of in/need, or exit. verify_objects notices if a later one is missing.
+# Sets two variables for touch_objects:
+#   object_count   the number of objects, or MAX_READ_OBJECTS + 1 if there are more than MAX_READ_OBJECTS
+#   used_objects   the digests of the index and of the first MAX_READ_OBJECTS objects
 find_objects() {
     local digest
     object_count=0
@@ -79,7 +83,8 @@ find_objects() {
     done <in/need
 }
 
-# Verify the objects again, because the cache may have been damaged since the transfer. If so, remove those and exit.
+# Verify the objects again, because the cache may have been damaged since the transfer. If some are damaged or missing,
+# remove them from the cache and exit. object_count is 0 if the job needs no objects.
 verify_objects() {
     local digest verdict
     [ "$object_count" -gt 0 ] || return 0
@@ -87,6 +92,7 @@ verify_objects() {
         return 0
     fi
 
+    # sha256sum has failed. If it has written nothing, the cause is not a damaged object.
     [ -s in/sums ] || abort_placing $EXIT_UNWRITABLE "cannot verify the inputs"
     # The lines are `DIGEST: OK` or `DIGEST: FAILED`.
     while read -r digest verdict; do
@@ -112,7 +118,7 @@ unpack_from_copies() {
 
 # Copy in/tree to work/. Links would not do, because the job may modify its inputs.
 copy_to_work() {
-    # Not every cp has --reflink.
+    # Not every cp has --reflink. in/said gets the error message.
     if ! cp -RP --reflink=auto in/tree/. work/ 2>in/said && ! cp -RP in/tree/. work/ 2>in/said; then
         abort_placing $EXIT_UNWRITABLE "cannot copy the inputs: $(tail -n 1 in/said)"
     fi
@@ -140,6 +146,8 @@ set_attributes() {
 }
 
 # Mark the index and the objects as recently used, so that the cache evicts others first.
+# If find_objects has read all their digests, they are in used_objects. Otherwise cut takes them from in/need.
+# With -c, touch does not create an object that has been evicted meanwhile.
 touch_objects() {
     if [ "$object_count" -le $MAX_READ_OBJECTS ]; then
         # shellcheck disable=SC2086 # the list is split on purpose

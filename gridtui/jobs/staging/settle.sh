@@ -15,7 +15,8 @@ umask 077
 LC_ALL=C
 export LC_ALL
 
-# Print the names of the files that have the right content. `sums` is the output of sha256sum.
+# Print the names of the received files whose content is right, which means that its digest equals the name.
+# `sums` has a line `DIGEST  NAME` for each file, from sha256sum. If there are no files, the loop gets one empty line.
 list_intact() {
     printf '%s\n' "$sums" | while read -r sum name; do
         if [ -n "$name" ] && [ "$sum" = "$name" ]; then
@@ -24,7 +25,8 @@ list_intact() {
     done
 }
 
-# Print `ok` or `wrong` for each file in `sums`, the output of sha256sum. Remove the wrong ones.
+# Print `ok NAME` or `wrong NAME` for each line `DIGEST  NAME` in `sums`, and remove the wrong files.
+# Call it after the intact files were moved to the objects. One that has not arrived there gets no line.
 report_files() {
     printf '%s\n' "$sums" | while read -r sum name; do
         [ -n "$name" ] || continue
@@ -53,6 +55,7 @@ has_backlog() {
 # place.sh touches an object when a job uses it. Call this in CACHE/objects.
 evict_objects() {
     # ls lists the newest first. Its fifth column is the size, and the last one the name.
+    # So awk prints the names from the point at which the sum of the sizes exceeds the limit.
     ls -ltn | awk -v limit="$cache_bytes" '
         $5 ~ /^[0-9]+$/ {
             total += $5
@@ -76,6 +79,7 @@ report_files
 # Remove abandoned partial files.
 find . -type f -mtime +2 -exec rm -f {} +
 if [ "$disk_state" = full ]; then
+    # rsync keeps its interrupted transfers here.
     rm -rf .gridtui-partial
 fi
 
