@@ -21,6 +21,7 @@ sudo=''
 # utmpdump prints one record per line, beginning with its type: [1] is a run level, [2] a boot, and [7] a login.
 read_wtmp() {
     local current_boot file
+    # The only boot in /run/utmp is the current one, and wtmp has the same line for it.
     current_boot=$(utmpdump /run/utmp | grep '^\[2\]') || return
 
     for file in /var/log/wtmp.1 /var/log/wtmp; do
@@ -50,7 +51,8 @@ read_wtmp() {
 list_journal_field() {
     local field="$1"
     shift
-    # The format `export` has lines `FIELD=value`. It always includes the time and the boot id.
+    # The format `export` has lines `FIELD=value`. It always includes the time and the boot id. The only other field
+    # that callers need is JOB_TYPE, which is `start` or `stop` in an entry about a unit.
     # shellcheck disable=SC2086 # $sudo is two words or none
     timeout 3 $sudo journalctl -q -D /var/log/journal -o export --output-fields=JOB_TYPE _PID=1 "$@" |
         sed -n "s/^$field=//p"
@@ -66,6 +68,7 @@ read_journal() {
     booted_at=$(list_journal_field __REALTIME_TIMESTAMP _BOOT_ID="$current_boot" | sed 's/......$//;q')
     [ -n "$booted_at" ] || return
 
+    # This succeeds in a container.
     if systemd-detect-virt -qc; then
         read_container_journal
         return
@@ -75,6 +78,7 @@ read_journal() {
     # boot has entries that seem newer than the start of this one.
     boots_since=$(list_journal_field _BOOT_ID --since="@$booted_at" | uniq)
     [ "$boots_since" = "$current_boot" ] || return
+    # This is the id of the boot before this one (-b -1), from its last entry. Give up if there is none.
     previous_boot=$(list_journal_field _BOOT_ID -b -1 -n 1 | grep -v "$current_boot") || return
 
     # Look at the last job of sysinit.target in the previous boot.
@@ -119,6 +123,7 @@ elif is_latest: print("unclean")
 
 # Succeed if /var/log is on a disk. Logs in memory lose their end, even if log2ram saves them from time to time.
 # An overlay is normal in a container. Anywhere else, it may keep its changes in memory.
+# findmnt prints the type and the device of the file system. `systemd-detect-virt -qc` succeeds in a container.
 has_lasting_logs() {
     case $(findmnt -no FSTYPE,SOURCE -T /var/log) in
         *tmpfs* | *zram*) return 1 ;;
@@ -139,6 +144,7 @@ print_first_answer() {
         fi
     done
 
+    # An ordinary login may not be allowed to read the system's journal, so try that again as root.
     if [ -n "$allowed_sudo" ]; then
         sudo=$allowed_sudo
         read_journal

@@ -35,12 +35,15 @@ clean_up() {
 # Create the signing key. Write the TPM's reference to it into the file `context`, and its public half into `key`.
 # It is a primary key, which the TPM derives from its endorsement seed (-C e) each time, so nothing is stored.
 create_key() {
+    # The key is created inside this TPM and cannot leave it. `restricted|sign` lets it sign only what the TPM itself
+    # has produced, such as a quote. It is an ECDSA key on the curve P-256.
     local attributes='fixedtpm|fixedparent|sensitivedataorigin|userwithauth|noda|restricted|sign'
     run_tpm_tool tpm2_createprimary -C e -G ecc256:ecdsa-sha256:null -a "$attributes" -c context
     run_tpm_tool tpm2_readpublic -c context -f der -o key
 }
 
-# Exit with a message unless the TPM has SHA-256 registers. Then tpm2_getcap prints `sha256: [ 0, 1, ...`.
+# Exit with a message unless the TPM has a bank (a set) of SHA-256 registers.
+# If it has, tpm2_getcap prints `sha256: [ 0, 1, ...`.
 require_sha256_bank() {
     if ! tpm2_getcap pcrs | grep -q 'sha256: \[ *[0-9]'; then
         echo 'the TPM has no SHA-256 bank; fix: enable it in the firmware setup' >&2

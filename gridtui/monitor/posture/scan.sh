@@ -11,6 +11,9 @@
 #   U                the login user
 #   C                the login's SSH_CONNECTION
 #   IS_RERUN         1 if the script has started itself again with sudo
+# `main` sets these for all functions:
+#   uid              the user id under which the scan runs
+#   with_timeout     `timeout 30`, to put before a command that may hang; empty if the node has no working `timeout`
 #
 # The output is a series of sections. The line `@NONCE name` begins one, and `@NONCE name ?reason` says that one is
 # unavailable. Each section is cut to a fixed size, so that the whole output stays below protocol.LIMIT.
@@ -55,6 +58,7 @@ limit_output() {
 
 # Set login_user and ssh_connection ("CLIENT_ADDRESS CLIENT_PORT LOCAL_ADDRESS LOCAL_PORT"). They decide which of
 # sshd's Match blocks apply. A root shell will evaluate them, so a value with unexpected characters is replaced.
+# Under sudo, U and C have the values of the original login.
 identify_login() {
     login_user=${U:-$(id -un)}
     case $login_user in
@@ -79,6 +83,7 @@ should_try_sudo() {
 
 # Run this whole script again as root, for the same login. Fail if sudo refuses or needs a password.
 # The script goes through a pipe, because sudo logs its whole command line.
+# $q is the text of this script. The new shell reads the variables and that text into its own q, and runs it.
 rerun_as_root() {
     local variables="IS_RERUN=1 U=$login_user C='$ssh_connection'"
     # shellcheck disable=SC2016
@@ -116,6 +121,7 @@ scan_container() {
 # ---- listening ports ----
 
 # Sections `ports.ss` and `ports.units`, or without ss `ports.proc`: the listening TCP and UDP sockets.
+# `ports.units` tells which systemd unit each socket belongs to. If nothing works, report `ports` as unavailable.
 scan_ports() {
     local sockets=''
     # The options mean: no header, numeric, listening, TCP, UDP, with the processes.
@@ -179,6 +185,10 @@ scan_sshd_sockets() {
 # ---- sshd ----
 
 # Sections `sshd.*`: the settings of sshd, both as sshd itself reports them and as its files have them.
+#   sshd.none        sshd is not installed
+#   sshd.effective   the settings for our login, from `sshd -T`, which needs root
+#   sshd.options     the settings on the command line of the running sshd
+#   sshd.files       its configuration files, if the main one is readable
 scan_sshd() {
     local sshd options settings config_file
     sshd=$(command -v sshd) || sshd=''
@@ -298,6 +308,8 @@ print_sshd_files() {
 
 # Sections `firewall.*`: how the input chains end, and which ports of containers are published (`firewall.dnat.*`).
 # Container engines publish a port with a DNAT rule, and such packets bypass the input chains.
+# It asks nft, iptables and ip6tables. If none answers, it reports `firewall` as unavailable if nft is installed, and
+# otherwise prints the section `firewall.none`.
 scan_firewall() {
     if ! is_root; then
         report_unavailable firewall 'needs root'
@@ -366,7 +378,8 @@ summarise_nft_input_chains() {
 }
 
 # Read the output of `nft list ruleset`, and print the first 200 rules by which Docker or podman publish a port
-# to the network, as `FAMILY TABLE/CHAIN RULE`. Print `covered` if the playbook `firewall` protects such ports.
+# to the network, as `FAMILY TABLE/CHAIN RULE`. The engines' rules are known by the names of their tables or chains.
+# Print `covered` for the rule with which gridtui's playbook `firewall` protects such ports. It is known by its comment.
 select_nft_container_rules() {
     awk '
         /^table / {
@@ -417,7 +430,8 @@ scan_iptables_input() {
     local nft_answered="$2"
     local rules
 
-    # Rules that are kept in nftables are needed only if nft has not listed them already.
+    # Go on in two cases: the program keeps its rules in nftables, and nft has not listed them already; or the legacy
+    # table `filter` is loaded.
     if [ "$nft_answered" = yes ] || ! uses_nftables "$program"; then
         has_legacy_table "$program" filter || return 1
     fi
@@ -437,6 +451,7 @@ scan_iptables_container_rules() {
     local only_on_loopback='[^!] -d 127\.' # `! -d` would mean the opposite
     local rules
 
+    # A legacy table that is not loaded has no rules.
     if ! uses_nftables "$program" && ! has_legacy_table "$program" nat; then
         return
     fi
@@ -477,6 +492,7 @@ scan_apt_updates() {
     local path plan
     begin_section updates.apt
 
+    # `apt update` changes these directories, and the periodic updates touch the stamps.
     for path in $apt/lists $apt/lists/partial $apt/periodic/update-success-stamp $apt/periodic/update-stamp; do
         if [ -e "$path" ]; then
             print_listed_time "$path"
@@ -487,6 +503,7 @@ scan_apt_updates() {
 
     # -s only simulates the upgrade. Updates that are held back count too.
     if plan=$(nice -n 10 $with_timeout apt-get -s -q -o Debug::NoLocking=1 --ignore-hold dist-upgrade); then
+        # A line is like `Inst openssl [3.0.2-1] (3.0.2-2 Ubuntu:22.04/jammy-security [amd64])`.
         echo "$plan" | grep '^Inst ' | limit_output 500 && echo complete
     fi
 }
@@ -502,6 +519,7 @@ scan_dnf_updates() {
     begin_section updates.dnf
 
     set +f
+    # Each repository has a repomd.xml in the cache of dnf 4, dnf 5 or yum. `ls -t` lists the newest first.
     set -- /var/cache/dnf/*/repodata/repomd.xml \
         /var/cache/libdnf5/*/repodata/repomd.xml \
         /var/cache/yum/*/*/*/repomd.xml
@@ -605,6 +623,7 @@ scan_sudoers() {
     fi
 
     begin_section sudo
+    # Without sudo, the section stays empty.
     have sudo || return
     set +f
     for file in /etc/sudoers /etc/sudoers.d/*; do
@@ -752,6 +771,7 @@ scan_lynis() {
 
 # Section `services`: a checksum of the units, and then how well `systemd-analyze security` finds each one sandboxed.
 # That is slow. So if the checksum equals CACHED_CHECKSUM, print only the checksum, as the section `services.same`.
+# Without systemd or systemd-analyze, print the empty section `services.none`.
 scan_services() {
     local checksum exposures
     if ! is_systemd_running || ! have systemd-analyze; then
@@ -780,12 +800,11 @@ list_units_and_their_files() {
 
 # ---- the whole scan ----
 
-# Print all sections, as root if possible, and exit. Set these variables for the other functions:
-#   uid           the user id under which the scan runs
-#   with_timeout  the words to put before a command that may hang; empty if the node has no working `timeout`
+# Print all sections, as root if possible, and exit. Sets uid and with_timeout for the other functions.
 main() {
     identify_login
     uid=$(id -u)
+    # If this succeeds, the run as root has printed everything.
     if should_try_sudo && rerun_as_root; then
         exit 0
     fi

@@ -10,12 +10,15 @@ LC_ALL=C
 # the end of the loop, so it cannot take a request that follows.
 # It only gets what has arrived, and the SSH server Dropbear accepts 24 kB at a time. So it has a second try.
 loop=
+# `left` is the number of bytes still to read. Below 1000, starting dd is not worth it. `command -p` uses the system's
+# default PATH.
 for try in 1 2; do
     left=$((size - ${#loop}))
     [ "$left" -lt 1000 ] || loop=$loop$(command -p dd bs="$left" count=1 2>/dev/null)
 done
 
 # Read the rest, or everything if dd is missing. This drops newlines, but the loop also works without them.
+# The last line of the loop ends with `#end`.
 rest=
 while IFS= read -r line; do
     rest=$rest$line

@@ -21,7 +21,7 @@ probe_cgroup() {
         $CGROUP/memory/memory.limit_in_bytes $CGROUP/cpu/cpu.cfs_quota_us $CGROUP/cpu/cpu.cfs_period_us
 
     find_busy_tasks
-    # The first look often sees only our own login.
+    # Our own SSH login is often the only busy task at first. So look again a moment later, and report that result.
     if [ "$busy_tasks" ]; then
         sleep 0.1
         find_busy_tasks
@@ -29,9 +29,10 @@ probe_cgroup() {
     printf 'tasks %s\n%s' $task_count "$busy_tasks"
 }
 
-# Set $task_count to the number of all tasks. Set $busy_tasks to the paths, one per line, of the tasks that run (R) or
-# wait for I/O (D). This shell and its parent do not count as busy.
+# Set $task_count to the number of all tasks (threads). Set $busy_tasks to the paths /proc/PID/task/ID/stat, one per
+# line, of the tasks that run (R) or wait for I/O (D). This shell and its parent do not count as busy.
 find_busy_tasks() {
+    # The probe loop runs with globbing off, so switch it on for this pattern.
     set +f
     set -- /proc/[0-9]*/task/*/stat
     set -f

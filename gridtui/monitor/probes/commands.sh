@@ -3,8 +3,12 @@
 # commands.py sends reports.sh, this file, and then a call of run_query. It also parses the output, and sets:
 #   $sudo      `sudo -n` if the node may be asked that way, or else empty
 #   $refused   the programs for which sudo has recently refused
-# reports.sh defines the reports that need root (report_NAME), and `limit SECONDS COMMAND...`, list_disks,
-# inspect_containers, has_docker and has_podman. It puts $as before the programs that need root.
+# From reports.sh:
+#   report_NAME                 prints a report that needs root, with $as (sudo, or empty) before its programs
+#   limit SECONDS COMMAND...    runs the command with `timeout`, and so has a status from 124 on if the time runs out
+#   list_disks                  prints a line for each disk
+#   inspect_containers ENGINE   prints the states of the login's containers in docker or podman
+#   has_docker, has_podman      succeed if the system's Docker daemon runs, or if root has used podman
 # These functions do without `local`, which ksh93 lacks.
 : "${sudo=}" "${refused=}"
 PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/snap/bin
@@ -14,7 +18,7 @@ PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/snap/bi
 run_query() {
     query_name=$1
     shift
-    # Only a custom check keeps the login's locale and its standard error.
+    # Only a custom check, the query `plugin`, keeps the login's locale and its standard error.
     if [ "$query_name" != plugin ]; then
         export LC_ALL=C
         exec 2>/dev/null
@@ -58,12 +62,14 @@ report_as_root() (
     program=$2
     visibility_script=/usr/libexec/gridtui-visibility
 
+    # Root runs the report directly. Any other login first needs a way to become root.
     if [ "$(id -u)" != 0 ]; then
-        # With NoNewPrivileges, sudo cannot work.
+        # With NoNewPrivileges, sudo cannot work. `@confined` tells the controller that this is the reason.
         if grep -qs '^NoNewPrivs:.1' /proc/self/status; then
             printf '@confined\n@denied %s\n' "$program"
             return
         fi
+        # The script reads the name of a report from its input, and prints that report.
         if [ -x $visibility_script ] && echo "$report" | try_sudo $visibility_script; then
             return
         fi
@@ -71,6 +77,7 @@ report_as_root() (
             echo "@denied $program"
             return
         fi
+        # sudo allows the program, so let the report run it that way.
         # shellcheck disable=SC2034
         as=$sudo
     fi
@@ -87,6 +94,8 @@ query_plugin() {
     plugin_folders=/usr/lib/nagios/plugins:/usr/lib64/nagios/plugins
     plugin_folders=$plugin_folders:/usr/lib/monitoring-plugins:/usr/local/nagios/libexec
 
+    # The script extends PATH with the folders of Nagios plugins. The command must not read the script, which is the
+    # input of its shell. So it runs as `{ COMMAND; } </dev/null`.
     # shellcheck disable=SC2016
     printf 'echo @started; PATH=$PATH:%s\n{ %s\n} </dev/null\n' "$plugin_folders" "$check_command" |
         run_input "$check_seconds"
@@ -138,9 +147,11 @@ print_docker_containers() {
     fi
 
     echo '@source root-docker'
+    # A login that may use the socket needs no sudo.
     if [ -w /run/docker.sock ]; then
         report_docker
     elif has_docker; then
+        # This is the report `docker`, which needs the program docker.
         report_as_root docker docker
     fi
 }
@@ -168,9 +179,11 @@ print_podman_containers() {
 # Mount points have the octal escapes of fstab(5). All tests run at the same time.
 query_mounts() {
     network_types=$1
+    # test_mounts and is_mounted read these two variables. GRIDTUI_MOUNTINFO may name another mount table.
     mount_table=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo) || exit
     stuck_tests=$(print_stuck_tests)
 
+    # In the mount table, the type follows ` - `. At most 64 mounts are tested.
     printf '%s\n' "$mount_table" | grep -E " - ($network_types) " | sed 64q | test_mounts &
     if [ -r /etc/fstab ]; then
         find_missing_mounts </etc/fstab
@@ -178,7 +191,9 @@ query_mounts() {
     wait
 }
 
-# Print the arguments of each `stat` that was killed but has not ended. Such a process has a pending signal (ShdPnd).
+# Find the tests of earlier queries that still hang, and print their arguments, one per line. Those include the marker
+# `gridtui-ID-` of test_mount. Such a test is a `stat` that was killed but has not ended, so its mask of pending signals
+# (ShdPnd) is not zero.
 print_stuck_tests() {
     grep -ls '^ShdPnd:.*[1-9a-f]' /proc/[0-9]*/status | while read -r status_file; do
         if grep -qs '^Name:.stat$' "$status_file"; then
@@ -190,11 +205,13 @@ print_stuck_tests() {
 # Read lines of the mount table, test each mount in the background, and wait for the tests.
 # A mount whose last test is among the $stuck_tests counts as hung at once, because further tests would pile up.
 test_mounts() {
+    # A line is `ID PARENT DEVICE ROOT POINT OPTIONS... - TYPE SOURCE OPTIONS`. `details` is all after the point.
     while read -r mount_id _ _ _ point details; do
         if is_foreign_fuse_mount "$details"; then
             continue
         fi
         case $stuck_tests in
+            # test_mount puts this marker among the arguments of its `stat`.
             *"gridtui-$mount_id-"*) printf 'hung %s\n' "$point" ;;
             *) test_mount "$mount_id" "$point" & ;;
         esac
@@ -203,6 +220,7 @@ test_mounts() {
 }
 
 # is_foreign_fuse_mount OPTIONS: succeed for the private FUSE mount of another user, which even root cannot enter.
+# Only FUSE mounts have the option `user_id=UID`, which names their owner. With `allow_other`, they are not private.
 is_foreign_fuse_mount() {
     case $1 in
         *allow_other*) return 1 ;;
@@ -221,6 +239,7 @@ test_mount() {
     mount_id=$1
     point=$2
     limit 5 stat -f -c "gridtui-$mount_id-" -- "$(decode_point "$point")" >/dev/null 2>&1
+    # 1 is an error of stat. Any higher status is taken to mean that the time ran out.
     case $? in
         0) ;;
         1)
@@ -240,8 +259,10 @@ find_missing_mounts() {
     # If the last line has no newline, `read` fails, but it still sets the variables.
     while read -r source point type options _ || [ "$source" ]; do
         entry=$source:$type
+        # Clear it, so that the test above cannot see an old value.
         source=''
         case $entry in
+            # Skip comments, and the types that are never mounted.
             '#'* | *:swap | *:ignore) continue ;;
         esac
         # An entry with `noauto` is not mounted at the boot.
@@ -260,7 +281,7 @@ find_missing_mounts() {
 }
 
 # report_missing_mount POINT OPTIONS: print `missing POINT nofail` or `missing POINT required`, unless POINT is a
-# symbolic link to something that is mounted.
+# symbolic link to something that is mounted. OPTIONS are those in fstab, where `nofail` marks a mount as optional.
 report_missing_mount() {
     point=$1
     options=$2

@@ -10,6 +10,7 @@
 # list_containers WHOSE PREFIX: print the containers of $engine. WHOSE is `own` or `root`, and PREFIX is `sudo -n` or
 # empty. Prints `@NONCE ENGINE WHOSE STATUS`, then a line for each container or else the error, and then a line
 # `= ID IS_TEMPORARY RESTART_POLICY` for each container. Sets $list_status to the engine's exit status.
+# `main` sets $engine to docker or podman, and $time_limit to a prefix such as `timeout 10`, or empty.
 list_containers() {
     whose=$1
     run_engine="$2 $time_limit $engine"
@@ -19,6 +20,7 @@ list_containers() {
     echo "@$nonce $engine $whose $list_status"
     printf "%s\n" "$listing" | head -n $MAX_CONTAINERS | cut -b 1-600
 
+    # The line of a container begins with its id, twelve hexadecimal digits. An error message does not.
     ids=$(printf "%s\n" "$listing" | head -n $MAX_CONTAINERS | grep -oE "^[0-9a-f]{12}")
     if [ "$ids" ]; then
         settings="= {{.ID}} {{.HostConfig.AutoRemove}} {{.HostConfig.RestartPolicy.Name}}"
@@ -27,7 +29,8 @@ list_containers() {
     fi
 }
 
-# Succeed if the login should ask $engine. podman creates directories and a process for a user who has never run it.
+# Succeed if the login may ask $engine for its containers without side effects. podman creates directories and a process
+# for a user who has never run it. So a login other than root asks podman only if it has those directories.
 may_ask_engine() {
     if [ $engine = docker ] || [ "$(id -u)" = 0 ]; then
         return 0
@@ -44,6 +47,7 @@ may_root_see_more() {
     if [ $engine = docker ]; then
         [ $list_status != 0 ]
     else
+        # These exist if root has used podman.
         [ -d /run/libpod ] || [ -d /var/lib/containers/storage ]
     fi
 }
@@ -65,6 +69,7 @@ main() {
         if may_ask_engine; then
             list_containers own ""
         else
+            # Report an empty list, with the status 0.
             echo "@$nonce $engine own 0"
         fi
 

@@ -7,7 +7,8 @@ probe_devices() {
     set +f
     for link in /sys/class/net/*/device; do
         folder=${link%/device}
-        # If the interface has a master with a driver, its traffic is counted there.
+        # Skip an interface whose master (the interface that it is attached to) has a driver too. Its traffic is counted
+        # there.
         if [ -e "$link" ] && [ ! -e "$folder/master/device" ]; then
             echo "net ${folder##*/}"
         fi

@@ -1,6 +1,7 @@
 # Prints a node's hardware, system and capabilities, once per connection. Start reading at `main`, below.
 #
-# facts.py parses the output. It sets $PROGRAMS (the programs to look for), and sends interfaces.sh before this file.
+# facts.py parses the output. It sets $PROGRAMS (the programs to look for), and sends interfaces.sh, which defines
+# print_interfaces, before this file.
 # The script is sent as one line between single quotes: shell.py says what that requires.
 # It runs at every login, so it uses the shell's built-in commands where possible. Errors are hidden, and a section
 # simply stays empty if its file or program is missing.
@@ -39,6 +40,7 @@ print_system() {
 
     begin_section virt
     $time_limit systemd-detect-virt
+    # The kind of confidential virtual machine, whose memory is encrypted.
     begin_section cvm
     $time_limit systemd-detect-virt --cvm
     begin_section container
@@ -58,6 +60,7 @@ print_product() {
         echo "$name=$(cat /sys/class/dmi/id/$name)"
     done
     begin_section board
+    # The name in the device tree ends with NUL.
     tr -d "\\000" </proc/device-tree/model
 }
 
@@ -71,7 +74,8 @@ print_cpus() {
     begin_section flags
     grep -m 1 -E "^(flags|Features)[[:space:]]*:" /proc/cpuinfo
 
-    # Count the cores, by the new and the old name of that file, and then the sockets.
+    # Print three counts: the cores, the cores again by the older name of the same file, and the sockets.
+    # The CPUs of one core or socket have the same value in such a file, so count the different values.
     begin_section topology
     set +f
     for name in core_cpus_list thread_siblings_list physical_package_id; do
@@ -94,6 +98,7 @@ print_gpus() {
         fi
     fi
     begin_section pci
+    # `.` matches each line that is not empty. With /dev/null as a further file, grep always prints the path.
     grep -s . /dev/null /sys/class/drm/card[0-9]/device/vendor /sys/class/drm/card[0-9]/device/device \
         /sys/class/drm/card[0-9]/device/product_name
     set -f
@@ -136,11 +141,13 @@ print_capabilities() {
     if [ -r /dev/kvm ] && [ -w /dev/kvm ]; then
         echo kvm
     fi
+    # Hardware for confidential computing: AMD's SEV, on a host and in a guest, and Intel's TDX and SGX.
     print_if_exists sev.host /dev/sev
     print_if_exists sev /dev/sev-guest
     print_if_exists sev-snp /dev/sev-guest
     print_if_exists tdx /dev/tdx_guest /dev/tdx-guest
     print_if_exists sgx /dev/sgx_enclave /dev/sgx/enclave
+    # The kernel's pressure stall information.
     print_if_exists psi /proc/pressure/
     print_if_exists efi /sys/firmware/efi/
     print_if_exists kubernetes /var/lib/kubelet/

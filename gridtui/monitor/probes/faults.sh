@@ -4,7 +4,12 @@
 # `filesystems`, and $needs_mount_query and $timed_out_probes go to `queries`.
 # shellcheck disable=SC2034,SC2154
 
-# Print one section that compares the mounts with /etc/fstab, and one with the kernel's files about faults.
+# Print two sections. faults.files has the kernel's files about faults. faults.mounts has what the controller needs to
+# find a file system that has become read-only:
+#   DEVICE TYPE MODE POINT   each local mount, where MODE is `ro` or `rw`
+#   ro DEVICE...             the devices whose file system is read-only
+#   fstab MODE POINT         each entry of /etc/fstab
+# Sets $needs_mount_query if an entry of fstab seems not to be mounted, so that the controller checks the mounts.
 probe_faults() {
     begin_section faults.mounts
     printf %s "$local_mounts"
@@ -30,7 +35,8 @@ check_fstab() {
     done
 }
 
-# Print `fstab MODE POINT` for the entry in $point, $type and $options. The other options may hold passwords.
+# Print `fstab ro POINT` or `fstab rw POINT` for the entry in $point, $type and $options. The other options are not
+# printed, because they may hold passwords.
 # Set $needs_mount_query if the entry should be mounted, but is not in the mount table.
 check_fstab_entry() {
     case ,$options, in
@@ -39,6 +45,7 @@ check_fstab_entry() {
     esac
     printf 'fstab %s %s\n' $mode "$point"
 
+    # Swap and entries with `noauto` are not expected among the mounts.
     case $type,$options, in
         swap,* | *,noauto,*) return ;;
     esac
@@ -50,6 +57,7 @@ check_fstab_entry() {
 }
 
 # Print `PATH:LINE` for the files in which the kernel reports faults. They are collected in "$@", for a single grep.
+# If grep runs out of time, add this probe to $timed_out_probes.
 print_fault_files() {
     set +f
     # The error counts of ext4, and the number of each device, which leads to its mount point.
@@ -67,7 +75,8 @@ print_fault_files() {
         set -- "$@" "$alarm" "${alarm%/*}/name"
     done
 
-    # Also the sign of a Synology, and the pools of ZFS and btrfs. A status from 124 on means that the time ran out.
+    # Also read a file that only a NAS of Synology has, and those about the pools of ZFS and btrfs. With /dev/null as a
+    # further file, grep always prints the path. A status from 124 on means that the time ran out.
     $time_limit grep -s . /dev/null "$@" /proc/sys/kernel/syno_hw_version /proc/spl/kstat/zfs/*/state \
         /sys/fs/btrfs/*/label /sys/fs/btrfs/*/devinfo/*/error_stats /sys/fs/btrfs/*/devinfo/*/missing
     if [ $? -ge 124 ]; then

@@ -1,7 +1,16 @@
 # The probe `filesystems`: space and inodes of the local file systems. filesystems.py parses the output, and sets
 # $MAX_MOUNTS and $LOCAL_TYPES (the types of file systems on disks, separated by spaces).
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_mount_table, $newline, $tab and
-# $time_limit. It also describes the results that other probes read, such as $local_mounts.
+# $time_limit (a prefix such as `timeout 5`, or empty). read_mount_table sets $fresh_mount_table to the text of
+# /proc/self/mountinfo. All variables are global, and IFS is one space between functions.
+#
+# The results, which other probes read too:
+#   $mount_table         the text of the mount table when it was last scanned
+#   $local_mounts        a line `DEVICE TYPE MODE POINT` for each local file system, such as `8:1 ext4 rw /home`
+#   $read_only_devices   the devices whose file system is read-only
+#   $unmeasured_mounts   a copy of $local_mounts if some of them could not be measured, and otherwise empty
+#
+# "The parsed mount" is the one whose fields parse_mount has last put into $mount_device, $mount_point and so on.
 #
 # A network mount can hang, and so can any access to a path below it. Such a path is "risky", and is never touched.
 # shellcheck disable=SC2034,SC2086,SC2154
@@ -25,10 +34,12 @@ probe_filesystems() {
 
     begin_section filesystems.figures
     unmeasured_mounts=
+    # add_postponed_mounts puts `risky` before the line of a mount that is not measured.
     case $local_mounts in
         *'risky '*) unmeasured_mounts=$local_mounts ;;
     esac
     [ "$mount_path_list" ] || return 0
+    # The paths become the arguments.
     eval "set -- $mount_path_list"
     # Block size, blocks, free blocks, those free for users, inodes, free inodes, path.
     if ! $time_limit stat -f -c '%S %b %f %a %c %d %n' -- "$@"; then
@@ -57,6 +68,7 @@ parse_mount() {
     mount_device=$3
     mount_point=$5
     mount_options=$6
+    # Skip the optional fields. The `-` after them is then $1.
     shift 6
     while [ $# -gt 0 ] && [ "$1" != - ]; do
         shift
@@ -104,6 +116,7 @@ classify_by_type() {
     case " $LOCAL_TYPES " in
         *" $mount_type "*) candidate_mounts=$candidate_mounts$mount_line$newline ;;
         *)
+            # Every path is below /, so nothing could be measured if that counted as risky.
             if [ "$mount_point" != / ]; then
                 risky_points=$risky_points$mount_point$newline
             fi
@@ -154,9 +167,11 @@ add_postponed_mounts() {
         esac
 
         if is_risky_mount; then
+            # This begins the line, and list_mount adds the rest.
             local_mounts="${local_mounts}risky "
             list_mount
         else
+            # The login cannot enter it. Its `stat` may fail, which then sets $unmeasured_mounts.
             decode_mount_point
             add_mount
         fi
@@ -203,6 +218,7 @@ decode_mount_point() {
 }
 
 # Succeed if $mount_point is at or below one of the $risky_points, or below one of the $autofs_points.
+# Access below a point of the automounter can make it mount something, and that can hang.
 is_risky_mount() {
     is_risky=
     IFS=$newline
@@ -227,6 +243,7 @@ is_private_mount() {
     while [ "$ancestor" ] && [ ! -e "$ancestor" ]; do
         ancestor=${ancestor%/*}
     done
+    # `DIRECTORY/.` can be seen only with the permission to enter the directory.
     [ -d "$ancestor" ] && [ ! -e "$ancestor/." ]
 }
 
@@ -240,10 +257,12 @@ list_mount() {
 add_mount() {
     list_mount
     case ,$super_options, in
+        # The last two mean that the file system has stopped writing, usually after an error.
         *,ro,* | *,emergency_ro,* | *,shutdown,*) read_only_devices="$read_only_devices $mount_device" ;;
     esac
 
-    # eval sees only the names of variables, and never the path itself.
+    # Store the path in its own variable, such as mount_path_3, and add that to the list. eval sees only the names of
+    # variables, and never the path itself.
     mount_count=$((mount_count + 1))
     eval "mount_path_$mount_count=\$mount_path"
     mount_path_list="$mount_path_list \"\$mount_path_$mount_count\""

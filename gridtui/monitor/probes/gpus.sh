@@ -2,6 +2,14 @@
 # seconds for one call of nvidia-smi).
 # It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_uptime (sets $uptime), $newline
 # and $time_limit (a prefix such as `timeout -k 1 5`, or empty).
+#
+# All variables are global. An answer of query_nvidia has these parts:
+#   0, GPU-..., NAME, ...   a line for each card, with $NVIDIA_FIELDS and $newer_fields
+#   status N                the exit status of nvidia-smi; 124 stands for a timeout
+#   section gpus.apps       the processes that compute on the cards, as `UUID, PID, MIB, NAME`, or as XML with MIG
+#   section gpus.types      XML that tells which of them also draw, like a desktop
+#   slow                    only if the query has taken $SLOW_NVIDIA_SECONDS or more
+# MIG (Multi-Instance GPU) splits one card into several instances.
 # shellcheck disable=SC2016,SC2086,SC2154
 
 NVIDIA_FIELDS=index,uuid,name,utilization.gpu,memory.total,memory.used,memory.free,temperature.gpu,power.draw
@@ -30,7 +38,7 @@ probe_gpus() {
     if command -v nvidia-smi >/dev/null; then
         has_gpu=1
         update_nvidia_answer
-        # The line `slow` is only a note for ourselves.
+        # Print the answer without its last line `slow`, which is only a note for update_nvidia_answer.
         printf '%s\n' "${nvidia_answer%"$newline"slow}"
         find_nvidia_pids
         gpu_pids=$nvidia_pids
@@ -59,7 +67,8 @@ probe_gpus() {
 # Set $nvidia_answer to a new output of query_nvidia.
 # If the last answer was slow, ask in the background instead, and keep the last answer until the new one is complete.
 update_nvidia_answer() {
-    # The background query writes to descriptor 5, and descriptor 6 reads the same deleted file.
+    # If a background query has ended (`kill -0` fails), take its answer. It has written to descriptor 5, and descriptor
+    # 6 reads the same deleted file. If it still runs, keep the last answer.
     if [ "$nvidia_query_pid" ] && ! kill -0 $nvidia_query_pid; then
         nvidia_answer=$(cat <&6)
         nvidia_query_pid=
@@ -73,13 +82,15 @@ update_nvidia_answer() {
         # shellcheck disable=SC2094
         exec 5>"$answer_file" 6<"$answer_file"
         rm -f "$answer_file"
+        # Nobody waits for this query, so it gets more seconds.
         query_nvidia 60 >&5 &
         nvidia_query_pid=$!
         return
     fi
 
-    # With 38 seconds, a check still has its sample in time.
+    # The sample waits for this query. With a limit of 38 seconds, `gridtui check` still gets the sample in time.
     nvidia_answer=$(query_nvidia 38)
+    # An old driver rejects the newer fields with the status 2. Ask again without them, now and in later samples.
     if [ "$newer_fields" ]; then
         case $nvidia_answer in
             *"status 2$newline"*)
@@ -91,7 +102,8 @@ update_nvidia_answer() {
 }
 
 # query_nvidia SECONDS: print the cards, and then the sections gpus.apps and gpus.types with their processes.
-# The optional call for gpus.types ends SECONDS after the start. If all this was slow, the last line is `slow`.
+# The call for gpus.types is optional, and must end within SECONDS of the start: that time is $query_deadline.
+# If all this was slow, the last line is `slow`.
 query_nvidia() {
     read_uptime
     query_start=$uptime
@@ -124,7 +136,8 @@ run_nvidia_smi() {
     $nvidia_limit sh -c '{ nvidia-smi "$@" 2>&1; echo "status $?"; } | cat' sh "$@"
 }
 
-# Copy the list of cards from the input, and print the processes ("apps") that compute on them.
+# Read the output of run_nvidia_smi about the cards from the input, and print it. If it is empty, print `status 124` for
+# a timeout. Then print the sections about the processes ("apps") that compute on the cards.
 # Without persistence mode, each call of nvidia-smi first starts all cards. So we ask for the apps before we read the
 # input: both calls then run at the same time.
 print_cards_and_apps() {
@@ -134,12 +147,13 @@ print_cards_and_apps() {
 
     begin_section gpus.apps
     case $cards in
-        # A card is split into MIG instances.
+        # A card is split into MIG instances: its field mig.mode.current is `Enabled`.
         *", Enabled"*status*) print_mig_instances ;;
-        # There is at least one card.
+        # There is at least one card: a line with fields that are separated by commas.
         *", "*", "*status*)
             printf '%s\n' "$apps"
             begin_section gpus.types
+            # The types only serve to recognise a desktop, so they are fetched only if there may be one.
             if has_small_app; then
                 print_app_types | grep -E '<(pid|type)>'
             fi
@@ -156,6 +170,7 @@ print_mig_instances() {
 
 # Succeed if one of the $apps may be part of a desktop, because its memory is below 1030 MiB or unknown (`[N/A]`).
 # The lines are `UUID, PID, MIB, NAME`.
+# The pattern matches a third field that begins with `[`, has up to three digits, or is between 1000 and 1029.
 has_small_app() {
     printf '%s\n' "$apps" | grep -Eq '^[^,]*, *[0-9]+, *(\[|[0-9]{1,3},|10[0-2][0-9],)'
 }
@@ -163,6 +178,7 @@ has_small_app() {
 # Print XML that says whether each of the $apps also draws. That costs a third call of nvidia-smi, which must end by
 # $query_deadline. So the section gpus.types of the last answer is repeated while the processes stay the same.
 print_app_types() {
+    # $nvidia_answer and $nvidia_pids are still those of the last sample. Take the text after its line gpus.types.
     last_types=${nvidia_answer##*gpus.types"$newline"}
     case $last_types in
         *'<pid>'*)
@@ -190,6 +206,7 @@ find_nvidia_pids() {
     apps_section=
     case $nvidia_answer in
         *gpus.apps*)
+            # Keep the text between the names of the two sections.
             apps_section=${nvidia_answer#*gpus.apps}
             apps_section=${apps_section%gpus.types*}
             ;;
@@ -272,6 +289,7 @@ add_amd_pids() {
 # ---- Both vendors ----
 
 # Print `PID USER AGE COMMAND` for each of the $gpu_pids.
+# AGE is in seconds.
 # If a process belongs to a job, also print `PATH:gridtui-KEY`. The job's key is in its cgroup or its environment.
 print_gpu_processes() {
     pid_list=
@@ -283,11 +301,13 @@ print_gpu_processes() {
     [ "$pid_list" ] || return 0
 
     LC_ALL=C.UTF-8 $time_limit ps -ww -o pid=,user:32=,etimes=,args= -p ${pid_list#,} | cut -b -400
+    # A key is like 0123abcd.12.-.1. grep prints the path (-H) and only the match (-o), also for a binary file (-a).
     $time_limit grep -aosH -m 1 'gridtui-[0-9a-f]\{8\}\.[0-9.-]*' $process_files
 }
 
 # Print `claim NAME` for each claim of a job that still runs. A claim reserves cards for a job. It is an empty file,
-# whose name has fields that are separated by commas: see jobs/runner/claims.sh.
+# whose name is UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS (jobs/runner/claims.sh). A claim that is not empty is no longer
+# valid. All users can write to that directory, so a name with unexpected characters is skipped.
 print_gpu_claims() {
     set +f
     for path in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*[0-9]; do
