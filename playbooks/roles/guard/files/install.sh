@@ -21,6 +21,7 @@ write_guard() {
         mv -f $NEW_GUARD $GUARD
 }
 
+# $1 is SCRIPT.
 if [ ! -x $GUARD ] || [ "$(cat $GUARD)" != "$1" ]; then
     if ! write_guard "$1" 2>/dev/null; then
         rm -f $NEW_GUARD

@@ -36,6 +36,7 @@ read_records() {
 # Copies the lines of the input that are not in the list.
 leave_out() {
     local list="$1"
+    # The list goes through the environment, because `awk -v` would interpret its backslashes.
     LIST="$list" awk '
         BEGIN {
             split(ENVIRON["LIST"], items, "\n")
@@ -47,6 +48,7 @@ leave_out() {
 
 # has_word_outside_comments FILE WORDS
 # Succeeds if the file has one of the words, other than in a comment line or in a block that gridtui has written.
+# WORDS has one word on each line.
 has_word_outside_comments() {
     local file="$1"
     local words="$2"
@@ -61,9 +63,11 @@ list_own_files_with() {
     local account_lists='^/etc/(passwd|group|g?shadow|sub[ug]id)[^/]*$'
     local role_files path
     shift
+    # The paths of all roles' files, without the `kept` or `absent` in front of them.
     role_files=$(cut -d ' ' -f 2- "$RECORDS"/*/files 2>/dev/null)
 
-    # The first grep lists the text files that have one of the words anywhere.
+    # The first grep lists (-l) the text files (-I) that have one of the words anywhere, as a whole word (-Fw).
+    # It skips devices and pipes (-D skip). etckeeper is a program that keeps the history of /etc.
     grep -rlIsFw -D skip --exclude='*gridtui*' --exclude-dir=gridtui --exclude-dir=.git --exclude=.etckeeper \
         -e "$words" "$@" |
         grep -vE "$account_lists" |
@@ -153,6 +157,7 @@ select_unneeded() {
     fi
 
     marks_file=$(mktemp -p /run) || return
+    # Write the packages of the input in the format of apt's file extended_states.
     awk '{ print "Package: " $0 "\nAuto-Installed: 1\n" }' >"$marks_file"
     if [ -s "$marks_file" ]; then
         plan=$(simulate_autoremove "$marks_file" 2>&1)
@@ -215,9 +220,11 @@ list_needed_packages() {
 
 # list_conffiles PACKAGE...
 # Prints the paths of the packages' configuration files: those that dpkg manages, and those that ucf(1) manages.
+# ucf is Debian's tool for the configuration files that a package generates.
 list_conffiles() {
     # dpkg prints `PATH MD5`, and ucf's registry has `PACKAGE PATH`.
     dpkg-query -W -f '${Conffiles}\n' "$@" | awk 'NF { print $1 }'
+    # awk prints the path if the line's package is among the arguments.
     PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
 } 2>/dev/null
 
@@ -256,6 +263,7 @@ belongs_only_to() {
 # list_original_sums PACKAGE...
 # Prints `MD5 PATH` for the packages' configuration files as they were installed, and for all files of ucf(1).
 list_original_sums() {
+    # dpkg prints `PATH MD5`, and ucf's file has `MD5 PATH`.
     dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
     awk '{ print $1, $2 }' /var/lib/ucf/hashfile
 }
@@ -269,6 +277,7 @@ list_edited_package_files() {
     fi
     original_sums=$(list_original_sums "$@")
 
+    # Files with gridtui in their path are ours. A missing or empty file has nothing to save.
     list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
         if [ ! -f "$path" ] || [ ! -s "$path" ]; then
             continue
@@ -341,9 +350,10 @@ is_edited() {
     fi
 
     # Without a checksum, the time decides: a role writes its files just after its record. If the role was slower,
-    # the backup has a file too many.
+    # the file wrongly counts as edited, which only means that it gets a backup.
     case $path in
-        /var/* | */61gridtui-kernel) return 1 ;; # the roles' programs rewrite these
+        # The roles' programs rewrite these later. 61gridtui-kernel is the file with which `updates` holds back kernels.
+        /var/* | */61gridtui-kernel) return 1 ;;
     esac
     changed_at=$(stat -c %Y "$path")
     written_until=$(($(find_last_run "$record") + WRITE_SECONDS))
@@ -365,11 +375,13 @@ select_edited() {
 # Prints the files in a role's record that people have edited.
 list_edited_role_files() {
     local role="$1"
+    # cut leaves the path of each line `kept PATH` or `absent PATH`.
     cut -d ' ' -f 2- "$RECORDS/$role/files" | select_edited "$role"
 } 2>/dev/null
 
 # Prints the edited files that the next run of a role overwrites.
-# The role only writes those with a checksum. Other programs write the rest, unless the record is too old for checksums.
+# Those are the files with a checksum: the record's other files are written by other programs, not by the role.
+# A record of an old release has no checksums, so all its files count.
 list_overwritten_files() {
     local role="$1"
     local checksums="$RECORDS/$role/checksums"
@@ -421,6 +433,7 @@ is_adopted_group() {
 # find_near_top EXPRESSION...
 # Runs find on the top four levels of the file system, where shared directories are, for at most ten seconds.
 # A search of all disks could take hours.
+# EXPRESSION is find's tests and actions. They apply to all but /proc, /sys, /run and /usr, which are skipped.
 find_near_top() {
     timeout -s KILL 10 find / -maxdepth 4 \( -path /proc -o -path /sys -o -path /run -o -path /usr \) -prune -o "$@"
 }
@@ -428,6 +441,7 @@ find_near_top() {
 # Succeeds if the group owns a file, or is named in the ACL of a directory.
 has_group_files() {
     local group="$1"
+    # getfacl prints lines such as `group:staff:rwx`. The last grep succeeds if either search has printed anything.
     {
         find_near_top -group "$group" -print -quit
         find_near_top -type d -exec getfacl --skip-base --omit-header {} + | grep -F "group:$group:"

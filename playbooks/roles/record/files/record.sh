@@ -16,6 +16,10 @@
 #   GROUP      the group to which the role has added the record's `members`
 #   NAME       of a package: may be `a|b` (the first that is installed or available), and may end in `?` (optional)
 #
+# --look, --source, --host and --always are only written to the file `manages`, from which gridtui decides whether it
+# can skip the role: commands that print further state, files and host names that the role needs from the controller,
+# and whether the role has work in every run.
+#
 # A role's "record" is the directory /var/lib/gridtui/record/ROLE, with these files:
 #   wanted      the packages that the role has requested
 #   packages    the packages that it has installed, with their dependencies
@@ -28,8 +32,11 @@
 #   members     the users whom the role has added to GROUP
 #   manages     `KIND WORD` for all that the last `keep` named. From this, gridtui reads the role's state
 #
-# `main`, at the end, sets the global variables. vars/main.yml strips comment lines and indentation from this script,
-# and puts adopted.sh in front of it. That defines $RECORDS, the directory of all records, and these functions:
+# `main`, at the end, sets the global variables: $ROLE, $RECORD (its record), $CHECK, $CACHE_SECONDS, $LOCK_SECONDS and
+# $REMOVES_PACKAGES from the arguments, and also $MANAGER, $DNF and $LOG (a file with the latest command's output).
+#
+# vars/main.yml strips comment lines and indentation from this script, and puts adopted.sh in front of it.
+# That defines $RECORDS, the directory of all records, and these functions:
 #   read_records FILE ROLE...             prints the lines of that file in the roles' records
 #   leave_out LIST                        copies the lines of the input that are not in the list
 #   has_apt                               succeeds if the node uses apt and dpkg
@@ -93,6 +100,7 @@ merge_into() {
     local file="$1"
     local new_file="${file%/*}/new" # in the same directory
     touch "$file"
+    # sed drops the empty lines of the input, and sort reads the rest as `-`, after the file.
     sed '/^$/d' | sort -u "$file" - >"$new_file" || return
     mv "$new_file" "$file"
 }
@@ -106,8 +114,9 @@ is_recorded() {
 }
 
 # hand_over OTHER_RECORD FILE_NAME
-# Adds the lines of the input to a file of another role's record.
-# The file gets the time of that role's last run, because adopted.sh compares that time with those of edited files.
+# Adds the lines of the input to a file of another role's record, so that the undo of that role deals with them.
+# The file's time is then set back to that role's last run. adopted.sh takes the newest time in a record for the last
+# run, and would otherwise overlook the edits that people have made since.
 hand_over() {
     local other_record="$1"
     local file="$other_record/$2"
@@ -168,14 +177,17 @@ has_fresh_package_lists() {
         return 0
     fi
 
+    # A new image may have no lists at all.
     first_list=$(find "$lists" -maxdepth 1 -name '*_Packages*' 2>/dev/null | head -n 1)
     [ -n "$first_list" ] || return 1
+    # The time of either one shows a recent `apt-get update`. -mmin -N finds what has changed in the last N minutes.
     recently_changed=$(find "$lists" "$stamp" -maxdepth 0 -mmin "-$((CACHE_SECONDS / 60))" 2>/dev/null)
     [ -n "$recently_changed" ]
 }
 
 # install_packages PACKAGE...
 # Installs the packages, without those that they only recommend. The output goes to $LOG.
+# With --force-confold, dpkg keeps a configuration file that people have edited, and does not ask.
 install_packages() {
     case $MANAGER in
         apt)
@@ -222,6 +234,7 @@ list_packages_with_mounts() {
     [ -n "$directories" ] || return 0
 
     for package; do
+        # Does the package own one of these directories, or does its purge script name one?
         if print_files_and_postrm "$package" | grep -qwF -e "$directories"; then
             echo "$package"
         fi
@@ -249,6 +262,7 @@ unlink_configuration() {
 # purge_packages PACKAGE...
 # Removes Debian packages with their configuration and data. Fails if dpkg does.
 # A package is "spared" if its data is older than the role, or on a mounted file system. It is removed, but not purged.
+# The record's file `residual` lists those with older data.
 # shellcheck disable=SC2086 # one word for each package
 purge_packages() {
     local at_risk purged spared
@@ -314,6 +328,7 @@ find_alternative() {
 # choose_packages REQUEST...
 # Chooses a package for each request, such as `chrony|ntp` or `needrestart?`. Exits if a required one is not available.
 # Sets $chosen_packages to all of them, and $missing_packages to those not installed. A space precedes each name.
+# It prefers an alternative that is installed. Otherwise it downloads the package lists, at most once, if they are old.
 choose_packages() {
     local has_refreshed=0
     local request alternatives package
@@ -368,6 +383,7 @@ keep_packages() {
 
 # install_and_record ' PACKAGE PACKAGE...'
 # Installs the packages, and records all that came with them. Exits if the installation fails twice.
+# The record's file `before` holds the packages that were installed before, for record_new_packages.
 # shellcheck disable=SC2086 # one word for each package
 install_and_record() {
     local packages="$1"
@@ -389,6 +405,7 @@ install_and_record() {
 
 # Records each installed package that is not in the record's temporary list `before`, and removes that list.
 record_new_packages() {
+    # comm -13 prints the lines that are only in its second input.
     list_packages | comm -13 "$RECORD/before" - | merge_into "$RECORD/packages"
     rm -f "$RECORD/before"
 }
@@ -432,7 +449,7 @@ back_up_edits() {
     local paths="$1"
     local listed backup
     [ -n "$paths" ] || return 0
-    # For messages: `/etc/a, /etc/b `, with a space at the end.
+    # For messages: `/etc/a, /etc/b `, with a space at the end. sed adds a comma to each line but the last.
     listed=$(printf '%s\n' "$paths" | sed '$!s/$/,/' | tr '\n' ' ')
     if is_dry_run; then
         echo "note: the edits in ${listed}would be saved in $BACKUPS"
@@ -526,7 +543,8 @@ record_missing() {
 }
 
 # keep_item KIND WORD
-# Records one thing that the role manages, such as `file /etc/motd`. Kinds without a branch are only listed.
+# Records one thing that the role manages, such as `file /etc/motd`. Each thing gets a line in the file `manages`.
+# For a file or a unit, this also records its present state, and for a user or a group, whether it is missing.
 keep_item() {
     local kind="$1"
     local word="$2"
@@ -545,7 +563,8 @@ keep() {
     local kind=''
     local requests=''
     local word
-    back_up_overwritten_edits # first, because the time of the record may decide what counts as edited
+    # This comes before any write to the record: a file without a checksum counts as edited if it is newer than that.
+    back_up_overwritten_edits
     if ! is_dry_run; then
         mkdir -p "$RECORD" || die "cannot write to $RECORDS: is the root file system read-only?"
         : >"$RECORD/manages"
@@ -599,13 +618,15 @@ list_own_sysctls() {
     done
 }
 
-# Gives the kernel settings that the role has managed the values from the node's own files, as a boot would.
+# For an undo: finds the kernel settings that are in the role's files in /etc/sysctl.d. If the node's own files set one
+# of them too, this gives it that value, as a boot would.
 # The role has already put back the values that it had found, but people may have configured other ones since.
 apply_own_sysctls() {
     local role_files managed_paths path value
     if is_dry_run; then
         return 0
     fi
+    # The lines are `kept PATH` or `absent PATH`, and -o prints only the path.
     role_files=$(grep -os '/etc/sysctl\.d/.*' "$RECORD/files") || return 0
     # shellcheck disable=SC2086 # one word for each file
     managed_paths=$(list_sysctls $role_files | cut -d ' ' -f 1)
@@ -667,6 +688,7 @@ undo_files() {
     local state path
     [ -f "$RECORD/files" ] || return 0
     while read -r state path; do
+        # The role `ssh` records the paths of all host certificates. One that people have installed stays.
         if is_own_certificate "$RECORD" "$path"; then
             continue
         fi
@@ -682,15 +704,18 @@ undo_files() {
 hand_over_folder() {
     local folder="$1"
     local file_list
+    # grep prints each $RECORDS/ROLE/files that has a path below the directory.
     grep -lF " $folder/" "$RECORDS"/*/files | while read -r file_list; do
         echo "absent $folder" | hand_over "${file_list%/files}" files
     done
 }
 
 # Removes the directories that the role has created, the innermost first. One that is not empty stays.
+# It moves to the records of the roles that still have files in it.
 undo_folders() {
     local path
     [ -f "$RECORD/files" ] || return
+    # In reverse order, a directory comes after all that is in it.
     sed -n 's/^absent //p' "$RECORD/files" | sort -ru | while read -r path; do
         is_real_directory "$path" || continue
         if is_dry_run || rmdir "$path" 2>/dev/null; then
@@ -722,8 +747,10 @@ clear_removed_units() {
     local unit
     [ -n "$loaded_before" ] || return 0
     if [ -s "$RECORD/packages" ]; then
+        # The removed packages may have had units.
         systemctl daemon-reload
     fi
+    # These units were loaded before, and have no file now.
     list_units_in_state not-found | grep -xF -e "$loaded_before" | while read -r unit; do
         systemctl stop "$unit"
         systemctl reset-failed "$unit"
@@ -781,9 +808,11 @@ find_heir() {
 
 # hand_over_packages HEIR EXTRA
 # Moves the role's packages that are still installed to the record HEIR, except for the EXTRA ones, which stay for good.
+# HEIR comes from find_heir. EXTRA has the packages that people have added to the role `base`, on separate lines.
 hand_over_packages() {
     local heir="$1"
     local extra="$2"
+    # comm -12 prints the lines that are in both inputs.
     list_packages | comm -12 - "$RECORD/packages" | leave_out "$extra" | hand_over "$heir" packages
 
     # The heir must also know which of its packages a role had requested, and which have older data.
@@ -812,6 +841,7 @@ remove_role_packages() {
 
 # undo_packages REMOVABLE
 # Removes the REMOVABLE packages, and says which others stay. Those move to another role's record, if there is one.
+# REMOVABLE has the role's packages that nothing else needs, on separate lines.
 # shellcheck disable=SC2086 # without quotes, echo prints a list on one line
 undo_packages() {
     local removable="$1"
@@ -820,6 +850,8 @@ undo_packages() {
         return 0
     fi
     heir=$(find_heir)
+    # The packages that stay are of two kinds: those that people have added to the role `base`, and those that people,
+    # other roles or other packages need.
     extra=$(list_extra_packages | grep -xF -f "$RECORD/packages")
     needed=$(list_needed_packages "$removable" "$ROLE" | leave_out "$extra")
 
@@ -859,8 +891,8 @@ undo_users() {
 }
 
 # Removes a user's home, account and empty mailbox. Exits if the account stays.
-# The account goes after the home. After a failure, the next undo finds the home through it, and meanwhile no new user
-# can get its uid.
+# The home goes first. If that fails, the account is still there: the next undo finds the home through it, and
+# meanwhile no new user can get its uid.
 remove_user() {
     local name="$1"
     local home uid
@@ -915,6 +947,7 @@ is_unused_home() {
     local home="$1"
     local first_own_file
     # Find the first entry that is neither a directory, nor a file that equals the one in /etc/skel.
+    # find replaces each {} with the entry's relative path, and -quit stops at the first one.
     first_own_file=$(
         cd "$home" &&
             find . ! -type d ! \( -type f -exec cmp -s {} /etc/skel/{} \; \) -print -quit
@@ -923,6 +956,7 @@ is_unused_home() {
 }
 
 # Prints the device and the mount point of a directory, or of the one in which it would be created.
+# The caller only compares this text for two directories, to tell whether they are on the same mount.
 find_file_system() {
     local directory="$1"
     until [ -e "$directory" ]; do
@@ -1031,12 +1065,14 @@ undo_groups() {
 
 # undo MEMBERS_GROUP
 # The command `undo`: restores all that the record has, and then deletes the record. Without a record it does nothing.
+# MEMBERS_GROUP is the group to which the role has added users, or empty.
 undo() {
     local members_group="$1"
     local removable=''
     local loaded_units
     [ -d "$RECORD" ] || return 0
 
+    # These first steps need the files as the role has left them.
     loaded_units=$(list_units_in_state loaded)
     apply_own_sysctls
     if [ "$REMOVES_PACKAGES" = 1 ]; then
@@ -1096,10 +1132,12 @@ main() {
             ;;
         save) back_up_overwritten_edits ;;
         restore)
+            # The list of removed packages is empty, because this step removes none.
             back_up_removed_edits ''
             undo_files
             ;;
         *)
+            # The command `undo`.
             REMOVES_PACKAGES=$4
             LOCK_SECONDS=$5
             undo "${6-}"
