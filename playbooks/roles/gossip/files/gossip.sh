@@ -9,6 +9,7 @@
 #
 # `activate` and `leave` print what they have changed.
 
+# The agent's configuration, which the role writes. If it is missing, a running agent is someone else's.
 CONFIG=/etc/serf/gridtui.json
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -20,16 +21,20 @@ fail() {
 
 # Prints the node's global addresses, without their prefix lengths. With `dev NAME`, only those of that interface.
 list_addresses() {
+    # A line is like `2: eth0 inet 192.0.2.1/24 ...`. awk prints its fourth word, up to the slash.
     ip -o addr show "$@" scope global 2>/dev/null | awk '{ sub("/.*", "", $4); print $4 }'
 }
 
+# choose_address ANSIBLE_HOST
 # Prints the address for the agent: that in gridtui's WireGuard mesh, else the one that the inventory names, else the
 # first one. It must be one of the node's own, and the inventory's is not if the node is behind NAT.
+# ANSIBLE_HOST is the node's name or address in the inventory.
 choose_address() {
     local ansible_host="$1"
     local own_addresses mesh_addresses inventory_addresses candidate
     own_addresses=$(list_addresses)
     mesh_addresses=$(list_addresses dev gridtui0)
+    # getent resolves a name to lines such as `192.0.2.1 STREAM web1`.
     inventory_addresses=$(getent ahosts "$ansible_host" | awk '{ print $1 }')
     for candidate in $mesh_addresses $inventory_addresses $own_addresses; do
         if printf '%s\n' "$own_addresses" | grep -qxF "$candidate"; then
@@ -48,8 +53,9 @@ check_node() {
     fi
 }
 
-# Prints the agent's address and port in one line, and then its current configuration, or `{}`.
-# If the given address is empty, it chooses one.
+# print_address_and_config ADDRESS ANSIBLE_HOST
+# Prints the agent's address with Serf's port, such as `192.0.2.1:7946`. Then prints its current configuration, or `{}`.
+# If ADDRESS is empty, choose_address finds one from ANSIBLE_HOST.
 print_address_and_config() {
     local address="$1"
     local ansible_host="$2"
@@ -67,6 +73,7 @@ wait_until_joined() {
     local wanted_members=2
     local tries=0
     local log
+    # retry_join lists the addresses of the members to join. The agent itself also counts as a member.
     if grep -q '"retry_join": \[\]' $CONFIG; then
         wanted_members=1
     fi
@@ -80,7 +87,9 @@ wait_until_joined() {
     done
 }
 
-# Enables and runs the agent. The action is `start`, or `restart` if its files have changed.
+# activate_agent start|restart
+# Enables and runs the agent, and waits until it has joined. The role passes `restart` if it has changed a file.
+# Prints `started` if the agent was not running. Exits if a step fails.
 activate_agent() {
     local action="$1"
     if ! systemctl is-active --quiet serf.service; then
@@ -95,11 +104,13 @@ activate_agent() {
 }
 
 # Stops the agent if it is ours, and disables it if the role has installed its package.
+# Prints `left` and `disabled` for these changes.
 stop_agent() {
     if [ -e $CONFIG ] && systemctl is-active --quiet serf.service; then
         systemctl stop serf.service && echo left
     fi
     # The package may stay. Without our configuration, the next boot would start it unencrypted and on all addresses.
+    # The file `packages` lists those that the role has installed.
     if grep -qsx serf /var/lib/gridtui/record/gossip/packages && systemctl is-enabled --quiet serf.service; then
         systemctl disable --quiet serf.service && echo disabled
     fi

@@ -6,10 +6,12 @@
 # An argument `force` is 1 if the user has set htcondor_force, or 0.
 set -u
 export LC_ALL=C
+# The role writes this file. It exists only on nodes that the role has set up.
 CONFIG=/etc/condor/config.d/50-gridtui.conf
 MEMBERS=/etc/condor/config.d/51-gridtui-members.conf
 KEY=/etc/condor/passwords.d/gridtui
 TOKEN=/etc/condor/tokens.d/gridtui
+# The role's own state. Its files restart-UNIT and reload-UNIT say which configuration a unit has last read.
 RECORD=/var/lib/gridtui/record/htcondor
 # The service that tells HTCondor whether the node's owner is using it.
 OWNER_UNIT=gridtui-condor-owner.service
@@ -38,6 +40,7 @@ runs_daemon() {
 
 # Prints the name of the head in this node's configuration, or nothing.
 current_head() {
+    # The role writes it in a comment, `# head: NAME`.
     sed -n 's/^# head: //p' $CONFIG 2>/dev/null
 }
 
@@ -85,6 +88,7 @@ is_package_available() {
 find_address() {
     local host="$1"
     local own_addresses
+    # One address on each line. `grep .` drops the empty line at the end.
     own_addresses=$(hostname -I | tr ' ' '\n' | grep .)
     {
         getent ahosts -- "$host" | cut -d ' ' -f 1 | grep -xF -e "$own_addresses"
@@ -93,15 +97,18 @@ find_address() {
 }
 
 # Exits with an error if HTCondor cannot be set up here, or if the node is in a pool that someone else has set up.
+# If `force` is 1, such a pool is no obstacle: the role takes the node over.
 require_usable_node() {
     local force="$1"
     [ -d /run/systemd/system ] || die 'cannot set up HTCondor: the node does not run systemd'
+    # condor_master is HTCondor's main daemon. Without it, the role must be able to install the package.
     if ! has_program condor_master; then
         if ! is_package_available; then
             die "no package condor for $(sed -n 's/^PRETTY_NAME=//p' /etc/os-release);" \
                 "fix: use Debian 13 or Ubuntu 24.04, or add HTCondor's repository"
         fi
     elif [ ! -e $CONFIG ] && [ "$force" = 0 ]; then
+        # Someone else has installed HTCondor. It is in use if it runs jobs, keeps a queue, or manages a pool.
         if condor_config_val DAEMON_LIST | grep -qiE 'startd|schedd|collector'; then
             die 'the node belongs to another HTCondor pool, which gridtui can use as it is;' \
                 'to take it over, add -e htcondor_force=true'
@@ -109,8 +116,16 @@ require_usable_node() {
     fi
 }
 
+# inspect FORCE WANTED_ADDRESS ANSIBLE_HOST
 # Prints what the role needs to know about the node, as lines NAME=VALUE. Exits if the node cannot join.
-# `wanted_address` is the variable htcondor_address, and may be empty.
+# WANTED_ADDRESS is the variable htcondor_address, and may be empty. ANSIBLE_HOST is the node's host in the inventory.
+#   head      the head of the pool that the node is in now
+#   address   the node's address for the pool
+#   key       the digest of its signing key
+#   token     `NODE KEY_DIGEST`: for whom and with which key its token was signed. `sign` puts that in a comment
+#   login     the login that runs the playbook
+#   gpus      `yes` if it has the driver for an NVIDIA or AMD card
+# A value is empty if the node has no such thing.
 inspect() {
     local force="$1"
     local wanted_address="$2"
@@ -119,7 +134,8 @@ inspect() {
     require_usable_node "$force"
 
     address=$(find_address "${wanted_address:-$ansible_host}")
-    # This also fails if no address is wanted and the node has none.
+    # Fail if the wanted address is not the one that was found. If none is wanted, the left side is the found address
+    # itself, so the two sides differ only if that is empty.
     if [ "${wanted_address:-$address}" != "${address:-none}" ]; then
         die "invalid htcondor_address $wanted_address: use one of $(hostname -I)"
     fi
@@ -140,6 +156,7 @@ inspect() {
 # ---- keys and tokens
 
 # Writes the input to a file that only root can read, completely or not at all.
+# The text goes to PATH~ first, which is then renamed. The subshell keeps the umask from affecting later commands.
 write_secret() {
     local path="$1"
     local directory="${path%/*}"
@@ -177,6 +194,8 @@ admit() {
     if [ ! -s $KEY ]; then
         make_change 'created the signing key' create_key
     fi
+    # For example, `GRIDTUI_MEMBERS = web1@members web2@members`. These are the identities in the members' tokens.
+    # The role's configuration grants its rights to this list.
     setting="GRIDTUI_MEMBERS =$(printf ' %s@members' "$@")"
     if [ "$(cat $MEMBERS 2>/dev/null)" != "$setting" ]; then
         make_change "admitted $*" write_members "$setting"
@@ -190,6 +209,7 @@ sign() {
     local is_head="$2"
     echo "# $name $(print_key_id)"
     if [ "$is_head" != 0 ]; then
+        # Without -authz, a token has no limits. exec ends this script, so the member's token below is not made.
         exec condor_token_create -identity condor@gridtui
     fi
     condor_token_create -identity "$name@members" -authz READ -authz ADVERTISE_STARTD -authz ADVERTISE_MASTER
@@ -201,6 +221,7 @@ sign() {
 require_no_jobs() {
     local force="$1"
     local action="$2"
+    # HTCondor runs one process condor_starter for each job.
     if [ "$force" != 1 ] && grep -qsx condor_starter /proc/[0-9]*/comm; then
         die "cannot $action HTCondor: jobs are running; fix: drain the node and wait, or add -e htcondor_force=true"
     fi
@@ -215,6 +236,7 @@ is_applied() {
 }
 
 # Runs `systemctl restart` or `reload` for the unit, and stores the checksum of its configuration for is_applied.
+# Prints `restarted UNIT` or `reloaded UNIT`. A dry run only prints.
 apply_configuration() {
     local action="$1"
     local unit="$2"
@@ -239,6 +261,7 @@ update_owner_service() {
 }
 
 # Prints the settings that need a restart, because a reload does not change slots or addresses.
+# The node's token is among them. The caller compares the checksum of this text with that of the last restart.
 print_restart_settings() {
     grep -iE '^(CONDOR_HOST|NETWORK_|DAEMON_LIST|NUM_|MEMORY|SLOT_|use )' $CONFIG
     cat $TOKEN
@@ -264,7 +287,9 @@ update_condor() {
     fi
 }
 
-# Creates the user for jobs, and makes both services run with the current configuration, now and after a boot.
+# activate FORCE USER
+# Creates the system account USER for jobs, if it is missing. Then makes HTCondor and the service that watches the owner
+# run with the current configuration, now and after a boot.
 activate() {
     local force="$1"
     local user="$2"
@@ -287,6 +312,7 @@ is_in_pool() {
     local machine="$1"
     local daemon_option="$2"
     local reply
+    # -af prints only this attribute of each match, so the reply is empty if there is none.
     reply=$(timeout 20 condor_status "$daemon_option" -constraint "Machine == \"$machine\"" -af Machine 2>&1) || return
     [ -n "$reply" ]
 }
@@ -297,6 +323,7 @@ await() {
     local machine deadline
     machine=$(condor_config_val FULL_HOSTNAME)
     deadline=$(($(date +%s) + 120))
+    # Each node has the daemon master. One that runs jobs has joined only when its daemon startd is listed.
     if runs_daemon STARTD; then
         daemon_option=-startd
     fi
@@ -323,6 +350,7 @@ remove() {
     [ -e $CONFIG ] || return 0
 
     require_no_jobs "$force" remove
+    # Only the head has the queue.
     if [ "$force" = 0 ] && runs_daemon SCHEDD; then
         if [ "$state" != absent ]; then
             die 'cannot remove the head from its pool; fix: add it to htcondor_group, or add -e htcondor_force=true'

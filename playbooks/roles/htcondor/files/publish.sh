@@ -4,7 +4,8 @@
 #
 # templates/owner.j2 puts owner.sh in front of this text. That calls `refuse` and `read_clock`, and defines:
 #   check_opt_out KIND   calls `refuse` if a file `no-KIND` forbids this kind of jobs
-#   read_activity        sets idle_seconds, other_load and on_battery; it keeps its state in the directory $run
+#   read_activity        sets idle_seconds (since a user was active), other_load (of other programs than jobs, in
+#                        thousandths per core) and on_battery (0 or 1); it keeps its state in the directory $run
 
 # Sets `closed` to the reason why jobs may not run.
 refuse() {
@@ -15,17 +16,20 @@ refuse() {
 read_clock() {
     local uptime
     read -r uptime _ </proc/uptime
+    # The uptime is like 1234.56. Cut off the fraction.
     now=$((${uptime%.*} * 100))
 }
 
-# Prints a line of the ClassAd, whose value says why the owner forbids this kind of jobs: `jobs` or `idle-jobs`.
-# The value is empty if they may run. $home is the home directory of the login that runs gridtui's jobs.
+# print_opt_out ATTRIBUTE KIND
+# Prints `ATTRIBUTE = "REASON"` for the ClassAd: why the owner forbids this KIND of jobs, `jobs` or `idle-jobs`.
+# The reason is empty if they may run. $home is the home directory of the login that runs gridtui's jobs.
 print_opt_out() {
     local attribute="$1"
     local kind="$2"
     closed=''
+    # This sets `closed` through `refuse`. It finds the file in /etc/gridtui, but no user's: `publish` has emptied HOME.
     check_opt_out "$kind"
-    # The text of a user's file is not shown: it could be a link to a secret.
+    # So look for the user's file here. Its text is not shown, because it could be a link to a secret.
     if [ -z "$closed" ] && [ -e "$home/.config/gridtui/no-$kind" ]; then
         closed="its owner allows no $kind"
     fi
@@ -38,6 +42,7 @@ print_opt_out() {
 
 # Prints the whole ClassAd, with the results of the last read_activity.
 print_class_ad() {
+    # printf repeats its format for each pair, which gives lines such as `GridtuiOwnerIdle = 300`.
     printf 'Gridtui%s = %s\n' \
         Sampled "$(date +%s)" \
         OwnerIdle "$idle_seconds" \
@@ -47,7 +52,9 @@ print_class_ad() {
     print_opt_out GridtuiIdleClosed idle-jobs
 }
 
-# Replaces the ClassAd every five seconds, for ever.
+# publish JOB_LOGIN
+# Replaces the ClassAd, the file $run/ad, every five seconds, for ever. JOB_LOGIN is the login that runs gridtui's jobs.
+# Sets $run for read_activity, and $home for print_opt_out.
 publish() {
     local job_login="$1"
     run=/run/gridtui-condor
@@ -56,6 +63,7 @@ publish() {
     while :; do
         # The account may not be known yet at boot.
         if [ -z "$home" ]; then
+            # The sixth field is the home directory.
             home=$(getent passwd -- "$job_login" | cut -d: -f6)
         fi
         read_activity

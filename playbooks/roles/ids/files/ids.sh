@@ -22,6 +22,8 @@
 #   aide.db.gz   the baseline            aide.sum   its checksum
 #   aide.rules   the checksum of the rules from which the baseline was made
 #   compared     the result of the last comparison, as lines for the report
+#   changes      AIDE's output in that comparison
+#   status       the report
 set -u
 umask 077
 LC_ALL=C
@@ -41,6 +43,7 @@ die() {
 
 # Prints the last hour's journal of sshd, sudo, su and login. It trusts only those entries of sshd that root has logged.
 read_login_journal() {
+    # Conditions that follow each other must all hold, and `+` means "or". _COMM is the name of the program.
     journalctl -q --no-pager -o short --since=-1h \
         _UID=0 _COMM=sshd + _UID=0 _COMM=sshd-session + _COMM=sudo + _COMM=su + _COMM=login
 }
@@ -57,6 +60,7 @@ count_failed_logins() {
             word_count = split(prefix, words, " ")
             process = words[word_count]
         }
+        # For SSH, note what has happened to each connection. One that is accepted later has not failed.
         process ~ /^sshd/ {
             if (text ~ /^Accepted /) accepted[process] = 1
             if (text ~ /^Failed (password|keyboard-interactive)/) wrong_passwords[process]++
@@ -64,6 +68,7 @@ count_failed_logins() {
             if (text ~ /^Connection (closed|reset) by (authenticating|invalid) user /) failed[process] = 1
             if (text ~ /^Disconnected from (authenticating|invalid) user /) failed[process] = 1
         }
+        # For sudo, su and login, each message of PAM about a wrong password counts.
         process !~ /^sshd/ && text ~ /^pam_unix\([a-z-]+:auth\): authentication failure/ { local_failures++ }
         END {
             total = local_failures + 0
@@ -79,11 +84,12 @@ count_failed_logins() {
 count_bans() {
     local jails
     jails=$(timeout 20 fail2ban-client banned 2>/dev/null) || return 1
-    # The answer is like [{'sshd': ['192.0.2.1', '2001:db8::1']}].
+    # The answer is like [{'sshd': ['192.0.2.1', '2001:db8::1']}]. grep picks the quoted IPv4 and IPv6 addresses.
     echo "$jails" | grep -oE "'[0-9a-fA-F]*[.:][0-9a-fA-F.:]*'" | sort -u | wc -l
 }
 
-# Prints the report, as lines NAME=VALUE.
+# Prints the report, as lines NAME=VALUE. gridtui/monitor/probes/ids.py reads it, and explains each line.
+# `schema` is the version of the format, and the last line, `end=1`, shows that the report is complete.
 print_report() {
     local ban_count
     echo schema=1
@@ -101,6 +107,7 @@ print_report() {
         fi
     fi
 
+    # Without audit rules, report the reason: `container` or `none`.
     if [ "$AUDIT" != rules ]; then
         echo "audit=$AUDIT"
     elif systemctl -q is-active auditd; then
@@ -127,6 +134,7 @@ print_aide_config() {
     if aide --version 2>&1 | grep -qiE '^aide[^0-9]*0\.1[0-6]'; then
         option=database
     fi
+    # AIDE compares with the first file, and writes a new baseline to the second.
     printf '%s=file:%s\ndatabase_out=file:%s\n' $option $FOLDER/aide.db.gz $FOLDER/aide.db.new || return
     cat /etc/gridtui/aide.conf
 }
@@ -137,8 +145,9 @@ run_aide() {
     print_aide_config | aide --config=- "$action"
 }
 
-# Creates a baseline, unless there is one for the current rules. With the argument `anew`, it always does.
-# If $CHECK is set and not 0, it only says so.
+# create_baseline [anew]
+# Creates a baseline, unless there is one for the current rules. With `anew`, it always does. Exits if AIDE fails.
+# Prints `made a baseline`, which the role's tasks look for. In a dry run ($CHECK is set and not 0), it only prints.
 create_baseline() {
     local when="${1-}"
     local rules_checksum
@@ -158,10 +167,13 @@ create_baseline() {
         rm -f init.log
     fi
     echo "$rules_checksum" >aide.rules
+    # No file differs from a new baseline.
     store_result 0 ok
 }
 
-# Stores the result of a comparison, and updates the report. The baseline's state is `ok` or `changed`.
+# store_result CHANGED_FILES ok|changed
+# Stores the result of a comparison, and updates the report. CHANGED_FILES is a number. The second argument is
+# `changed` if someone has replaced the baseline itself.
 store_result() {
     local changed_files="$1"
     local baseline_state="$2"
@@ -171,6 +183,7 @@ store_result() {
 }
 
 # Prints the number of added, removed and changed files, from the summary in AIDE's output.
+# The summary has lines such as `Added entries: 3`.
 count_changed_files() {
     awk '
         /^ *(Added|Removed|Changed) entries:[ \t]*[0-9]+$/ { total += $NF }
@@ -178,6 +191,7 @@ count_changed_files() {
 }
 
 # Compares the files with the baseline. It prints the beginning of AIDE's output, and then `changed=NUMBER`.
+# It also stores the result for the report. Exits if the baseline is missing, or if AIDE fails.
 compare_files() {
     local status count
     [ -f aide.db.gz ] || die "the baseline is missing"
@@ -209,11 +223,16 @@ compare_files() {
 read_controllers() {
     if ! cat $FOLDER/controllers; then
         # Earlier releases kept them in the jail only, next to the loopback addresses.
+        # sed takes the line `ignoreip = 127.0.0.0/8 ::1 ADDRESS...`, and prints only the addresses at its end.
         sed -n 's,127.0.0.0/8 ::1,,; s/^ignoreip =//p' /etc/fail2ban/jail.d/gridtui.local
     fi
 } 2>/dev/null
 
 # Prints what the role needs to know before it changes anything, as lines NAME=VALUE.
+#   container     the kind of container that the node is, or `none`
+#   baseline      the checksum of the baseline, to compare with the controller's copy; empty if there is none
+#   addresses     the node's own addresses, separated by spaces
+#   controllers   those of the controllers, likewise
 print_facts() {
     [ -d /run/systemd/system ] || die 'The role ids needs systemd on the node, for its journal and its timers.'
     echo "container=$(systemd-detect-virt -c)"
@@ -244,6 +263,7 @@ run_change() {
 }
 
 # Waits until fail2ban has started our jail. Fails after about 30 seconds.
+# Its output is fail2ban's, so the caller runs it through run_change.
 wait_for_jails() {
     for _ in $(seq 60); do
         if fail2ban-client status gridtui-shared; then
@@ -260,6 +280,7 @@ reload_changed_services() {
         run_change systemctl daemon-reload
     fi
     if has_changed /fail2ban/; then
+        # -t tests the configuration. If that is invalid, the script exits while fail2ban still runs.
         run_change fail2ban-client -t
         run_change systemctl stop fail2ban
     fi
@@ -267,6 +288,7 @@ reload_changed_services() {
         run_change systemctl restart rsyslog
     fi
     if has_changed /audit/; then
+        # This loads the rules of auditd.
         run_change augenrules --load
     fi
 }
@@ -293,7 +315,10 @@ start_unit() {
 }
 
 # apply_settings CHECK BASELINE CHANGED UNIT...
-# Puts the files that the role has written into effect. If BASELINE is `renew`, it replaces the baseline.
+# Puts the files that the role has written into effect: reloads services, starts the UNITs, and sets up AIDE.
+#   CHECK      1 for a dry run, or 0. It becomes the global $CHECK, for run_change and create_baseline
+#   BASELINE   `renew` to replace the baseline. With any other word, a baseline for the current rules stays
+#   CHANGED    the paths that the role has changed, separated by spaces. It becomes $CHANGED, for has_changed
 apply_settings() {
     CHECK=$1
     local baseline="$2"
@@ -321,16 +346,19 @@ apply_settings() {
 # Prints the addresses in a jail, one per line.
 list_banned_addresses() {
     local jail="$1"
+    # The status has a line that ends like `Banned IP list: 192.0.2.1 192.0.2.2`.
     timeout 20 fail2ban-client status "$jail" 2>/dev/null | sed -n 's/.*Banned IP list:[[:space:]]*//p' | tr ' ' '\n'
 }
 
 # ban_addresses CHECK ADDRESS...
 # Adds the addresses to the jail gridtui-shared, and prints those that were not yet in it.
+# CHECK is 1 for a dry run, or 0. It becomes the global $CHECK, for run_change.
 ban_addresses() {
     CHECK=$1
     shift
     local already_banned new_addresses
     already_banned=$(list_banned_addresses gridtui-shared)
+    # grep drops those that are banned already, and xargs joins the rest into one line.
     new_addresses=$(printf '%s\n' "$@" | grep -vxF -e "$already_banned" | xargs)
     [ -n "$new_addresses" ] || return 0
 
@@ -350,17 +378,19 @@ prepare_undo() {
         systemctl disable --now $unit.timer 2>/dev/null
         systemctl stop $unit.service 2>/dev/null || :
     done
-    # If the role has installed fail2ban, finish_undo must disable it, even if its package stays.
-    # Without our settings it fails, or bans controllers.
+    # If the role has installed fail2ban, finish_undo must disable it, even if its package stays: without our settings
+    # it fails, or bans controllers. The list of packages is gone by then, so leave a marker file.
     if grep -qs '^fail2ban' /var/lib/gridtui/record/ids/packages; then
         touch installed-fail2ban
     fi
 }
 
+# finish_undo UNDO_OUTPUT
 # Makes the services that stay read the restored files, and deletes our bans and data.
-# The argument is the output of the undo, which names these files.
+# The output of the undo names the restored and removed files. It becomes $CHANGED, for has_changed.
 finish_undo() {
     CHANGED=$1
+    # prepare_undo has left this marker if it was the role that installed fail2ban.
     if [ -e installed-fail2ban ]; then
         systemctl disable --now fail2ban 2>/dev/null
     fi

@@ -20,6 +20,7 @@
 #   peers         WireGuard's configuration, without the key
 #   settings      sets INTERFACE, ADDRESSES, MTU and RELAY (1 on a relay)
 #   mesh          this script
+#   told          for a moment, the input of the command `tell`
 set -u
 umask 077
 LC_ALL=C
@@ -62,6 +63,7 @@ has_interface() {
 
 # Prints the interface's addresses, such as `10.9.0.1/24`, one per line.
 list_interface_addresses() {
+    # A line is like `5: gridtui0 inet 10.9.0.1/24 ...`.
     ip -o address show dev "$INTERFACE" scope global | awk '{ print $4 }'
 }
 
@@ -83,6 +85,7 @@ describe_file() {
 }
 
 # Prints everything that configure_interface sets up, except the peers' endpoints: WireGuard updates those itself.
+# Nothing parses this text. It is only compared with the copy in $APPLIED, to find drift.
 describe_live_state() {
     local field
     stat -c '%a %u:%g' $FOLDER $FOLDER/private.key
@@ -94,12 +97,18 @@ describe_live_state() {
     ip -o link show dev "$INTERFACE" up | grep -o 'mtu [0-9]*'
 
     if [ "$RELAY" = 1 ]; then
+        # -s leaves out counters, which change all the time.
         nft -s -n list table inet gridtui-mesh
         cat "/proc/sys/net/ipv4/conf/$INTERFACE/forwarding" $IPV6_FORWARDING
     fi
 } 2>/dev/null
 
-# Prints the state of the mesh's files, units and interface as lines NAME=VALUE. A condition is 1, or empty.
+# Prints the state of the mesh on this node, as lines NAME=VALUE:
+#   settings, peers, mesh, gridtui-mesh, gridtui-mesh-go   what describe_file prints for these files and units
+#   enabled, active   what systemctl says about gridtui-mesh.service
+#   up                1 if the interface exists, or empty
+#   interface         its name
+#   intact            1 if there is no drift, or empty
 # The lines of the file `peers` follow, each after `| `.
 describe_installation() {
     local file unit
@@ -133,6 +142,7 @@ describe_installation() {
 print_state() {
     local rotate=0
     local dry_run=1
+    # The lines of `peers` are those that begin with `|`.
     prepare_key $rotate $dry_run | grep -v '^|'
 }
 
@@ -141,15 +151,19 @@ print_state() {
 # Writes a new private key to this path in $FOLDER, completely or not at all.
 create_key() {
     local path="$1"
-    # Others may read the parent directory.
+    # Others may read the parent directory, /etc/gridtui, but not $FOLDER itself.
     (umask 022 && mkdir -p ${FOLDER%/*})
     mkdir -p $FOLDER || return
     wg genkey >$FOLDER/made || return
     mv $FOLDER/made "$path"
 }
 
-# Creates the node's key if it has none, or the next key if `rotate` is 1. If `dry_run` is 1, it creates nothing.
-# It then prints lines NAME=VALUE: whether the kernel has WireGuard, the public key, its time, and the mesh's state.
+# prepare_key ROTATE DRY_RUN
+# Creates the node's key if it has none, or the next key if ROTATE is 1. If DRY_RUN is 1, it creates nothing.
+# It then prints these lines, and those of describe_installation:
+#   kernel=1      if the kernel has WireGuard
+#   public=KEY    the public half of the key, or of the next key if ROTATE is 1; missing if there is no such key
+#   since=TIME    when that key was made, in seconds since 1970
 prepare_key() {
     local rotate="$1"
     local dry_run="$2"
@@ -159,6 +173,7 @@ prepare_key() {
     fi
 
     [ -d /run/systemd/system ] || die "this node has no systemd, which the mesh needs"
+    # The module is loaded, or could be: with -n, modprobe only tests that.
     if [ -d /sys/module/wireguard ] || modprobe -n -q wireguard 2>/dev/null; then
         echo kernel=1
     fi
@@ -201,6 +216,7 @@ start_interface() {
     if ! has_interface; then
         modprobe -q wireguard 2>/dev/null
         if ! ip link add dev "$INTERFACE" type wireguard 2>/dev/null; then
+            # The kernel has no WireGuard. The unit that this starts configures the interface itself.
             start_wireguard_go
             return
         fi
@@ -265,6 +281,7 @@ configure_interface() {
     else
         stop_relay
     fi
+    # A later `state` compares with this, to find drift.
     describe_live_state >$APPLIED || :
 }
 
@@ -281,7 +298,9 @@ replace_accept_ra() {
     done
 }
 
-# Loads the rules that keep forwarded packets from entering or leaving the mesh. The last rule may be empty.
+# load_relay_rules LAST_RULE
+# Loads firewall rules that let packets be forwarded within the mesh, but neither into it nor out of it.
+# LAST_RULE is a rule of nft for all other forwarded packets, or empty to leave them alone.
 load_relay_rules() {
     local last_rule="$1"
     nft -f - <<NFT
@@ -309,7 +328,8 @@ start_relay() {
 
     if [ -e $IPV6_FORWARDING ]; then
         if [ "$(cat $IPV6_FORWARDING)" = 0 ]; then
-            # Forwarding disables router advertisements by default, which would lose the default route.
+            # Forwarding disables router advertisements by default, which would lose the default route. With accept_ra 2
+            # in place of 1, an interface goes on accepting them.
             replace_accept_ra 1 2
             : >$FORWARDING_MARK
         fi
@@ -330,9 +350,11 @@ start_relay() {
 stop_relay() {
     if [ -e $FORWARDING_MARK ]; then
         echo 0 >$IPV6_FORWARDING
+        # From "always accept router advertisements" back to "only while not forwarding".
         replace_accept_ra 2 1
         rm -f $FORWARDING_MARK
     fi
+    # The table exists only on a relay, so this fails on other nodes.
     if nft delete table inet gridtui-mesh; then
         echo 0 >"/proc/sys/net/ipv4/conf/$INTERFACE/forwarding"
     fi 2>/dev/null
@@ -367,10 +389,12 @@ remove_files() {
 }
 
 # Removes the copies of private keys that the role `guard` has saved for rollbacks. If `dry_run` is 1, it only prints.
-# A saved change is a directory with one "part" for each playbook. The parts of other playbooks stay.
+# The guard keeps each backup, or "part", in changes/ID/ROUND/PART. A round may have parts of other playbooks, which
+# stay. In a part, the file `playbook` names its playbook, N.path and N.copy are a saved path and its copy, and `before`
+# and `after` have the commands of a rollback.
 remove_saved_keys() {
     local dry_run="$1"
-    local part change
+    local part round
     for part in /var/lib/gridtui/changes/*/*/*; do
         # A part that has saved any file has `1.path`.
         if ! grep -qsx mesh "$part/playbook" || [ ! -f "$part/1.path" ]; then
@@ -380,10 +404,10 @@ remove_saved_keys() {
         [ "$dry_run" = 0 ] || continue
         rm -rf "$part"/*.path "$part"/*.copy "$part/before" "$part/after" || exit 1
 
-        # If no other playbook has a part, remove the whole change, and its parent directory if that is then empty.
-        change=${part%/*}
-        if ! grep -qvx mesh "$change"/*/playbook; then
-            rm -rf "$change" && rmdir "${change%/*}" 2>/dev/null
+        # If no other playbook has a part, remove the whole round, and the directory ID if that is then empty.
+        round=${part%/*}
+        if ! grep -qvx mesh "$round"/*/playbook; then
+            rm -rf "$round" && rmdir "${round%/*}" 2>/dev/null
         fi
     done
 }
@@ -415,6 +439,7 @@ remove_mesh() {
 record_new_peers() {
     local checksums=/var/lib/gridtui/record/mesh/checksums
     if grep -qsxF "$(sha256sum $FOLDER/peers)" $checksums; then
+        # List the new checksum under the name `peers`, which the file is about to get.
         sha256sum $FOLDER/peers.new | sed 's/\.new$//' >>$checksums
     fi
 }
@@ -423,7 +448,8 @@ record_new_peers() {
 # A block begins with `# peer NAME ...`. What stands before the first one is the node's own.
 # The blocks are sorted by name as in plan.py, so that the next run finds the file that it would write.
 merge_peers() {
-    # awk prints `NAME|LINE_NUMBER|LINE`, and cut removes the first two after sorting.
+    # awk takes all blocks of the first file, `told`, and those of `peers` whose names were not in it.
+    # It prints `NAME|LINE_NUMBER|LINE`, and cut removes the first two after sorting.
     awk '
         FNR == 1 {
             file_number++
@@ -435,7 +461,9 @@ merge_peers() {
     ' $FOLDER/told $FOLDER/peers | sort -t '|' -k1,1 -k2,2n | cut -d '|' -f3-
 }
 
+# The command `tell`: updates a node that is not part of the playbook's run, when its peers have changed.
 # Merges the peers from the input into the file `peers`. If that changes it, this prints `told` and applies the file.
+# It does nothing on a node without that file, and fails if the input is empty.
 update_peers() {
     [ -s $FOLDER/peers ] || exit 0
     cat >$FOLDER/told || exit 1

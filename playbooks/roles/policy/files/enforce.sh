@@ -30,10 +30,12 @@ GRACE_ROUNDS=4
 # shellcheck disable=SC2016
 STRICTER_LIMITS_PROGRAM='
 # Converts a value such as 50% or 8G to a number. Returns -1 for no limit, such as infinity.
+# one_percent is the amount that 1% stands for. In arithmetic, awk uses the number at the beginning of a text.
 function parse_amount(text, one_percent) {
     if (text ~ /%$/) return text * one_percent
     if (text !~ /^[0-9]/) return -1
     suffix = substr(text, length(text))
+    # K is 1024 to the power of 1, M to the power of 2, and so on. Without such a suffix, the power is 0.
     return text * 1024 ^ index("KMGTPE", suffix)
 }
 
@@ -48,6 +50,7 @@ BEGIN {
 # Each file begins with a comment that holds its path.
 /^# \// { is_ours = $2 ~ /zz-gridtui-policy/ }
 
+# A setting in another file, such as CPUQuota=50%. The last one wins, as in systemd.
 !is_ours {
     gsub(/[ \t\r]/, "")
     split($0, setting, "=")
@@ -69,7 +72,10 @@ fail() {
     exit 1
 }
 
+# set_limits UID MILLICORES BYTES
 # Limits the CPU and the memory of all processes of a user. A limit of 0 is none.
+# It writes a drop-in for the user's slice, with only those limits that are stricter than the ones it has otherwise.
+# If none is, it removes the drop-in. systemd is reloaded only if that changes something.
 set_limits() {
     local uid="$1"
     local millicores="$2"
@@ -79,7 +85,8 @@ set_limits() {
     local drop_in="/run/systemd/system/$slice.d/zz-gridtui-policy.conf"
     local wanted current
 
-    # Earlier releases used set-property, and noted the values in this file.
+    # Earlier releases used set-property, and noted the values in this file. If it has any, take those limits back.
+    # From then on the file is empty, and only tells release_all_except that this user is limited.
     if [ -s "$STATE/$uid.limits" ]; then
         systemctl set-property --runtime "$slice" CPUQuota= MemoryMax=infinity
     fi
@@ -101,14 +108,17 @@ set_limits() {
     systemctl daemon-reload
 }
 
-# Handles one round for a guest who may not run jobs now, after read_policy has been called for it.
-# After the grace rounds, it ends the guest's processes once, and leaves only a small share of the node.
-# A banned login gets no grace, and its processes are ended in every round.
+# close_node_to LOGIN UID
+# Handles one round for a guest who may not run jobs now. It needs the variables of `read_policy LOGIN`.
+# For the first GRACE_ROUNDS rounds, it only counts. Then it ends the guest's processes once, and from then on leaves
+# the guest only a small share of the node. A banned login gets no grace, and its processes are ended in every round.
 close_node_to() {
     local login="$1"
     local uid="$2"
     local rounds
     rounds=$(cat "$STATE/$uid.closed" 2>/dev/null) || rounds=0
+    # The count stops one above GRACE_ROUNDS, so it equals GRACE_ROUNDS in exactly one round.
+    # These tests are negated so that an empty count, with which `[` fails, acts like 0.
     if ! [ "$rounds" -gt $GRACE_ROUNDS ]; then
         echo $((rounds + 1)) >"$STATE/$uid.closed"
     fi
@@ -132,7 +142,8 @@ watch_processes() {
     local uid="$2"
     local logged_pids pid cpu_seconds name
     logged_pids=$(cat "$STATE/$uid.seen" 2>/dev/null)
-    # Descriptor 3 collects the new list of logged processes.
+    # ps prints `PID CPU_SECONDS NAME` for each process. Descriptor 3 collects the new list of logged processes, in
+    # which each PID has a space on both sides.
     ps -U "$uid" -o pid=,times=,comm= | while read -r pid cpu_seconds name; do
         if ! grep -q "/user-$uid\.slice/" "/proc/$pid/cgroup" 2>/dev/null; then
             if kill -s KILL "$pid" 2>/dev/null; then
@@ -153,11 +164,13 @@ release_all_except() {
     local kept_uids="$1"
     local file file_name uid
     for file in "$STATE"/*.limits; do
+        # The file is $STATE/UID.limits.
         file_name=${file##*/}
         uid=${file_name%.*}
         # If there is no such file, the pattern stays as it is, and the uid is `*`. That is skipped too.
         case " $kept_uids * " in
             *" $uid "*) ;;
+            # A CPU limit and a memory limit of 0 remove the limits.
             *) set_limits "$uid" 0 0 && rm -f "$STATE/$uid".* ;;
         esac
     done
@@ -168,6 +181,7 @@ release_all_except() {
 enforce_round() {
     local guest_uids=''
     local login uid
+    # No login is needed to learn whether the file is valid, and who the guests are.
     read_policy ''
     if [ "$policy_role" = invalid ]; then
         if [ "$policy_closed" != "${reported_error-}" ]; then
@@ -181,10 +195,12 @@ enforce_round() {
     for login in $policy_guests; do
         uid=$(id -u "$login" 2>/dev/null) || continue
         read_policy "$login"
+        # root is never limited.
         [ "$uid" != 0 ] || continue
         guest_uids="$guest_uids $uid"
         if [ "$policy_role" != guest ] && [ "$policy_role" != banned ]; then
-            continue # the file has just changed
+            # The file has changed since the list of guests was read. The next round handles that.
+            continue
         fi
 
         if [ -n "$policy_closed" ]; then
@@ -206,8 +222,9 @@ enforce_for_ever() {
     done
 }
 
-# Exits with an error if the kernel lacks the cgroup controller that a setting of the policy needs.
-# systemd would accept such a limit, without any effect.
+# require_controller CONTROLLER SETTING
+# Exits with an error if the kernel lacks this cgroup controller, such as `cpu`. SETTING is the name of the policy's
+# limit that needs it, for the message. systemd would accept such a limit, without any effect.
 require_controller() {
     local controller="$1"
     local setting="$2"
@@ -222,6 +239,7 @@ require_controller() {
 # Exits with an error if the policy cannot be enforced. Prints whether each guest may run jobs now.
 check_policy() {
     local login
+    # No login is needed to learn about the file itself. $policy_role is empty if there is no file.
     read_policy ''
     [ "$policy_role" ] || fail "$policy_file does not exist; fix: write it, with at least: guests = LOGIN"
     [ "$policy_role" != invalid ] || fail "$policy_closed"

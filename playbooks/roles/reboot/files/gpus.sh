@@ -45,6 +45,8 @@ GPU_AWK_CARDS='
         return total - free > allowed
     }
 
+    # Adds a GPU to the set gpus, and to the set looks_used if its load or memory shows a use. The load is in per cent,
+    # and the sizes are in MiB. A value that is no number is unknown.
     function add_gpu(number, load, total, used, free) {
         gpus[number] = 1
         if (is_loaded(load, used) || is_filled(total, free)) looks_used[number] = 1
@@ -63,6 +65,7 @@ GPU_AWK_CARDS='
 
     $0 == "card,failed" { print "nvidia failed" }
 
+    # card,INDEX, UUID, BUS_ID, LOAD, TOTAL, USED, FREE
     $1 == "card" && is_number($2) {
         has_nvidia = 1
         card_by_uuid[$3] = $2
@@ -70,7 +73,8 @@ GPU_AWK_CARDS='
         add_gpu($2, $5, $6, $7, $8)
     }
 
-    # The MPS server only serves other programs, which are listed too.
+    # app,UUID, PID, MEMORY, NAME
+    # The server of MPS, with which programs share a card, only serves other programs, which are listed too.
     $1 == "app" && is_number($3) && $NF !~ /(^|\/)nvidia-cuda-mps-server$/ {
         app_count++
         app_card[app_count] = card_by_uuid[$2]
@@ -78,8 +82,10 @@ GPU_AWK_CARDS='
         app_mib[app_count] = $4
     }
 
+    # amd,INDEX,LOAD,TOTAL,USED,FREE
     $1 == "amd" { add_gpu(number_amd_card($2), $3, $4, $5, $6) }
 
+    # amd-app,INDEX,PID
     $1 == "amd-app" { report_program(number_amd_card($2), $3) }
 '
 
@@ -96,10 +102,13 @@ GPU_AWK_XML='
         delete gpus[xml_card]
         number = FIRST_MIG_GPU + 100 * xml_card + latest["index"]
         instance_numbers[find_instance_key()] = number
+        # The load and the used memory are left unknown, so the free memory decides.
         add_gpu(number, "", latest["total"], "", latest["free"])
     }
 
     # Notes what a process does, and in which MIG instance. In its type, C means computing, and G means graphics.
+    # The sets only_computes and also_draws are for is_desktop_app. process_instances[PID, CARD] lists the numbers of
+    # the instances, separated by spaces.
     function add_process(pid, type,    key) {
         if (type !~ /G/) only_computes[pid] = 1
         if (type == "C+G") also_draws[pid] = 1
@@ -109,6 +118,7 @@ GPU_AWK_XML='
         }
     }
 
+    # A line of the report, such as <free>512 MiB</free>. Its tag is then `free`, and its text is 512.
     /^</ {
         split($0, pieces, /[<>]/)
         tag = pieces[2]
@@ -124,18 +134,21 @@ GPU_AWK_XML='
             is_in_instance = 0
             add_instance()
         }
+        # In the description of a process, <type> comes after its PID and the ids of its instance.
         if (tag == "type") add_process(latest["pid"], text)
     }
 '
 
 # The third part prints the result.
 GPU_AWK_REPORT='
+    # Prints that a program runs on a GPU, and notes that in the set has_program.
     function report_program(number, pid) {
         print number, pid
         has_program[number] = 1
     }
 
     # A program that also draws and takes little memory, such as a compositor, belongs to the desktop.
+    # Here and below, `app` is the position of an NVIDIA program in the arrays app_pid, app_card and app_mib.
     function is_desktop_app(app,    pid) {
         pid = app_pid[app]
         return (pid in also_draws) && !(pid in only_computes) && app_mib[app] + 0 <= DESKTOP_PROCESS_MIB
@@ -176,6 +189,7 @@ list_gpu_uses() {
 # run_nvidia_smi ARGUMENT...
 # Runs nvidia-smi for at most 30 seconds, because it hangs if a card does.
 run_nvidia_smi() {
+    # -k kills it if it still runs one second later.
     timeout -k 1 30 nvidia-smi "$@" </dev/null
 }
 
@@ -186,12 +200,14 @@ query_nvidia_cards() {
 }
 
 # Reads the output of query_nvidia_cards, and asks for the programs. Prints the `card` and `app` lines, and the XML.
+# If the query for the programs fails, it prints `card,failed` in place of the cards, because none is known to be free.
 print_nvidia_cards_and_apps() {
     local fields=gpu_uuid,pid,used_memory,process_name
     local apps cards
     apps=$(run_nvidia_smi --query-compute-apps=$fields --format=csv,noheader,nounits)
     case $? in
-        0 | 15) cards=$(cat) ;; # 15 means that one card is lost, but the others have answered
+        # The status 15 means that one card is lost, but the others have answered. cat reads the cards from the input.
+        0 | 15) cards=$(cat) ;;
         *)
             cards=failed
             apps=''
@@ -200,8 +216,10 @@ print_nvidia_cards_and_apps() {
     printf '%s\n' "$cards" | sed 's/^/card,/'
     printf '%s\n' "$apps" | sed 's/^/app,/'
 
-    # Only the XML report has the types of processes, and the MIG instances. The first pattern matches if there are
-    # programs, but also for any card with a bus id. The second matches a card without a load, as with MIG.
+    # Only the XML report (-q -x) has the types of processes, and the MIG instances. sed removes its indentation.
+    # The first pattern matches if there are programs: their lines put a comma before the colon. It also matches any
+    # card with a bus id, such as `0, GPU-1f, 00000000:3B:00.0, 5`. The second matches a card whose load is `[N/A]`,
+    # as with MIG.
     case $apps:$cards in
         ?*,*:*,* | *', [N/A], '[0-9]*) run_nvidia_smi -q -x | sed 's/^[[:space:]]*//' ;;
     esac
@@ -209,6 +227,7 @@ print_nvidia_cards_and_apps() {
 
 # Prints the lines about NVIDIA's cards, or nothing without nvidia-smi. It is a subshell, because it changes PATH.
 print_nvidia_evidence() (
+    # That is where nvidia-smi is on the Windows Subsystem for Linux.
     PATH=$PATH:/usr/lib/wsl/lib
     command -v nvidia-smi >/dev/null || exit 0
     # The pipe runs both queries at the same time, because each may have to start all cards.
@@ -236,11 +255,13 @@ print_amd_card() {
     local total_bytes used_bytes total_mib used_mib free_mib load
     total_bytes=$(cat "$device/mem_info_vram_total" || echo 0)
     used_bytes=$(cat "$device/mem_info_vram_used" || echo 0)
+    # A shift by 20 bits turns bytes into MiB.
     total_mib=$((total_bytes >> 20))
     used_mib=$((used_bytes >> 20))
     free_mib=$((total_mib - used_mib))
 
     # The small memory of an integrated GPU is always full, so leave out its size. Only such a GPU has this sensor.
+    # `set --` expands the pattern, so that $1 is its first match.
     set -- "$device"/hwmon/*/in1_input
     if [ -e "$1" ] || [ "$total_mib" -le 1024 ]; then
         total_mib=''
@@ -260,12 +281,14 @@ print_amd_programs() {
 
     # Find the id: the card has a render node, such as renderD128, and KFD's description of it has the same number.
     set -- "$device"/drm/renderD*
+    # The number in the first match of that pattern, such as 128.
     render_minor=${1##*renderD}
     properties_file=$(grep -l "^drm_render_minor $render_minor\$" "$kfd"/topology/nodes/*/properties) || return 0
     gpu_id=$(cat "${properties_file%/*}/gpu_id") || return 0 # in the same directory
 
     # Each file proc/PID/vram_ID has the bytes that this process holds on that card.
     for memory_file in "$kfd/proc"/*/"vram_$gpu_id"; do
+        # More than 0 bytes. The name of the file's directory is the PID.
         if grep -q '^[1-9]' "$memory_file"; then
             process=${memory_file%/*}
             echo "amd-app,$index,${process##*/}"

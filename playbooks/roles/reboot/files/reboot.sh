@@ -57,7 +57,8 @@ explain_reboot() {
     if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
         echo "requested by the system (/run/reboot-required)"
     elif command -v rpm >/dev/null && [ ! -e /etc/debian_version ]; then
-        # Go by its text, because the exit status 1 also means an error.
+        # `needs-restarting -r` is the test of Red Hat's systems. Go by its text, because the exit status 1 also means
+        # an error. With any other text, the program is missing or has failed.
         case $(needs-restarting -r 2>/dev/null) in
             *'Reboot is required'*) echo "required by updates (needs-restarting -r)" ;;
             *'Reboot should not be necessary'*) ;;
@@ -72,6 +73,7 @@ explain_updates_since_boot() {
     # When process 1 has started, in seconds since 1970.
     booted_at=$(($(read_kernel_start) + $(read_init_start) / $(getconf CLK_TCK)))
 
+    # rpm prints `TIME NAME` for each of these packages, and awk reports the first that is newer than the boot.
     # For a missing package, rpm prints a sentence, which counts as the time 0. A time in the future is ignored.
     rpm -q --qf '%{INSTALLTIME} %{NAME}\n' \
         kernel kernel-core kernel-rt kernel-uek kernel-default linux-firmware microcode_ctl \
@@ -129,11 +131,13 @@ list_prompting_devices() {
             name=''
         done </etc/crypttab
     fi
+    # zfs prints `DATASET KEY_LOCATION`. sed prints the datasets whose location is `prompt`.
     zfs get -H -o name,value keylocation 2>/dev/null | sed -n 's/[[:space:]]prompt$//p'
 }
 
 # Prints the packages that dpkg has begun to install, but has not configured.
 list_broken_packages() {
+    # dpkg prints `STATE PACKAGE`. sed prints the packages in a state such as half-installed or triggers-pending.
     # shellcheck disable=SC2016 # a format of dpkg
     dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null |
         sed -nE 's/^(half-[a-z]*|unpacked|triggers-[a-z]*) //p'
@@ -145,6 +149,7 @@ list_broken_packages() {
 # Prints the releases of the installed kernels, the newest last. Prints nothing in a container.
 list_kernels() {
     local releases release
+    # A kernel is the file /boot/vmlinuz-RELEASE. sort -V sorts by version. One without modules does not count.
     releases=$(find /boot/ -maxdepth 1 -name 'vmlinuz-[1-9]*' 2>/dev/null | sed 's|.*/vmlinuz-||' | sort -V)
     for release in $releases; do
         if [ -d "/lib/modules/$release" ]; then
@@ -178,6 +183,7 @@ read_configured_default() (
 
 # Prints the path of the kernel that an entry of GRUB's menu boots. Prints nothing for the entry that always has the
 # newest kernel. The menu consists of blocks `menuentry 'TITLE' ... { linux PATH ... }`, some inside `submenu ... { }`.
+# An example of the argument is `1>2`: the third entry of the submenu that is second in the menu.
 find_entry_image() {
     local entry="$1"
     read_grub_menu | awk -v entry="$entry" '
@@ -197,12 +203,14 @@ find_entry_image() {
         }
         $1 == "menuentry" || $1 == "submenu" {
             depth++
+            # blocks_seen[N] counts the blocks at depth N within the current outer block.
             position = blocks_seen[depth]++
             blocks_seen[depth + 1] = 0
             is_chosen[depth] = is_chosen[depth - 1] && depth <= entry_depth && is_named(names[depth], position)
             if (/gnulinux-simple-/) is_chosen[depth] = 0 # it always has the newest kernel
         }
         $1 == "}" && depth > 0 { depth-- }
+        # The line `linux PATH ...` of the chosen entry. The command may also be linux16 or linuxefi.
         $1 ~ /^linux/ && depth == entry_depth && is_chosen[depth] { print $2 }
     '
 }
@@ -214,6 +222,7 @@ find_pinned_kernel() {
     local entry image release
     entry=$(printf '%s\n' "$1" | sed "s/[[:space:]][[:space:]]*#.*//; s/[\"']//g") # without comment and quotes
     case $entry in
+        # These stand for the entry that GRUB has stored.
         saved | *saved_entry*) entry=$(read_grub_variable saved_entry) ;;
     esac
     case $entry in
@@ -233,6 +242,7 @@ find_pinned_kernel() {
 find_next_kernel() {
     local entry pinned
     entry=$(read_grub_variable next_entry)
+    # Without an entry for this one boot, the menu's default applies. If the menu cannot be read, go by its settings.
     [ -n "$entry" ] || entry=$(read_menu_default)
     [ -n "$entry" ] || entry=$(read_configured_default)
 
@@ -245,6 +255,8 @@ find_next_kernel() {
 }
 
 # The command `boot`: prints the sections about kernels, each after a line `@NAME`, for the plan of an upgrade.
+# @pinned_once has the kernel that is chosen for the next boot only. @pinned has the one to which the current menu is
+# pinned, and the one to which a newly generated menu would be. Both sections are empty if GRUB follows the newest.
 describe_boot() {
     echo @running_kernel
     uname -r
@@ -276,6 +288,7 @@ is_any_path_present() {
 has_module() {
     local release="$1"
     local name_pattern="$2"
+    # A module is a file such as amdgpu.ko or amdgpu.ko.zst.
     find "/lib/modules/$release/" -name '*.ko*' 2>/dev/null |
         grep -E "/($name_pattern)[.]ko([.](gz|xz|zst))?\$" |
         is_any_path_present
@@ -333,6 +346,7 @@ require_healthy_boot() {
     local state unit
     if [ -d /run/systemd/system ]; then
         state=$(systemctl is-system-running 2>/dev/null)
+        # `degraded` means that the boot is complete, but some unit has failed. The loop below finds out which.
         if [ "$state" != running ] && [ "$state" != degraded ]; then
             echo "systemd is still $state"
             exit 1
@@ -351,7 +365,8 @@ require_healthy_boot() {
     fi
 }
 
-# Prints why the node might not come back as it is. Unlike the node's users, this postpones every automatic reboot.
+# Prints one line for each reason why the node might not come back from a reboot as it is now.
+# Such a risk always postpones an automatic reboot, even one that ignores the node's users.
 describe_risks() {
     find_kernel_without_gpu | sed 's/.*/the kernel & lacks the module for the GPU/'
     list_broken_packages | sed 's/^/dpkg has not configured /'

@@ -11,6 +11,8 @@
 #   unknown                 running work may be hidden, so the node is not free
 #   unseen                  job files that only root can read. Neither sleep nor a reboot removes them
 #
+# A "job" is one of gridtui's batch jobs. The "job runner" is gridtui's script that runs them on a node.
+#
 # It works in two steps. print_evidence collects facts as the following lines, and an awk program judges them.
 #   PID/FILE:TEXT           a line of /proc/PID/FILE
 #   session ID KEY VALUE    a property of a login session of systemd
@@ -23,10 +25,12 @@
 
 # list_uses [STATE_DIRECTORY]
 # Prints a line for each use of this node. The argument is the login's XDG_STATE_HOME, where its job files are.
+# It may be empty. The function is a subshell, because it changes the locale and the working directory.
 list_uses() (
     state_directory=${1-}
     LC_ALL=C
     export LC_ALL
+    # Process 1 belongs to root. It cannot be read if /proc hides the processes of other users.
     if [ ! -r /proc/1/stat ]; then
         echo 'unknown - cannot see the processes of other users without root'
     fi
@@ -40,6 +44,7 @@ list_uses() (
 
 # Succeeds if a program has asked systemd to block sleep or shutdown. One that only delays them does not count.
 has_inhibitor() {
+    # A line names what is inhibited, such as `shutdown:sleep`, and ends in its mode: block, block-weak or delay.
     timeout 10 systemd-inhibit --list --no-legend | grep -qE '(sleep|shutdown).* block(-weak)? *$'
 }
 
@@ -66,11 +71,13 @@ print_evidence() {
 search_processes() {
     local file="$1"
     shift
+    # -a reads binary files as text, -s ignores processes that have ended, and -H puts the file's name before each line.
     printf '%s\n' [0-9]*/"$file" | xargs timeout 10 grep -asH "$@"
 }
 
 # Prints the state, owner, login, cgroup and command line of each process.
 print_processes() {
+    # The empty pattern matches every line.
     search_processes stat ''
     search_processes status '^Uid:'
     search_processes loginuid ''
@@ -81,7 +88,7 @@ print_processes() {
 
 # Prints `session ID KEY VALUE` for four properties of each login session.
 print_sessions() {
-    # grep prints `/run/systemd/sessions/ID:KEY=VALUE`.
+    # grep prints `/run/systemd/sessions/ID:KEY=VALUE`. sed replaces the directory, and turns `:` and `=` into spaces.
     grep -sH -e ^USER= -e ^CLASS= -e ^TYPE= -e ^STATE= /run/systemd/sessions/*[0-9] |
         sed 's|.*/|session |; s/[:=]/ /g'
 }
@@ -116,6 +123,7 @@ list_gpu_processes() {
 list_cuda_processes() {
     [ -e /dev/nvidia-uvm ] || return 0
     if [ "$(id -u)" = 0 ]; then
+        # With -l, grep prints only `PID/maps`.
         search_processes maps -l nvidia-uvm | cut -d / -f 1
     else
         echo hidden
@@ -127,6 +135,7 @@ list_cuda_processes() {
 # does. See gridtui/jobs/runner/claims.sh.
 list_claims() {
     local path name
+    # The job runner uses /tmp if it cannot write to /dev/shm. GRIDTUI_CLAIMS overrides the directory.
     for path in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*,* /tmp/gridtui/*,*; do
         name=${path##*/}
         case $name in
@@ -145,8 +154,10 @@ list_state_directories() {
     # The local accounts with a real shell. Field 6 is the home, and field 7 the shell.
     awk -F : '$7 !~ /(nologin|false|sync|halt|shutdown)$/ { print $1, $6 "/.local/state" }' /etc/passwd
     # The owners of the directories in /home, for accounts from LDAP.
+    # stat prints `OWNER /home/NAME/.local/state`.
     stat -c '%U %n.local/state' /home/*/ | grep -v lost+found
     if [ -n "$state_directory" ]; then
+        # Under sudo, the login is the user who has called sudo.
         echo "${SUDO_USER:-$(id -un)} $state_directory"
     fi
 }
@@ -180,15 +191,18 @@ list_job_files() {
     if [ ! -x "$visible/" ] && [ "$(id -u)" != 0 ]; then
         echo "unseen $user"
     fi
+    # Stop if the job directory itself is missing or hidden.
     [ "$visible" = "$jobs" ] || return 0
 
     read -r host </proc/sys/kernel/hostname
     read -r boot_id </proc/sys/kernel/random/boot_id
+    # Each job that waits on this node is a file in backlog/QUEUE@HOST. Only those files have commas in their names.
     for path in "$jobs"/backlog/*@"$host"/*,*; do
         if [ -e "$path" ]; then
             echo "backlog $user"
         fi
     done
+    # Each run of a job has a directory in spool.
     for path in "$jobs"/spool/*; do
         describe_attempt "$path" "$user" "$jobs" "$host" "$boot_id"
     done
@@ -204,20 +218,22 @@ describe_attempt() {
     local host="$4"
     local boot_id="$5"
     local pid start_time attempt_boot_id
+    # The keeper is the process that supervises the attempt. Its file has `PID START_TIME SINCE BOOT_ID ...`.
+    # The file `forgotten` means that the directory is being removed.
     if [ ! -f "$attempt/keeper" ] || [ -L "$attempt/keeper" ] || [ -e "$attempt/forgotten" ]; then
         return 0
     fi
-    # The keeper is the process that supervises the attempt.
     read -r pid start_time _ attempt_boot_id _ <"$attempt/keeper" || return 0
 
     if [ -e "$attempt/ended" ]; then
         # With a shared home, it may be another node's. A directory run/HOST@BOOT_ID tells whose boot that was.
-        # If there is none, count the result here.
+        # If there is none, count the result here. `set --` expands the pattern, so that $1 is its first match.
         set -- "$jobs/run/"*@"$attempt_boot_id"
         if [ ! -e "$1" ] || [ -e "$jobs/run/$host@$attempt_boot_id" ]; then
             echo "result $user"
         fi
     elif [ "$attempt_boot_id" = "$boot_id" ]; then
+        # It has started since this boot. Of the eight fields of a claim, only USER, PID and START are needed.
         printf 'claim ,,%s,%s,%s,,,\n' "$user" "$pid" "$start_time"
     fi
 }
@@ -259,7 +275,9 @@ USES_AWK_PATTERNS='
 # Part 2 reads the evidence into arrays. stat, command, uid, has_login and cgroup are indexed by PID.
 USES_AWK_READ='
     BEGIN {
+        # The default, unless /etc/login.defs has UID_MIN.
         first_uid = 1000
+        # The loginuid of a process that does not come from a login.
         NO_LOGIN_UID = "4294967295"
     }
 
@@ -280,6 +298,7 @@ USES_AWK_READ='
     }
 
     # Stores the user of a claim, by the PID and the start time of its process. The first claim of a process counts.
+    # The file name is UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS.
     function read_claim(file_name,    fields, user, pid, start_time) {
         if (split(file_name, fields, ",") != 8) return
         user = fields[3]
@@ -288,6 +307,7 @@ USES_AWK_READ='
         if (!((pid, start_time) in claim_user)) claim_user[pid, start_time] = user
     }
 
+    # PID/FILE:TEXT. The head of this file shows the formats of the other lines.
     match($0, "^[0-9]+/[a-z]+:") {
         split(substr($0, 1, RLENGTH - 1), pid_and_file, "/")
         read_process_line(pid_and_file[1], pid_and_file[2], substr($0, RLENGTH + 1))
@@ -312,6 +332,7 @@ USES_AWK_READ='
 # the sets that mark_process describes.
 USES_AWK_PROCESSES='
     # Adds a process to the table, from its `PID (NAME) STATE PARENT ...` in proc_pid_stat(5). Zombies are left out.
+    # If it has made a claim, this counts a running job.
     function add_process(pid,    program, fields, start_time) {
         if (!(pid in uid) || !match(stat[pid], /[(].*[)]/)) return
         program = substr(stat[pid], RSTART + 1, RLENGTH - 2)
@@ -339,6 +360,11 @@ USES_AWK_PROCESSES='
     }
 
     # Adds a process to the sets to which it belongs, and reports it if it runs a job of Slurm or HTCondor.
+    #   ours                processes of gridtui or Ansible, and this script
+    #   queries             the queries among them, whose package managers install nothing
+    #   login_servers       programs that accept logins
+    #   package_managers    package managers that run as root
+    #   cgroups_with_root   not PIDs, but the cgroups in which root has a process
     function mark_process(pid,    is_root) {
         is_root = (uid[pid] == "0")
         if (pid == self || (command[pid] ~ OURS && command[pid] !~ EXEC_SUDO)) ours[pid] = 1
@@ -373,6 +399,7 @@ USES_AWK_PROCESSES='
         if (!(id in user_names)) {
             query = "getent passwd " id
             entry = id
+            # This replaces the uid with the line NAME:PASSWORD:UID:..., if getent prints one.
             query | getline entry
             close(query)
             sub(/:.*/, "", entry)
@@ -397,7 +424,8 @@ USES_AWK_WORK='
         return path
     }
 
-    # Is a process of this uid work, if it is in the unit `session-ID.scope`? A greeter is a login screen.
+    # Is a process work, if it is in the unit `session-ID.scope` and its uid is `id`? Not in a greeter, which is a login
+    # screen. In a background session, such as one of cron, only the processes of people count.
     function is_session_work(unit, id,    session_id, class) {
         session_id = substr(unit, length("session-") + 1, length(unit) - length("session-.scope"))
         class = session[session_id, "CLASS"]
@@ -405,7 +433,8 @@ USES_AWK_WORK='
         return is_person(id) || class !~ /^background/
     }
 
-    # Is this process work? The first rule that applies decides.
+    # Is this process work? The first rule that applies decides. The "user manager" is user@UID.service, which runs
+    # the systemd services of one user.
     function is_work(pid,    path, unit, id, is_in_user_manager) {
         path = find_cgroup(pid)
         unit = path
@@ -427,11 +456,12 @@ USES_AWK_WORK='
         if ((unit in transient_units) || unit ~ /^run-/) return 1
         # A service starts again at boot, but not what a service of root runs for people: cron, at, JupyterHub.
         if (unit ~ /[.]service$/) return is_person(id) && (cgroup[pid] in cgroups_with_root)
+        # Anything else counts if it belongs to a person, or if it comes from a login.
         return is_person(id) || has_login[pid]
     }
 
     # Fills worker[PID] with the name of the user, for each process that is work and still runs a second later.
-    # Any login runs brief commands, also ours.
+    # The pause keeps brief commands from counting. Every login runs some, also the logins of gridtui.
     function find_lasting_work(    pid, work, has_work) {
         for (pid in name) {
             if (is_work(pid)) {
@@ -479,6 +509,7 @@ USES_AWK_REPORT='
         }
     }
 
+    # Reports the package managers that run, except those that a query of gridtui has started.
     function add_package_managers(    pid) {
         for (pid in package_managers) {
             if (!find_above(pid, queries)) add_item("inhibitor - a package manager is running:", name[pid])
@@ -486,9 +517,10 @@ USES_AWK_REPORT='
     }
 
     # Fills the set tunnel_users. A connection that has never run a command is there to forward ports. Its sshd is
-    # called `sshd: USER`, without `@TERMINAL`. Ours do that on a gateway, so the users that gridtui is logged in as
-    # are left out.
+    # called `sshd: USER`, without `@TERMINAL`. gridtui has such connections to a node through which it reaches other
+    # nodes, so the users that gridtui is logged in as are left out.
     function find_tunnels(    pid, our_uids, is_tunnel) {
+        # The sshd above one of our processes runs with the uid of our login, even if that process runs as root.
         for (pid in ours) our_uids[uid[find_above(pid, login_servers)]] = 1
         for (pid in name) {
             is_tunnel = (command[pid] ~ /^sshd[a-z-]*: [^ @[]+ *$/)
@@ -496,7 +528,8 @@ USES_AWK_REPORT='
         }
     }
 
-    # Adds the programs and terminals of each user. The program that has used the most CPU time is named first.
+    # Reports the programs and terminals in worker, which maps the PID of each work process to its user.
+    # The program that has used the most CPU time is named first.
     function add_work(    pid, user, busiest) {
         for (pid in worker) {
             user = worker[pid]
@@ -509,6 +542,7 @@ USES_AWK_REPORT='
         }
     }
 
+    # Reports the programs on GPUs. One that is not in the table of processes is only named by its PID.
     function add_gpu_programs(    pid) {
         for (pid in gpu_pids) {
             if (pid in name) {
@@ -519,6 +553,7 @@ USES_AWK_REPORT='
         }
     }
 
+    # Prints a line for each graphical session of a user who has not logged out.
     function print_desktops(    id, is_graphical) {
         for (id in session_ids) {
             is_graphical = (session[id, "TYPE"] ~ /x11|wayland|mir/)

@@ -6,6 +6,11 @@
 # USER is the login that runs jobs. RECORD is the directory in which `apply` stores what `undo` needs. They are the
 # global variables $user and $record. The script prints one line per change.
 #
+# `apply` writes these files in RECORD:
+#   ranges   `uid FIRST-LAST` or `gid FIRST-LAST` for each range of ids that it has added
+#   linger   the user's name, if it has turned on lingering
+#   sysctl   `NAME = VALUE` for the kernel settings before it has changed them
+#
 # "Subordinate ids" are further uids and gids that a user's containers may use (subuid(5)). With "lingering", systemd
 # keeps the user's service manager running while the user is not logged in.
 set -eu
@@ -16,6 +21,7 @@ export LC_ALL PATH
 # Prints the first id above all ranges in /etc/subuid and /etc/subgid, whose lines are `USER:FIRST:COUNT`.
 find_first_free_id() {
     local lowest_allowed
+    # Without any range, the first id is SUB_UID_MIN of login.defs(5), whose default is 100000.
     lowest_allowed=$(sed -n 's/^SUB_UID_MIN[[:space:]]*//p' /etc/login.defs 2>/dev/null)
     cat /etc/subuid /etc/subgid 2>/dev/null | awk -F: -v free="${lowest_allowed:-100000}" '
         $2 + $3 > free { free = $2 + $3 }
@@ -23,12 +29,14 @@ find_first_free_id() {
 }
 
 # Gives the user this many subordinate uids and gids, unless the user has some already.
+# It records each new range for the undo, and prints a line for it.
 add_subordinate_ids() {
     local count="$1"
     local first range kind
     first=$(find_first_free_id)
     for kind in uid gid; do
         touch "/etc/sub$kind"
+        # A line begins with the user's name or uid.
         if grep -qE "^($user|$(id -u "$user")):" "/etc/sub$kind"; then
             continue
         fi
@@ -49,6 +57,7 @@ enable_lingering() {
 # Loads our kernel settings. Before that, it records the current value of each one that is not yet recorded.
 load_kernel_settings() {
     local name
+    # sed prints the name from each line `NAME = VALUE`.
     sed -n 's/^\([a-z_.]*\) = .*/\1/p' /etc/sysctl.d/90-gridtui.conf | while read -r name; do
         if ! grep -qs "^$name " "$record/sysctl"; then
             echo "$name = $(sysctl -n "$name")" >>"$record/sysctl"
@@ -60,6 +69,7 @@ load_kernel_settings() {
 # ---- undo
 
 # Succeeds if the undo must make its changes, and not only print them.
+# $check is the argument CHECK of `undo`.
 is_real_run() {
     [ "$check" = 0 ]
 }
@@ -73,6 +83,7 @@ user_exists() {
 # It stays while containers run (each has a process `conmon`), because they need it.
 end_idle_podman() {
     if ! pgrep -u "$user" -x 'conmon|podman' >/dev/null; then
+        # That process has one of these two names, depending on the version of podman.
         pkill -KILL -u "$user" -x 'catatonit|podman pause' || :
     fi
 }
@@ -90,6 +101,7 @@ remove_drop_ins() {
     local units=/etc/systemd/system
     local file
     for file in "$units"/user-*.slice.d/90-gridtui.conf "$units"/user@*.service.d/90-gridtui.conf; do
+        # Only a file with the role's heading is ours.
         grep -qs '^# Made by gridtui (playbook sandbox)' "$file" || continue
         echo "removed $file"
         if is_real_run; then
@@ -119,6 +131,7 @@ undo_changes() {
     remove_drop_ins
 
     is_real_run || return 0
+    # Put the kernel settings back to their recorded values.
     if [ -s "$record/sysctl" ]; then
         sysctl -q -p "$record/sysctl"
     fi
@@ -140,6 +153,7 @@ if [ "$verb" = undo ]; then
 fi
 for action in "$@"; do
     case $action in
+        # One reload is enough, however many files have asked for it.
         reload)
             if [ -z "${has_reloaded-}" ]; then
                 systemctl daemon-reload

@@ -10,7 +10,7 @@
 # The output has these lines:
 #   file PATH     this file is wanted; its content follows, up to a line `end`
 #   remove PATH   this file is not wanted
-#   todo ACTION   an action for apply.sh
+#   todo ACTION   an action for apply.sh: reload (systemd), linger, `ranges COUNT`, sysctl or apparmor
 #   note TEXT     a message for the administrator
 #   missing       the user does not exist
 #
@@ -28,6 +28,7 @@ range=$6
 HEADER='# Made by gridtui (playbook sandbox):'
 SYSCTL_FILE=/etc/sysctl.d/90-gridtui.conf
 PROFILE_FILE=/etc/apparmor.d/gridtui-bwrap
+# 1 if only programs with an AppArmor profile may create user namespaces, or 0. Not every kernel has this file.
 APPARMOR_SWITCH=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
 
 # Prints a message for the administrator. All but printable ASCII characters become `?`.
@@ -40,7 +41,9 @@ add_action() {
     echo "todo $1"
 }
 
-# Asks for a file whose content is the input. If the file differs now, it also asks for the action that activates it.
+# want_file PATH ACTION
+# Prints the lines that tell the role to write the input to this file. If the file differs now, it also prints
+# `todo ACTION`, for the action of apply.sh that puts the file into effect.
 want_file() {
     local path="$1"
     local action="$2"
@@ -52,7 +55,9 @@ want_file() {
     fi
 }
 
-# Prints the limits for a slice of systemd. The kind of file is `unit` for our own slice, or `drop-in` for another.
+# print_slice_limits unit|drop-in
+# Prints a file for systemd with the limits $cpu, $memory, $tasks and $weight. A slice is a group of processes that are
+# limited together. `unit` gives the whole unit of our own slice, and `drop-in` an addition to an existing slice.
 print_slice_limits() {
     local kind="$1"
     echo "$HEADER $cpu % of the processors, $memory % of the memory, $tasks % of the tasks."
@@ -72,6 +77,7 @@ plan_systemd() {
         add_note 'no systemd: jobs get no slice, lingering or resource limits'
         return
     fi
+    # Jobs run in grid.slice.
     print_slice_limits unit >"$temp"
     want_file /etc/systemd/system/grid.slice reload <"$temp"
 
@@ -79,6 +85,7 @@ plan_systemd() {
     print_slice_limits drop-in >"$temp"
     want_file "/etc/systemd/system/user-$uid.slice.d/90-gridtui.conf" reload <"$temp"
 
+    # Delegate lets the user's service manager set these kinds of limits for its own processes.
     printf '%s\n' \
         "$HEADER rootless containers may have limits of their own." \
         '[Service]' \
@@ -95,7 +102,8 @@ plan_systemd() {
 
 # Prints the first other user whose subordinate uids overlap those of our user, or nothing.
 find_overlapping_user() {
-    # A line is `USER:FIRST:COUNT`, with a name or a uid.
+    # A line is `USER:FIRST:COUNT`, with a name or a uid. awk compares each range of our user with each of the others.
+    # Two ranges overlap if each begins before the other ends.
     awk -F: -v user="$user" -v uid="$uid" '
         {
             is_ours[NR] = ($1 == user || $1 == uid)
@@ -131,8 +139,10 @@ plan_subordinate_ids() {
     fi
 }
 
-# If a setting of the kernel is 0, this asks for the action `sysctl`, and adds a line with the wanted value to $temp.
-# It also adds the line if our file has it already, because the setting may be on only through that file.
+# plan_kernel_setting NAME WANTED_VALUE
+# Adds `NAME = WANTED_VALUE` to $temp, where plan_namespaces collects our file, if this setting of the kernel needs it.
+# That is so if the setting is 0 now; then this also asks for the action `sysctl`. It is also so if our file has the
+# line already, because the setting may be on only through that file.
 plan_kernel_setting() {
     local name="$1"
     local wanted_value="$2"
@@ -149,6 +159,7 @@ plan_kernel_setting() {
 
 # Asks for a file that enables unprivileged user namespaces, if the kernel disables them.
 plan_namespaces() {
+    # $temp collects the lines with the settings. $temp.2 becomes the whole file, and exists only if there are any.
     : >"$temp"
     plan_kernel_setting kernel.unprivileged_userns_clone 1
     plan_kernel_setting user.max_user_namespaces 15000
@@ -168,6 +179,7 @@ plan_namespaces() {
 needs_apparmor_profile() {
     [ -e $APPARMOR_SWITCH ] || return 1
     command -v apparmor_parser >/dev/null || return 1
+    # Succeed unless another profile names the program bwrap. `abstractions` has only parts of profiles.
     ! grep -rlsE '/bwrap\b' /etc/apparmor.d --include='*' --exclude=gridtui-bwrap --exclude-dir=abstractions >/dev/null
 }
 
@@ -194,8 +206,8 @@ is_profile_unloaded() {
 # Asks for the AppArmor profile, or for its removal if this node's AppArmor is too old for it.
 plan_apparmor_profile() {
     print_apparmor_profile >"$temp"
-    # A new kernel has the switch under AppArmor 3, too.
-    # A profile that its parser rejects would make apparmor.service fail at boot.
+    # The profile needs AppArmor 4, but a new kernel has $APPARMOR_SWITCH under AppArmor 3, too. So let the parser try
+    # the profile without loading it. One that it rejects would make apparmor.service fail at boot.
     if apparmor_parser --skip-kernel-load --skip-cache "$temp" >/dev/null 2>&1; then
         want_file $PROFILE_FILE apparmor <"$temp"
         if is_profile_unloaded; then
@@ -203,6 +215,7 @@ plan_apparmor_profile() {
         fi
     else
         echo remove $PROFILE_FILE
+        # Without a profile, bubblewrap works only while the restriction is off.
         if ! grep -qx 0 $APPARMOR_SWITCH; then
             add_note 'AppArmor before 4 cannot exempt bubblewrap;' \
                 'fix: sysctl kernel.apparmor_restrict_unprivileged_userns=0'

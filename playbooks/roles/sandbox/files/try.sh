@@ -7,6 +7,7 @@ user=$1
 tests_podman=$2
 
 cd /
+# Run `true` in a sandbox that has namespaces of its own, and sees the node's files read-only.
 if ! runuser -u "$user" -- bwrap --ro-bind / / --unshare-all --die-with-parent --proc /proc --dev /dev true 2>&1; then
     echo "bubblewrap does not run as $user: check that unprivileged user namespaces are allowed" >&2
     exit 1
@@ -18,7 +19,9 @@ home=$(mktemp -d) || exit 0
 chown "$user" "$home" || exit 0
 cd "$home" || exit 0
 trap 'rm -rf "$home"' EXIT
+# `podman unshare` sets up the namespaces of rootless containers, and needs no image.
 if ! output=$(runuser -u "$user" -- env "HOME=$home" "XDG_RUNTIME_DIR=$home" podman unshare true 2>&1); then
     echo "rootless podman does not run as $user: $(echo "$output" | tail -n 1)"
 fi
+# End that idle process, whose PID is in this file.
 runuser -u "$user" -- pkill -KILL -F "$home/libpod/tmp/pause.pid" 2>/dev/null || :

@@ -11,6 +11,7 @@ set -u
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
+# The main configuration file of sshd.
 MAIN=/etc/ssh/sshd_config
 
 # Prints an error, and exits.
@@ -55,7 +56,8 @@ starts_at_boot() {
     esac
 }
 
-# Sets $service, $socket and $command_line.
+# Finds out how systemd starts sshd, and sets $service, $socket and $command_line. Without systemd, they are empty.
+# It also creates /run/sshd if that is missing.
 find_units() {
     local name
     service=''
@@ -77,6 +79,7 @@ find_units() {
     done
     if [ -n "$service" ]; then
         # The property is like `{ path=/usr/sbin/sshd ; argv[]=/usr/sbin/sshd -D $SSHD_OPTS ; ... }`.
+        # sed prints the arguments, here `-D $SSHD_OPTS`.
         command_line=$(read_property "$service" ExecStart | sed -n 's/.* argv\[\]=[^ ]*sshd \([^;]*\) ;.*/\1/p')
     fi
 }
@@ -101,7 +104,9 @@ find_listening_unit() {
 # Prints the service's environment as lines NAME=VALUE, from its unit and its files, but without our own lines in them.
 print_service_environment() {
     local path
+    # The property has all assignments in one line. xargs puts each on its own, and removes quotes.
     read_property "$service" Environment | xargs -n 1
+    # A line is like `/etc/default/ssh (ignore_errors=yes)`. sed prints that file without the block that gridtui wrote.
     read_property "$service" EnvironmentFiles | while read -r path _; do
         # A file may not end with a newline.
         sed '/^# begin gridtui$/,/^# end gridtui$/d' "$path" && echo
@@ -116,8 +121,10 @@ read_service_variable() {
     print_service_environment | sed -n "s/^[[:space:]]*$name=//p" | tail -n 1 | sed "$remove_quotes"
 }
 
-# Prints the service's arguments, with values in place of variables. They take precedence over all configuration files.
-# Red Hat 8 passes its choice of ciphers in the variable CRYPTO_POLICY. That gets the given value.
+# print_service_arguments CRYPTO_POLICY
+# Prints $command_line, with values in place of variables. Such arguments take precedence over all configuration files.
+# Red Hat 8 passes its choice of ciphers in the variable CRYPTO_POLICY. That one is replaced with the argument of this
+# function, which may be empty. The others get their values from the service's environment.
 print_service_arguments() {
     local crypto_policy="$1"
     local argument name
@@ -138,7 +145,7 @@ print_service_arguments() {
 print_settings() {
     local config_file="$1"
     local arguments="${2-}"
-    # xargs splits quoted arguments as systemd does.
+    # With -T, sshd prints its settings and exits. xargs splits quoted arguments as systemd does.
     printf '%s\n' "$arguments -T -f $config_file" | xargs "$(command -v sshd)" 2>/dev/null | awk '
         # From OpenSSH 10.4, sshd prints the keywords in mixed case.
         { print tolower($1) substr($0, length($1) + 1) }
@@ -158,11 +165,16 @@ print_config_error() {
 
 # Reads one address per line, such as `[::]:22 (Stream)` or `22`, and prints their TCP ports, sorted, in one line.
 extract_ports() {
+    # sed drops vsock addresses, which are not TCP, cuts each line at its first space, and prints the number after
+    # the last colon, or the number that stands alone.
     sed -n -e '/^vsock/d' -e 's/ .*//' -e 's/^\(.*:\)\{0,1\}\([0-9][0-9]*\)$/\2/p' | sort -nu | xargs
 }
 
-# Prints the addresses in the socket's unit file and drop-ins, but leaves out the drop-ins whose path matches a pattern.
-# The optional second argument holds ports. They replace the addresses of the unit file, which is the first file.
+# list_socket_addresses SKIP_PATTERN [PORTS]
+# Prints the addresses on which $socket is configured to listen: the ListenStream lines of its unit file and drop-ins.
+# It leaves out the drop-ins whose path matches the regular expression SKIP_PATTERN.
+# PORTS, separated by spaces, replace the addresses of the unit file, which is the first file. That imitates a generator
+# of Ubuntu 24.04, which gives the socket the ports from sshd's settings.
 list_socket_addresses() {
     local skip_pattern="$1"
     local ports="${2-}"
@@ -222,6 +234,7 @@ list_open_ports() {
         if is_active "$socket"; then
             read_property "$socket" Listen
         fi
+        # printf turns the hexadecimal ports into decimal ones.
         list_ports_of_process "$(find_main_process)" | xargs -r printf '%d\n'
     } | extract_ports
 }
@@ -231,18 +244,22 @@ list_open_ports() {
 find_login_port() {
     local process=$$
     while [ "${process:-0}" -gt 1 ]; do
+        # Null bytes separate the variables in environ. grep prints the port, and succeeds if there is one.
         if tr '\0' '\n' <"/proc/$process/environ" | sed -n 's/^SSH_CONNECTION=.* //p' | grep -x '[0-9][0-9]*'; then
             return 0
         fi
+        # Go on with the parent.
         process=$(sed -n 's/^PPid:[[:space:]]*//p' "/proc/$process/status")
     done 2>/dev/null
 }
 
 # Prints the problem if systemd would not start sshd at the next boot.
 print_boot_problem() {
+    # If systemd has no unit for sshd, something else starts it, and nothing can be told.
     if [ -z "$service" ] && [ -z "$socket" ]; then
         return 0
     fi
+    # Debian's unit does not start while this file exists.
     if [ -e /etc/ssh/sshd_not_to_be_run ]; then
         echo "sshd will not start after a reboot; fix: rm /etc/ssh/sshd_not_to_be_run"
     elif ! starts_at_boot "$socket" && ! starts_at_boot "$service"; then
@@ -273,6 +290,7 @@ verify_boot() {
         boot_ports=$(list_socket_addresses '^/run/systemd/system' | extract_ports)
         source="systemctl cat $socket"
     else
+        # CRYPTO_POLICY is left empty, because the ciphers do not affect the ports.
         boot_ports=$(print_settings $MAIN "$(print_service_arguments '')" |
             sed -n 's/^listenaddress //p' | extract_ports)
         source='sshd -T'
@@ -286,7 +304,7 @@ verify_boot() {
 # Restarts the socket and its service. Open sessions survive that.
 # It must never reload: after SIGHUP, sshd tries to bind the port that systemd holds, and exits.
 restart_socket() {
-    # Such a socket starts one sshd per connection, and does not use the service.
+    # A socket with Accept=yes starts one sshd per connection, and does not use the service. So empty $service.
     if [ "$(read_property "$socket" Accept)" != no ]; then
         service=''
     fi
@@ -302,11 +320,14 @@ restart_socket() {
 # The argument is the unit that listened before the change, or empty.
 reload_sshd() {
     local old_listener="$1"
+    # `none` keeps two empty names from being equal.
     if [ "$old_listener" = "${socket:-none}" ] || is_active "$socket"; then
         restart_socket
     elif [ -z "$service" ]; then
+        # systemd does not manage this sshd. The signal makes it read its configuration.
         kill -HUP "$(find_main_process)"
     elif [ -n "$old_listener" ] || is_active "$service"; then
+        # The service runs, or ran before the change. One that someone has stopped stays stopped.
         case $command_line in
             *CRYPTO_POLICY*) systemctl restart "$service" ;; # a reload keeps the old arguments
             *) systemctl reload-or-restart "$service" ;;
@@ -334,6 +355,7 @@ apply() {
     find_units
     sshd -t || exit 1
 
+    # find_units misses a socket that is neither active nor enabled by now, so go by what listened before.
     case $old_listener in
         *.socket) socket=$old_listener ;;
     esac
@@ -341,6 +363,7 @@ apply() {
         systemctl daemon-reload
     fi
     for unit in $socket $service; do
+        # A unit that has failed too often would otherwise refuse to start.
         systemctl reset-failed "$unit" 2>/dev/null
     done
     reload_sshd "$old_listener" || exit 1

@@ -22,6 +22,7 @@ case $ca_file in
 esac
 # Backdated by an hour, because clients' clocks may be behind.
 validity="-1h:+${days}d"
+# -s signs with this key, and -h makes a certificate for a host. ssh-keygen writes it to key-cert.pub.
 if ! ssh-keygen "$option" -s "$ca_file" -h -I "$identity" -n "$host_names" -V "$validity" "$folder/key.pub" \
     </dev/null >"$folder/log" 2>&1; then
     tail -n 1 "$folder/log" >&2

@@ -36,6 +36,7 @@ PYTHON
 }
 
 # Prints the releases of the kernels to hold. Prints `unknown` if the simulation fails: then no kernel is surely safe.
+# A release is like 6.8.0-45-generic. It prints nothing on a node that needs no packages with NVIDIA's module.
 choose_held_kernels() {
     local simulation
     needs_module_packages || return 0
@@ -54,6 +55,7 @@ report() {
 }
 
 # Writes the hold, with the held releases in a comment. Fails if it cannot.
+# The argument is what choose_held_kernels has printed, on one line. update_hold reads that comment in its next run.
 write_hold() {
     local held="$1"
     umask 022

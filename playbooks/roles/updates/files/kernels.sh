@@ -8,6 +8,7 @@
 # driver, but no kernel depends on it. So if the driver must wait, apt installs the kernel alone.
 
 # Prints the names of the packages that dpkg has installed, completely or in part.
+# A package in the state config-files is removed, and has only left its configuration.
 list_dpkg_packages() {
     dpkg-query -W -f '${db:Status-Status} ${Package}\n' |
         awk '$1 != "config-files" && $1 != "not-installed" { print $2 }'
@@ -36,6 +37,7 @@ needs_kmod_packages() {
 # Reads the output of `apt-get --simulate`, and prints the release of each kernel that it installs without a module.
 # A kernel that is older than one with a module does not count, because the newest one boots.
 list_kernels_without_module() {
+    # label_kernels gets the installed packages, and then the input. It prints `RELEASE complete` or `RELEASE lacking`.
     {
         list_dpkg_packages | sed 's/^/Have /'
         cat

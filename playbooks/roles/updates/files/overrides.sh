@@ -19,6 +19,7 @@ die() {
 
 # Prints the files in $PARTS_DIR that apt reads after the role's.
 list_later_files() {
+    # awk prints the paths that sort after ours.
     printf '%s\n' "$PARTS_DIR"/* | awk -v our_path="$PARTS_DIR/$OUR_NAME" '$0 > our_path'
 }
 
@@ -27,6 +28,7 @@ list_later_files() {
 # Each is a line `NAME "VALUE";`, or `NAME:: "VALUE";` for an item of a list.
 read_settings() {
     local main_file="$1"
+    # apt first reads the file in APT_CONFIG, which here tells it where to find all other settings.
     printf 'Dir::Etc::parts "%s"; Dir::Etc::main "%s";\n' "$trial_dir/parts" "$main_file" >"$trial_dir/apt.conf"
     APT_CONFIG=$trial_dir/apt.conf apt-config dump --no-empty APT::Periodic APT::Update Unattended-Upgrade
 }
@@ -40,6 +42,7 @@ name_files_with() {
     # Not after a slash, which begins a comment. Not as the beginning of a longer name, such as NAME-Time or NAME::Item.
     local pattern="^[^/]*\\b$last_part\\b([^-:]|::[^A-Za-z]|\$)"
     local files
+    # grep lists the files that match, and paste joins them with spaces.
     files=$(
         printf '%s\n' "$(list_later_files)" "$MAIN_FILE" |
             xargs -d '\n' grep -lisE "$pattern" |
@@ -57,6 +60,7 @@ require_turned_on() {
     # The value in the line `SETTING "VALUE";`. apt ignores the case of names.
     value=$(printf '%s\n' "$settings" | sed -n "s/^$setting \"\(.*\)\";/\1/Ip")
     case $value in
+        # The value is a switch, or an interval such as 1d. An interval of 0 means never.
         '' | 0 | 0[smhd] | no | false | off)
             files=$(name_files_with "$setting")
             die "automatic updates would stay off, because $files turns off $setting; fix: remove that line"
@@ -80,6 +84,7 @@ report_overridden() {
     local wanted="$1"
     local effective="$2"
     local setting
+    # grep prints the wanted lines that are not in effect.
     # sed leaves only the name of each setting, without the `::` of a list.
     printf '%s\n' "$wanted" | grep -vxF -e "$effective" | sed 's/\(::\)\{0,1\} .*//' | uniq | while read -r setting; do
         echo "note: $(name_files_with "$setting") overrides this playbook's $setting"
@@ -96,8 +101,10 @@ main() {
     trap 'rm -rf "$trial_dir"' EXIT
     mkdir "$trial_dir/parts"
     printf '%s\n' "$our_text" >"$trial_dir/parts/$OUR_NAME"
+    # What the role's file says by itself: no later files are there yet, and the main file is empty.
     wanted=$(read_settings /dev/null)
 
+    # What would be in effect: link the later files into the directory, and use the real main file.
     list_later_files | xargs -r -d '\n' ln -s -t "$trial_dir/parts"
     effective=$(read_settings "$MAIN_FILE")
 

@@ -6,7 +6,8 @@
 #   leave CHECK                   before an undo: turn off the automatic updates that the package has turned on itself
 #
 # CHECK is 1 for a dry run, or 0. RELOAD is 1 if the role has changed a file, or 0.
-# `apply` and `leave` print a line for each change.
+# `apply` and `leave` print a line for each change. The "reboot window" is the time at which gridtui-reboot.timer
+# reboots the node if updates need that.
 set -eu
 # What the role has changed: `packages` lists those that it has installed, and copies/PATH is the original of a file.
 RECORD=/var/lib/gridtui/record/updates
@@ -26,6 +27,7 @@ print_package_manager() {
         echo apt
         return
     fi
+    # With version 5, dnf is a link to dnf5.
     case $(readlink -f /usr/bin/dnf) in
         */dnf5) echo dnf5 ;;
         *) echo dnf ;;
@@ -34,6 +36,7 @@ print_package_manager() {
 
 # The command `dnf`: prints automatic.conf, a line `== dnf.conf`, and the lines of dnf.conf that exclude packages.
 # A line `== prebuilt modules` follows if NVIDIA's modules come prebuilt for each kernel.
+# automatic.conf is the configuration of dnf's automatic updates.
 print_dnf_settings() {
     local automatic_conf=/etc/dnf/automatic.conf
     # An earlier release replaced the whole file. The record has the owner's original.
@@ -49,9 +52,9 @@ print_dnf_settings() {
     fi
 }
 
-# The command `leave`: removes the default file with which unattended-upgrades turns itself on, if the role has
-# installed that package and nobody has edited the file.
-# The package may stay after the undo. It would then go on without our exceptions, and upgrade GPU drivers.
+# The command `leave`: turns off the automatic updates that the package unattended-upgrades has turned on by itself.
+# It removes the package's default file 20auto-upgrades, if the role has installed the package and nobody has edited the
+# file. The package may stay after the undo. Without the role's list of excluded packages, it would upgrade GPU drivers.
 remove_default_activation() {
     local activation=/etc/apt/apt.conf.d/20auto-upgrades
     local default=/usr/share/unattended-upgrades/20auto-upgrades
@@ -90,6 +93,7 @@ start_timer() {
 
 # apply_timers RELOAD TIMER...
 # The command `apply`: starts these timers, and stops that of the reboot window unless it is among them.
+# RELOAD is 1 if the role has changed a file, so that systemd must read its units again, or 0.
 apply_timers() {
     local reload="$1"
     local timer
@@ -115,6 +119,7 @@ case $1 in
         remove_default_activation
         ;;
     *)
+        # The command `apply`.
         CHECK=$2
         shift 2
         apply_timers "$@"

@@ -26,6 +26,7 @@ done
 # shellcheck disable=SC2034
 as="env -i PATH=$PATH HOME=/root LC_ALL=C"
 
+# Read at most 16 bytes of the caller's input. The reports get none of it, and their errors are not shown.
 report=$(head -c 16)
 exec </dev/null 2>/dev/null
 case $report in

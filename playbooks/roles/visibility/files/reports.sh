@@ -30,6 +30,7 @@ list_disk_devices() {
 
 # describe_disk DEVICE DEFAULT_KIND
 # Prints `@device DEVICE KIND`. The kind is DEFAULT_KIND unless the disk's files in /sys tell otherwise.
+# The kinds are `fixed` (a built-in disk), `usb` and `virtual` (one that is not expected to have SMART data).
 describe_disk() {
     local device="$1"
     local kind="$2"
@@ -37,10 +38,13 @@ describe_disk() {
     local folder="/sys/block/$name"
     local bus_path is_removable vendor_and_model
     [ -d "$folder" ] || folder=/sys/class/nvme/$name
+    # The link shows how the disk is attached, as in ../devices/pci0000:00/0000:00:14.0/usb2/.../block/sdb.
     bus_path=$(readlink "$folder")
+    # 1 if the medium can be removed, or 0.
     is_removable=$(cat "$folder/removable")
     vendor_and_model=$(cat "$folder/device/vendor" "$folder/device/model" "$folder/model")
 
+    # The first pattern that matches decides.
     case $bus_path:$is_removable:$vendor_and_model in
         */usb*:1:*) kind=virtual ;;                     # a card reader or a USB stick
         */session* | */rport-*) kind=virtual ;;         # iSCSI, or a SAN
@@ -57,6 +61,7 @@ describe_disk() {
 list_disks() {
     local default_kind=fixed
     local device
+    # On a virtual machine or in a container, a disk counts as virtual unless /sys shows that it is real.
     if systemd-detect-virt -q || grep -qw hypervisor /proc/cpuinfo; then
         default_kind=virtual
     fi
@@ -78,7 +83,9 @@ report_disks() {
     # smartctl prints lines such as `/dev/sda -d scsi # /dev/sda, SCSI device`.
     limit 10 $as smartctl --scan | while read -r device _ type _; do
         case $device:$type in
-            [!/]* | *:/* | *:) ;; # not such a line
+            # Not such a line: the device is no path, or the type is a path, or it is empty.
+            [!/]* | *:/* | *:) ;;
+            # A type with a comma, such as megaraid,0, selects one of the disks behind a controller.
             *,*)
                 echo "@disk $device $type"
                 print_smart_data -d "$type" "$device"
@@ -97,6 +104,7 @@ report_disks() {
 # print_container_states ENGINE IDS
 # Prints a line for each of these containers: `NAME RESTARTS HAS_TTY =RESTART_POLICY STATE`, with the state as JSON.
 # The last line is `@complete` or `@failed ENGINE`. It is neither if a container was removed meanwhile.
+# IDS is the output of `ENGINE ps -aq`: the ids of all containers, on separate lines. It may be empty.
 print_container_states() {
     local engine="$1"
     local ids="$2"
@@ -116,7 +124,8 @@ print_container_states() {
 # Prints `@stopped NAME TIME` for each `docker stop` of the last hour.
 list_docker_stops() {
     local now
-    # With nanoseconds, if `date` knows %N. Others print `SECONDS.%N`, `SECONDS.N` or `SECONDS.`, so cut that off.
+    # `docker events` would wait for new events without --until, so it needs the present time.
+    # That has nanoseconds, if `date` knows %N. Others print `SECONDS.%N`, `SECONDS.N` or `SECONDS.`, so cut that off.
     now=$(date +%s.%N)
     now=${now%.*N}
     now=${now%.}
@@ -136,6 +145,7 @@ inspect_containers() {
     states=$(print_container_states "$engine" "$ids")
 
     # Errors and the output of health checks may hold secrets. Replace these JSON strings with "-".
+    # The pattern matches the key, and a string of plain characters and backslash escapes.
     printf '%s\n' "$states" | sed -E 's/"(Output|Error)":"([^"\\]|\\.)+"/"\1":"-"/g'
 
     # After `docker stop`, a program may exit with any status. So if one has failed, tell which ones were stopped.
@@ -173,8 +183,9 @@ report_podman() {
 
 # ---- file systems
 
-# Prints the mount points of the file systems on local disks, except those that a mount which can hang may hide.
-# They have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
+# Prints the mount points of the file systems on local disks that can be measured without the risk of hanging.
+# A mount of another type, such as NFS, is "risky": access to it may hang. A disk is left out if its mount point is at
+# or below a risky one. The paths have the escapes of proc_pid_mountinfo(5), such as \040 for a space.
 list_safe_mount_points() {
     awk '
         BEGIN {
@@ -192,7 +203,7 @@ list_safe_mount_points() {
             return 0
         }
 
-        # The type of the file system is the first word after ` - `.
+        # A line is like `36 35 8:1 / /home rw - ext4 /dev/sda1 rw`. The type is the first word after ` - `.
         {
             point = $5
             type = $0
@@ -201,6 +212,7 @@ list_safe_mount_points() {
         }
         # \012 is a line break, which would break the lines of the report.
         type ~ ON_DISK && point !~ /\\012/ { disk_points[point] = 1 }
+        # The keys of risky_type end in a slash, so that /mnt/a is no prefix of /mnt/ab.
         type !~ ON_DISK && type !~ NEVER_HANGS { risky_type[point "/"] = type }
 
         END {
@@ -219,6 +231,7 @@ print_file_system_sizes() {
     set --
     while read -r point; do
         case $point in
+            # Only a path with a backslash has escapes to decode.
             *\\*) point=$(printf %b "$point") ;;
         esac
         set -- "$@" "$point"
