@@ -123,9 +123,8 @@ thaw() (box_reset && box_freeze 0)
 # box_freeze 1|0
 # Pause the job (1) or let it continue (0). Use the first way that exists: the freezer of cgroup v2, that of v1, or
 # SIGSTOP, which a process can detect but not block. The file box.stopped records that SIGSTOP was used.
-# With version 1, this also changes box_cgroup, the loop variable of box_remove_cgroups.
 box_freeze() {
-    local frozen="$1" state=FROZEN process
+    local frozen="$1" state=FROZEN cgroup process
     if [ "$frozen" = 0 ]; then
         state=THAWED
         # A job that was frozen before it had a cgroup was stopped by signal, and needs SIGCONT.
@@ -136,9 +135,9 @@ box_freeze() {
         echo "$frozen" >"$box_v2/cgroup.freeze"
         return
     fi
-    for box_cgroup in $box_v1; do
-        if [ -e "$box_cgroup/freezer.state" ]; then
-            echo $state >"$box_cgroup/freezer.state"
+    for cgroup in $box_v1; do
+        if [ -e "$cgroup/freezer.state" ]; then
+            echo $state >"$cgroup/freezer.state"
             return
         fi
     done
@@ -242,17 +241,17 @@ box_sweep() {
 # Kill the processes in the job's cgroups, and remove these. Fails if that takes more than about five seconds.
 # shellcheck disable=SC2046,SC2086 # the lists are split on purpose
 box_remove_cgroups() {
-    local tries=0
+    local tries=0 cgroup
     # Usually, they are empty.
     rmdir $box_v1 $box_v2 && return
 
     [ ! -e "$box_v2/cgroup.kill" ] || echo 1 >"$box_v2/cgroup.kill"
-    for box_cgroup in $box_v1 $box_v2; do
-        while [ -e "$box_cgroup" ] && ! rmdir "$box_cgroup" && [ $tries -lt 250 ]; do
+    for cgroup in $box_v1 $box_v2; do
+        while [ -e "$cgroup" ] && ! rmdir "$cgroup" && [ $tries -lt 250 ]; do
             tries=$((tries + 1))
             # Linux before 5.14 has no cgroup.kill, so freeze the job first, to keep it from forking.
             box_freeze 1
-            kill -s KILL $(box_list_cgroup "$box_cgroup")
+            kill -s KILL $(box_list_cgroup "$cgroup")
             box_freeze 0
             box_nap
         done
