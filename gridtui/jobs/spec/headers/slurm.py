@@ -322,10 +322,9 @@ class SlurmTranslator(OptionTranslator):
     def translate_placeholder(self, match: re.Match[str]) -> str:
         """Return the replacement for a placeholder such as `%4j`. Warn if it has a width, or an unknown letter."""
         width, letter = match.groups()
-        is_known = letter in _PLACEHOLDERS or letter == "u"  # `%u` is the user's name
-        if width or not is_known:
+        if letter == "u":
+            return getpass.getuser()  # Slurm pads only numbers, so a width means nothing here
+        if width or letter not in _PLACEHOLDERS:
             replacement = _PLACEHOLDERS.get(letter, "an empty string")
             self.warn(f"`{match[0]}` in the file name is replaced with {replacement}")
-        if letter == "u":
-            return getpass.getuser()
         return _PLACEHOLDERS.get(letter, "")
