@@ -25,7 +25,8 @@ MAX_SESSIONS_PER_NODE = 4
 MAX_SESSIONS = 16
 """Across all nodes. Large transfers, which can take hours, have a separate limit of the same size."""
 
-_REFUSED = b"Session open refused by peer"
+_SESSION_REFUSED = b"Session open refused by peer"
+"""What ssh prints if the server allows no further session on the shared connection. It then logs in again."""
 _STDERR_TAIL_BYTES = 4096
 _EXIT_SSH_ERROR = 255
 
@@ -42,6 +43,7 @@ class _NodeSessions:
     extra session costs a login.
     """
     users: int = 0
+    """How many callers have a session, or wait for one."""
     idle_timer: asyncio.TimerHandle | None = None
 
 
@@ -55,13 +57,17 @@ class StagingSessions:
         self._masters = ControlMasters(settings, ask)
         self._idle = idle
         self._nodes: dict[object, _NodeSessions] = {}
-        self._all = asyncio.Semaphore(MAX_SESSIONS)
-        self._large = asyncio.Semaphore(MAX_SESSIONS)
+        self._ordinary_slots = asyncio.Semaphore(MAX_SESSIONS)
+        self._large_slots = asyncio.Semaphore(MAX_SESSIONS)
         self._closing: dict[object, asyncio.Task[None]] = {}
 
     @asynccontextmanager
     async def enter(self, node: Node, large: bool = False) -> AsyncIterator[MasterConnection]:
-        """Wait for a free session on a node, and yield its connection. Raises SshError."""
+        """Wait for a free session on a node, and yield its connection. Raises SshError.
+
+        `large` is for a transfer that may take hours. Such transfers have slots of their own, so that they do not hold
+        up short ones on other nodes. When the node's last session ends, the timer that closes its connection starts.
+        """
         sessions = self._nodes.setdefault(login_key(node), _NodeSessions())
         sessions.users += 1
         if sessions.idle_timer:
@@ -76,7 +82,7 @@ class StagingSessions:
                 link = await self._masters.open(node)
                 is_serial = node.bwlimit or (link.at_session_limit and not large)
                 turn = sessions.serial if is_serial else nullcontext()
-                global_slot = self._large if large else self._all
+                global_slot = self._large_slots if large else self._ordinary_slots
                 async with turn, global_slot:
                     yield link
         finally:
@@ -112,7 +118,10 @@ class ScriptResult:
 
 
 async def run_script(link: MasterConnection, text: str, *arguments: str, limit: int, timeout: float) -> ScriptResult:
-    """Run a POSIX sh script, regardless of the login shell and its own output.
+    """Run the POSIX sh script `text` on a node, whatever its login shell is. The result has no preamble.
+
+    `limit` is in bytes, and `timeout` in seconds. If the server is at its limit of sessions, or the login prints a
+    preamble, this notes that in `link` for later transfers.
 
     Raises SshError, or StagingError if the output exceeds `limit` or the node does not run commands.
     """
@@ -124,7 +133,7 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
 
     output = preamble.PreambleFilter()
     errors = preamble.PreambleFilter()
-    tail = asyncio.create_task(_read_tail(process.stderr, errors))
+    stderr_task = asyncio.create_task(_read_tail(process.stderr, errors))
     try:
         async with time_limit(timeout):
             stdout = bytearray()
@@ -133,20 +142,21 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
                 if len(stdout) > limit:
                     raise StagingError(f"{node}: the reply exceeds {limit} bytes")
             code = await process.wait()
-            stderr = await tail
+            stderr = await stderr_task
     except TimeoutError:
         raise ShellError(f"{node}: no answer within {timeout:g} s") from None
     finally:
         if process.returncode is None:
             await children.terminate(process, grace=0.5)
-        tail.cancel()
+        stderr_task.cancel()
 
     error = _get_last_line(stderr)
-    if _REFUSED in errors.before:
+    # A filter's `before` is what came before the marker. Without a marker, the script has not even started.
+    if _SESSION_REFUSED in errors.before:
         link.at_session_limit = True
-    lost = link.lost()
-    if lost:
-        raise lost
+    connection_error = link.lost()
+    if connection_error:
+        raise connection_error
     if code == _EXIT_SSH_ERROR and not link.node.local:
         raise ConnectionLost(f"{node}: connection lost", evidence=Evidence(node=node, stderr=error))
     if not output.has_marker:

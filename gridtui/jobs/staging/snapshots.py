@@ -11,6 +11,9 @@ A digest is the SHA-256 of a content. A large file gets no copy in `objects/`; t
 
 A workspace is a project's lasting directory on a node. The snapshot for one has version 2. It has `notes`
 (workspaces/scan.py), and lists `parts` in place of files. Each part is a snapshot that the runs of a project can share.
+A data set is a path given to `--data`. It has a snapshot of its own, whose id is in the project's notes.
+
+A job with late inputs (`--late-inputs`) gets no snapshot at submission: its inputs are read when it starts.
 """
 
 from __future__ import annotations
@@ -79,7 +82,10 @@ _LOCK_RETRY = 0.02
 
 @contextlib.asynccontextmanager
 async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[list[Submission]]:
-    """Yield the submissions with snapshots; queue them within the context. Raises like `take_snapshots`.
+    """Yield copies of the submissions that have the id of their snapshot, and their project's git commit.
+
+    Queue them within the context, because afterwards `prune` removes a snapshot that no job refers to. This also
+    remembers their secret files. Raises like `take_snapshots`.
 
     Late inputs get no snapshot. If a submission has dependencies or a missing input, the snapshot is taken when its
     first job can start.
@@ -92,6 +98,7 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     if secrets:
         await asyncio.to_thread(remember_secret_files, secrets)
 
+    # An empty tuple is a source without inputs, which gets the snapshot "".
     sources = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     # Ask git while the files are read.
     commits_task = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
@@ -119,7 +126,10 @@ def remember_secret_files(paths: Iterable[str]) -> None:
 
 
 def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool]]:
-    """Return for each submission its project's git commit, and whether tracked files differ from that."""
+    """Return for each submission its project's git commit, and whether tracked files differ from that.
+
+    The commit is "" if there is no project or no repository, or if git fails.
+    """
     projects = {submission.spec.project for submission in submissions} - {""}
     commits = {}
     for project in projects:
@@ -127,7 +137,7 @@ def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool
         from .ignore import is_sent
 
         with contextlib.suppress(InputError):  # the job may need no git; the command line shows the error
-            if is_sent(project):
+            if is_sent(project):  # the home directory and its parents never go to nodes
                 commits[project] = describe_commit(project)
 
     no_commit = ("", False)
@@ -144,8 +154,10 @@ def find_source(spec: Spec) -> SnapshotSource:
 
 
 def _can_snapshot_now(submission: Submission) -> bool:
-    late = submission.spec.late_inputs or submission.after or submission.follows
-    return not late and all(os.path.exists(item.path) for item in submission.spec.inputs)
+    """Whether a submission's inputs are to be read now, and all exist. A job that it waits for may still write them."""
+    has_dependencies = submission.after or submission.follows
+    is_read_later = submission.spec.late_inputs or has_dependencies
+    return not is_read_later and all(os.path.exists(item.path) for item in submission.spec.inputs)
 
 
 @contextlib.asynccontextmanager
@@ -173,7 +185,7 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
         try:
             snapshots |= await asyncio.to_thread(_take, root, to_scan, digests)
         finally:
-            digests.stop()
+            digests.stop()  # after a cancellation, this makes the thread end
         yield snapshots
 
 
@@ -206,7 +218,9 @@ def load_relative(spec: Spec) -> dict[str, InputEntry]:
     """Return the entries of a job's snapshot, by names relative to the folder in which it starts. Raises InputError."""
     if not spec.snapshot:
         return {}
-    entries = load(spec.snapshot)[0]
+    entries, _ = load(spec.snapshot)
+    # The names of the entries, and this folder, are relative to the project's root. If the job starts in `src`, then
+    # `src/main.c` becomes `main.c`, and `README` becomes `../README`.
     folder = get_checkout(spec).folder
     if not folder:
         return {entry.name: entry for entry in entries}
@@ -239,7 +253,8 @@ def split_entries(entries: Iterable[InputEntry]) -> Iterator[list[InputEntry]]:
 
 def _read(root: Path, snapshot: str) -> dict[str, Any]:
     """Return the JSON document of a snapshot. Raises InputError."""
-    migrations = [lambda document: document]  # this allows version 2, and leaves version 1 as it is
+    # `read_json` accepts one more version for each migration. This one allows version 2, and leaves version 1 as it is.
+    migrations = [lambda document: document]
     try:
         document = files.read_json(root / "snapshots" / snapshot, migrations)
     except StateError as error:
@@ -257,6 +272,7 @@ def _load_part(root: Path, part: str) -> tuple[tuple[InputEntry, ...], dict[str,
 
 def _parse(root: Path, document: Mapping[str, Any]) -> tuple[tuple[InputEntry, ...], dict[str, str], dict[str, str]]:
     """Return a document's entries, and two mappings from digest to path: for contents with a copy, and without one."""
+    # `_serialise` writes the document. It may lack `times`, and then each mtime is None.
     input_files = [
         InputFile(name, mode, digest, size, mtime)
         for (name, mode, digest, size), mtime in zip_longest(document["files"], document.get("times", ()))
@@ -280,6 +296,7 @@ def list_files(snapshot: str) -> list[InputFile] | None:
 def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> None:
     """Replace each damaged or missing copy of a snapshot from the user's file.
 
+    The user's file is looked for among the job's `inputs`, and below `project_root` if the job runs in a workspace.
     This reads all copies, so call it only after an error. Raises InputError if such a file has changed meanwhile.
     Blocks.
     """
@@ -287,14 +304,14 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
 
     entries, sources = load(snapshot)
     objects = _root() / "objects"
-    known = ProjectRecord(project_root).read_digests() if project_root else {}
-    originals = {digest: path for path, (_, digest, _) in known.items()}
+    last_scan = ProjectRecord(project_root).read_digests() if project_root else {}
+    originals = {digest: path for path, (_status, digest, _mtime) in last_scan.items()}
 
     digests = DigestCache()
     lost = []
     for entry in entries:
         if not isinstance(entry, InputFile) or sources[entry.digest] != str(objects / entry.digest):
-            continue
+            continue  # directories, links and large files have no copy
         if _is_intact(sources[entry.digest], entry.digest, digests):
             continue
         paths = (originals.get(entry.digest, ""), *_locate_input(entry.name, inputs, project_root))
@@ -310,16 +327,21 @@ def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> No
 def _is_intact(path: str, digest: str, digests: DigestCache) -> bool:
     """Whether a file can be read, and has this digest."""
     with contextlib.suppress(OSError, InputError):
-        return digests(path)[0] == digest
+        actual_digest, _status = digests(path)
+        return actual_digest == digest
     return False
 
 
 def _locate_input(name: str, inputs: Sequence[Input], project_root: str) -> Iterator[str]:
-    """Yield the paths from which a snapshot may have got a name."""
+    """Yield the local paths from which the entry `name` of a snapshot may have come.
+
+    An input has a local `path`, and the `name` that it gets in the snapshot. For the path `/srv/raw` with the name
+    `data`, the entry `data/a.csv` comes from `/srv/raw/a.csv`.
+    """
     if project_root:
         yield os.path.join(project_root, name)
     for item in inputs:
-        if item.name == PROJECT_INPUT:
+        if item.name == PROJECT_INPUT:  # the names of its files have no prefix
             yield os.path.join(item.path, name)
         elif Path(name).is_relative_to(item.name):
             yield item.path + name.removeprefix(item.name)
@@ -352,8 +374,8 @@ def _read_content(path: str, entry: InputFile) -> bytes | None:
 def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
     """Remove unused snapshots and objects. Does nothing on errors or during a submission. Blocks.
 
-    `needed` returns the referenced snapshots, and whether a job can still start with each. If none can, only the names
-    and digests of that snapshot remain.
+    `needed` returns the snapshots that jobs refer to, and for each whether a job can still start with it. If no job
+    can, the snapshot's document stays, but not its objects. The latest snapshot of each project in use stays as well.
     """
     from ..workspaces.record import list_recent_snapshots
 
@@ -364,8 +386,8 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
         if not try_lock(fcntl.LOCK_EX):
             return
 
+        recent = dict.fromkeys(list_recent_snapshots(), True)  # True, so that they keep their objects
         # The time of the lock file is that of the last pruning.
-        recent = dict.fromkeys(list_recent_snapshots(), True)
         if recent and 0 < time.time() - (root / "lock").stat().st_mtime < _PRUNE_INTERVAL:
             return
         os.utime(root / "lock")
@@ -388,7 +410,8 @@ def _find_used(root: Path, stored: set[str], referenced: Mapping[str, bool]) -> 
     """
     snapshots: set[str] = set()
     objects: set[str] = set()
-    # Each part is visited once. So the snapshots that can start are sorted to the end, and taken first.
+    # Snapshots share parts, and each part is visited only once. If any snapshot that can start has the part, that visit
+    # must keep its objects. So those snapshots are sorted to the end of the list, where `pop` takes them first.
     pending = sorted(referenced.items(), key=lambda pair: pair[1])
     while pending:
         name, can_start = pending.pop()
@@ -433,9 +456,9 @@ def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) ->
         with _explain_write_errors(root):
             folder = TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True)
         with folder as new:
-            copies = _SnapshotWriter(root, Path(new), digests)
-            snapshots = {source: copies.take(source) for source in wanted}
-            copies.publish()
+            writer = _SnapshotWriter(root, Path(new), digests)
+            snapshots = {source: writer.take(source) for source in wanted}
+            writer.publish()
             return snapshots
     finally:
         digests.close()
@@ -464,7 +487,7 @@ class _SnapshotWriter:
         if isinstance(source, ProjectSource):
             return self._take_project(source)
 
-        entries, sources = scan_inputs(source, self)
+        entries, sources = scan_inputs(source, self)  # this calls `__call__` for each file
         large = {file.digest for file in entries if isinstance(file, InputFile) and file.size > MAX_COPY_BYTES}
         # Resolve links now, since they may change.
         uncopied = {digest: os.path.realpath(sources[digest]) for digest in large}
@@ -477,14 +500,16 @@ class _SnapshotWriter:
 
         record = ProjectRecord(source.root)
         with record.lock("scan", timeout=_SCAN_LOCK_TIMEOUT):
-            scan = scan_project(source, self._read, set(os.listdir(self._root / "objects")))
+            stored_digests = set(os.listdir(self._root / "objects"))
+            scan = scan_project(source, self._read, stored_digests)
             data_snapshots = {}
             for path, tree in scan.data.items():
-                data_snapshots[path] = self._store_tree(tree, {"count": len(tree.entries)})
+                data_snapshots[path] = self._store_tree(tree, notes={"count": len(tree.entries)})
             scan.notes["data"] = data_snapshots
             scan.notes["bytes"] = sum(tree.count_bytes() for tree in (scan.tree, *scan.data.values()))
 
             snapshot = self._store_tree(scan.tree, scan.notes)
+            # `prune` keeps this snapshot, so that the next scan need not copy unchanged files again.
             with record.edit() as state:
                 state |= {"snapshot": snapshot, "scanned": scan.notes["time"]}
         return snapshot
@@ -502,18 +527,18 @@ class _SnapshotWriter:
         """Return a file's digest and status. With `is_copied`, also copy it."""
         if is_copied:
             return self(path)
-        self._digests.load()
+        self._digests.load()  # the digests that other processes have stored
         return self._digests(path)
 
     def __call__(self, path: str) -> tuple[str, os.stat_result]:
         """Return a file's digest and status. Copies the file, unless it is too large or has a copy already."""
-        self._digests.check()
+        self._digests.check()  # raises InputError if the snapshot was cancelled
         if os.stat(path).st_size < MIN_STORED_BYTES:
             # Read only once: with 10,000 small files, opening them takes most of the time.
             content, stat = read_stable(path, b"".join)
             return self.store("objects", content), stat
-        self._digests.load()
-        for _ in range(READ_ATTEMPTS):
+        self._digests.load()  # the digests that other processes have stored
+        for _ in range(READ_ATTEMPTS):  # the file may change between hashing and copying
             digest, stat = self._digests(path)
             needs_no_copy = stat.st_size > MAX_COPY_BYTES or self._is_stored(f"objects/{digest}")
             if needs_no_copy or self._copy(path, digest, stat.st_size):
@@ -521,7 +546,7 @@ class _SnapshotWriter:
         raise make_unstable_error(path)
 
     def store(self, folder: str, content: bytes) -> str:
-        """Store content and return its digest."""
+        """Store content in one of the `DIRECTORIES`, unless it is there already. Returns its digest."""
         digest = hashlib.sha256(content).hexdigest()
         name = f"{folder}/{digest}"
         if not self._is_stored(name):
@@ -538,7 +563,7 @@ class _SnapshotWriter:
         return name in self._written or _is_intact(f"{self._root}/{name}", os.path.basename(name), self._digests)
 
     def _copy(self, path: str, digest: str, size: int) -> bool:
-        """Copy the start of a file. Return False if it no longer has this digest."""
+        """Copy the first `size` bytes of a file to a new object. Returns False if they no longer have this digest."""
         name = f"objects/{digest}"
         with (
             open_nonblocking(path) as source,
@@ -547,7 +572,7 @@ class _SnapshotWriter:
         ):
             if not _clone(source.fileno(), copy.fileno()):
                 copy.writelines(read_start(source, size))
-            copy.truncate(size)
+            copy.truncate(size)  # a clone has the whole file, which may have grown
             if self._digests.hash_pieces(read_start(copy, size)) != digest:
                 return False
         self._written.add(name)
@@ -557,7 +582,8 @@ class _SnapshotWriter:
         """Sync the copies to disk, then move them into the store."""
         with _explain_write_errors(self._root):
             if len(self._written) > _MAX_FSYNCS and platform.LINUX:
-                _sync(f"{self._new}", ctypes.CDLL(None, use_errno=True).syncfs)
+                libc = ctypes.CDLL(None, use_errno=True)  # Python has no syncfs(2) of its own
+                _sync(f"{self._new}", sync=libc.syncfs)
             else:
                 for name in self._written:
                     _sync(f"{self._new}/{name}")
@@ -570,7 +596,7 @@ class _SnapshotWriter:
 def _clone(source: int, copy: int) -> bool:
     """Make one open file a copy-on-write copy of another. Returns False if the system cannot do that."""
     try:
-        return platform.LINUX and not fcntl.ioctl(copy, _FICLONE, source)
+        return platform.LINUX and not fcntl.ioctl(copy, _FICLONE, source)  # it returns 0 on success
     except OSError:
         return False
 
@@ -586,7 +612,10 @@ def _sync(path: str, sync: Callable[[int], int | None] = os.fsync) -> None:
 
 
 def _serialise(entries: Sequence[InputEntry], uncopied: Mapping[str, str]) -> bytes:
-    """Serialise a snapshot. ASCII escapes preserve names that are not UTF-8."""
+    """Return the JSON of a snapshot of version 1. `uncopied` has the path of each digest that gets no copy.
+
+    The ASCII escapes of JSON preserve names that are not UTF-8.
+    """
     files = [entry for entry in entries if isinstance(entry, InputFile)]
     document = {
         "schema": 1,
@@ -603,7 +632,7 @@ def _serialise(entries: Sequence[InputEntry], uncopied: Mapping[str, str]) -> by
 
 @contextlib.contextmanager
 def _explain_write_errors(path: Path) -> Iterator[None]:
-    """Translate write errors into StateError with a hint."""
+    """Turn errors in writing below `path` into StateError. If the disk or quota is full, suggest --late-inputs."""
     try:
         with files.translate_errors(path, "hold a copy of the inputs"):
             yield

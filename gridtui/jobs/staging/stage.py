@@ -2,13 +2,16 @@
 
     async with Stage(settings.ssh) as stage:
         manifest = await stage.send_inputs(node, spec.inputs, spec.snapshot)
-        ...  # the keeper runs manifest.text in the attempt directory
+        ...  # on the node, the script manifest.text lays out the inputs, and the job runs
         fetched = await stage.fetch(node, directory, spec.outputs, into)
 
 A job without inputs and outputs starts no process, locally or on the node.
 
 A digest is the SHA-256 of a file's content. Each node has a cache of contents by digest. A manifest lists a job's files
 with their digests. A snapshot is a copy of the inputs that was taken when the job was submitted (snapshots.py).
+
+In a manifest, `sources` has a local path for each digest, and `digests` has the size of each. Its `id` is the digest of
+its index, the archive that lays out the files on the node.
 """
 
 from __future__ import annotations
@@ -54,7 +57,7 @@ class Stage:
 
     Use it within one event loop, as a context manager or with `close`. `cache` is the size of each node's input cache
     in bytes. `limits` applies to the outputs of each attempt. `state` is the directory for stored digests, by default
-    the state directory.
+    the state directory. `ask` prompts for the passphrase of an SSH key.
     """
 
     def __init__(
@@ -72,7 +75,7 @@ class Stage:
         self._limits = limits or download.OutputLimits()
         self._by_login: dict[object, NodeCache] = {}
         self._caches: dict[str, NodeCache] = {}
-        """The cache of each node's latest login."""
+        """By node name: the cache of the login that was used last. Each account on a node has its own."""
         self._scan_lock = asyncio.Lock()
         self._scans: dict[InputSource, asyncio.Task[Manifest]] = {}
         """The scans that have not started yet."""
@@ -105,7 +108,7 @@ class Stage:
         source = snapshot or tuple(inputs)
         if not source:
             return EMPTY_MANIFEST
-        if snapshot in self._manifests:
+        if snapshot in self._manifests:  # a snapshot never changes
             return self._manifests[snapshot]
 
         # The jobs of an array ask concurrently. They can share a scan only until it starts, because a later caller may
@@ -123,7 +126,7 @@ class Stage:
             async with self._scan_lock:
                 self._digests.load()
                 del self._scans[source]  # later callers get a scan of their own
-                if isinstance(source, str):
+                if isinstance(source, str):  # the id of a snapshot
                     entries, sources = await asyncio.to_thread(snapshots.load, source)
                 else:
                     entries, sources = await asyncio.to_thread(scanner.scan_inputs, source, self._digests)
@@ -134,7 +137,7 @@ class Stage:
                     self._remember_manifest(source, manifest)
                 self._digests.save()
                 return manifest
-        except BaseException:
+        except BaseException:  # also a cancellation; later callers must not get this task
             self._scans.pop(source, None)
             raise
 
@@ -164,7 +167,7 @@ class Stage:
             manifest = await self.manifest(inputs, snapshot)
             try:
                 await self._send_snapshot(node, manifest, on_progress)
-            except InputError:
+            except InputError:  # a stored copy may be damaged
                 await asyncio.to_thread(snapshots.repair, snapshot, inputs)
                 await self._send_snapshot(node, manifest, on_progress)
             return manifest
@@ -174,10 +177,10 @@ class Stage:
             try:
                 await self.send(node, manifest, on_progress=on_progress)
             except InputChangedError as error:
-                changed = error
+                last_error = error
             else:
                 return manifest
-        raise InputError(f"{changed.message}, {_SEND_ATTEMPTS} times")
+        raise InputError(f"{last_error.message}, {_SEND_ATTEMPTS} times")
 
     async def _send_snapshot(self, node: Node, manifest: Manifest, on_progress: ProgressCallback | None) -> None:
         """Send the files of a snapshot to a node.
@@ -185,7 +188,7 @@ class Stage:
         A snapshot has no copy of large files. If one has changed since, this works only if the node has cached it.
         """
         cached = self._get_cache(node).digests
-        large = {}
+        large = {}  # the paths of the files that we have no copy of, and that the node is not known to have
         for digest, path in manifest.sources.items():
             has_copy = manifest.digests[digest] <= scanner.MAX_COPY_BYTES
             if not has_copy and digest not in cached:
@@ -204,8 +207,9 @@ class Stage:
         # Sending has listed the node's cache, so now we know whether it has the changed files.
         cached = self._get_cache(node).digests
         for digest, path in changed.items():
+            # We have just sent the index. If even that is not listed, the list was discarded meanwhile.
             if manifest.id not in cached:
-                raise StagingError(f"{node.name}: the input cache has changed")  # its content is unknown now
+                raise StagingError(f"{node.name}: the input cache has changed")
             if digest not in cached:
                 raise _make_changed_error(path)
 
@@ -223,9 +227,10 @@ class Stage:
     async def recover(
         self, sizes: Mapping[str, int], sources: Mapping[str, str], folder: Path, *, is_optional: bool = False
     ) -> dict[str, str]:
-        """Return a local path for each content of a snapshot. Both mappings and the result are by digest.
+        """Return, by digest, a local path from which each of these contents of a snapshot can still be read.
 
-        If a file has grown since the snapshot, its start is copied to `folder`. Raises InputError for a content that is
+        `sizes` has the wanted contents, and `sources` the paths that the snapshot has for them, both by digest. If a
+        file has grown since the snapshot, its start is copied to `folder`. Raises InputError for a content that is
         gone. With `is_optional`, such a content is left out instead.
         """
 
@@ -256,6 +261,7 @@ class Stage:
                 current_digest, _ = self._digests(path)
                 return path if current_digest == digest else None
 
+            # The file may only have grown, as a log does. Then a copy of its start in `folder` has the old content.
             with scanner.open_nonblocking(path) as source, open(folder / digest, "w+b") as copy:
                 copy.writelines(scanner.read_start(source, size))
                 if self._digests.hash_pieces(scanner.read_start(copy, size)) == digest:
@@ -263,7 +269,7 @@ class Stage:
         return None
 
     async def send_data(self, node: Node, manifest: Manifest, on_progress: ProgressCallback) -> None:
-        """Like `send`, to the cache of data sets."""
+        """Like `send`, for a data set (`--data`). Nodes keep those in a separate cache without a size limit."""
         cache = NodeCache(partial(self._sessions.enter, node), _UNLIMITED_BYTES, DATA_CACHE)
         try:
             await cache.send(manifest, on_progress)
@@ -282,7 +288,7 @@ class Stage:
             cache.invalidate()
 
     async def fetch(self, node: Node, folder: str, outputs: Sequence[str], into: Path) -> FetchedOutputs:
-        """Fetch matching files from a directory of the node, creating `into`.
+        """Fetch the files that match the patterns `outputs` from the node's `folder` to `into`, which is created.
 
         The result lists skipped files. Raises SshError, StagingError or UsageError. After an SshError, the next call
         resumes the transfer.
@@ -296,7 +302,10 @@ class Stage:
     async def fetch_names(
         self, node: Node, folder: str, names: Sequence[str], into: Path, basis: Path | None
     ) -> FetchedOutputs:
-        """Like `fetch`. Of a file that `basis` has too, only the difference is transferred."""
+        """Like `fetch`, for exact names instead of patterns.
+
+        `basis` is a local directory with older versions. Of a file that it has too, only the difference is transferred.
+        """
         async with self._sessions.enter(node) as link:
             return await download.fetch_names(link, folder, list(map(os.fsencode, names)), into, self._limits, basis)
 

@@ -10,6 +10,9 @@ A workspace is a project's lasting directory on a node. After a job, the node se
     @ ./PATH               a link. The next record is its target
     * FOLDER               a data set was changed. The next record has the names, one per line
     ! INODE SECONDS PATH   a path outside the workspace has changed
+
+Below `root`, the project has the same path as on this machine, or `/project` in a sandbox. The job's *folder* is the
+directory of the project in which it starts. `scanned` is when its files were read here for the job, in nanoseconds.
 """
 
 from __future__ import annotations
@@ -48,13 +51,14 @@ class Changes:
 
     started: int = 0
     files: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """The mode and time of each that was written."""
+    """The mode and the time of each file that was written."""
     deleted: list[str] = field(default_factory=list)
     absent: list[str] = field(default_factory=list)
     """Optional files that the job did not get."""
     links: dict[str, str] = field(default_factory=dict)
-    """Targets are relative if they are in the project, and otherwise in `foreign_links`."""
+    """The links that lead into the project, each with its target as a relative path."""
     foreign_links: dict[str, str] = field(default_factory=dict)
+    """The links that lead out of the project, each with its target as it is on the node."""
     outside: list[str] = field(default_factory=list)
     """Absolute paths that have changed on the node while the job ran, and that this machine does not share."""
     data: dict[str, list[str]] = field(default_factory=dict)
@@ -62,9 +66,12 @@ class Changes:
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
-        """Parse the node's list of records, and skip the invalid ones."""
+        """Parse the node's list of records, and skip the invalid ones.
+
+        `level` is that of the job's sandbox, in which the project has another path.
+        """
         root = locate_root(spec, level)
-        folder = os.path.join(root, get_checkout(spec).folder, "")
+        folder = os.path.join(root, get_checkout(spec).folder, "")  # the "" adds a final slash
         changes = cls()
         records = iter(os.fsdecode(content).split("\0"))
         if match := _START.fullmatch(next(records)):
@@ -87,7 +94,7 @@ class Changes:
         """Add a match of `_RECORD`. `root` is the project's path, and `folder` the job's, with a slash at its end."""
         path = match["path"]
         if os.path.normpath(path) != path:
-            return
+            return  # it has `..` or the like
         name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
 
         if match["mode"]:
@@ -100,11 +107,15 @@ class Changes:
             self._add_link(name, path, link_target, root)
         elif match["kind"] == "-":
             self.deleted.append(name)
-        else:
+        else:  # `?`
             self.absent.append(name)
 
     def _add_link(self, name: str, path: str, target: str, root: str) -> None:
-        """Add the link at `path` to `links` if it leads into the project `root`, and else to `foreign_links`."""
+        """Add a link to `links` if it leads into the project, and else to `foreign_links`.
+
+        `name` is the link's key there. `path` is the link's own path, and `root` the project's, both within the
+        workspace.
+        """
         folder = os.path.dirname(path)
         if match := _IN_WORKSPACE.fullmatch(target):
             resolved = os.path.normpath(match[1])
@@ -122,7 +133,8 @@ class Changes:
     def apply_status(self, arrived: Path, folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> None:
         """Give the files in `arrived` their modes, and times that make sense on this machine. Blocks.
 
-        `folder` is where the job was submitted. `sent` has the entries that it got, which were read at `scanned`.
+        `arrived` is the local directory into which the job's files were fetched. `folder` is where the job was
+        submitted. `sent` has the entries that the job got, by name.
         """
         times = self._choose_times(folder, sent, scanned)
         real_arrived = os.path.realpath(arrived)
@@ -135,14 +147,15 @@ class Changes:
                 # The group and others may write to it only if they could before. Its owner can always read and write.
                 before = sent.get(name)
                 old_mode = before.mode if isinstance(before, InputFile) else os.stat(path).st_mode
-                allowed = 0o755 | (old_mode & 0o022)
+                allowed = 0o755 | (old_mode & (stat.S_IWGRP | stat.S_IWOTH))
                 os.chmod(path, (mode & allowed) | 0o600)
                 os.utime(path, ns=(times[name], times[name]))
 
     def _choose_times(self, folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> dict[str, int]:
         """Return the time that each written file gets here. The arguments are those of `apply_status`.
 
-        What the job has built must look newer than all that it got, and older than the edits made here since.
+        Tools such as make compare times. So what the job has built must look newer than all that it got, and older than
+        the edits made here since. A file with a time before the job's start, as from an archive, keeps that time.
         """
         times = {name: mtime for name, (_, mtime) in self.files.items()}
         built = {name: mtime for name, mtime in times.items() if mtime >= self.started}
@@ -157,7 +170,7 @@ class Changes:
         latest = time.time_ns()
         for edited in _list_edits(folder, sent, scanned):
             latest = min(latest, edited - TIME_STEP)
-        limited = limit_times(built.values(), latest)
+        limited = limit_times(built.values(), latest)  # new values for the times that are too late, by the old ones
         return times | {name: limited.get(mtime, mtime) for name, mtime in built.items()}
 
 
@@ -167,7 +180,10 @@ def _parse_time(match: re.Match[str]) -> int:
 
 
 def locate_arrival(name: str) -> str:
-    """Return the name under which a node returns a file: each leading `..` becomes the directory `PARENT`."""
+    """Return the name under which a node sends a file back: each leading `..` becomes the directory `PARENT`.
+
+    For example, `../out/a.txt` arrives as `.gridtui-parent/out/a.txt`.
+    """
     parents = ""
     while name.startswith("../"):
         name = name.removeprefix("../")
@@ -176,7 +192,10 @@ def locate_arrival(name: str) -> str:
 
 
 def _is_shared(path: str, inode: int, mtime: int) -> bool:
-    """Whether a node's file is also here. Not every network file system has the same inode numbers everywhere."""
+    """Whether this machine sees the node's file at the same path, as on a network file system.
+
+    Not every such system has the same inode numbers everywhere, so the same `mtime` (in seconds) counts too.
+    """
     try:
         info = os.stat(path)
     except OSError:
@@ -194,12 +213,14 @@ def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> I
                 info = os.stat(name, dir_fd=handle)
             except OSError:
                 continue
-            if info.st_ctime_ns <= scanned or not isinstance(entry, InputFile) or entry.name.startswith(".git/"):
+            is_untouched = info.st_ctime_ns <= scanned
+            # The job's `.git` is usually a small repository made for it, and cannot be compared with the real one.
+            if is_untouched or not isinstance(entry, InputFile) or entry.name.startswith(".git/"):
                 continue
             if info.st_mtime_ns == entry.mtime and info.st_size == entry.size:
-                continue
+                continue  # only its status has changed, as by chmod
 
             if info.st_mtime_ns > scanned:
-                yield min(info.st_mtime_ns, info.st_ctime_ns)
+                yield min(info.st_mtime_ns, info.st_ctime_ns)  # the mtime may have been set to the future
             else:  # it has an old time, as after `mv`
                 yield info.st_ctime_ns

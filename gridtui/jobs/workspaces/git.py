@@ -5,6 +5,9 @@ it has only the current ones, up to a limit. That is enough for `git describe --
 
 In the functions, `root` is the user's working tree, and `directory` is the new repository. They block, and raise
 InputError if git fails.
+
+A *blob* is git's object for one version of a file, and is named by its hash. git does not look at a file that is marked
+*skip-worktree*, and takes it for unchanged.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from .record import ProjectRecord, hash_path
 _MAX_COMMITS = 20_000
 _MAX_CONTENT_BYTES = 16 << 20
 _SUBMODULE_MODE = "160000"
+"""The mode of a submodule in git's index."""
 _REFUSE_UPDATE = (
     "!echo 'gridtui: a job has only the current commit; fix: git submodule update on your machine' >&2; false"
 )
@@ -48,13 +52,15 @@ def describe_commit(folder: str) -> tuple[str, bool]:
 
     # A repository that a job has delivered could name any program as a filter, so turn them all off.
     options = []
-    for name in _list(folder, "config", "--local", "--includes", "--name-only", "--get-regexp", r"^filter\."):
+    for name in _read_git_lines(folder, "config", "--local", "--includes", "--name-only", "--get-regexp", r"^filter\."):
         options += ["-c", f"{name}="]
 
     # The first line is `# branch.oid COMMIT`. Each line without `#` is a changed file.
-    lines = _list(folder, *options, "status", "--porcelain=2", "--branch", "-uno", "--ignore-submodules=dirty")
+    lines = _read_git_lines(
+        folder, *options, "status", "--porcelain=2", "--branch", "-uno", "--ignore-submodules=dirty"
+    )
     commit = lines[0].split()[-1] if lines else ""
-    if commit in ("", "(initial)"):
+    if commit in ("", "(initial)"):  # git prints the latter before the first commit
         return "", False
     return commit, any(not line.startswith("#") for line in lines)
 
@@ -69,9 +75,12 @@ def prepare(
 ) -> Path | None:
     """Return the directory that the job gets as `.git`, or None without git or a repository.
 
-    It is rebuilt only if git's answers have changed. `sent` has the names of the files that the job gets. `prefix` is
-    the path of a submodule, with which its names in `sent` begin. The repository gets no version of the files
-    `secrets`, nor of any file with a base name in `secret_names`: only git may still have its secret.
+    The directory is kept with the project's `record`, and rebuilt only if git's answers have changed. `sent` has the
+    names of the files that the job gets. `prefix` is the path of a submodule, such as `lib/`, with which its names in
+    `sent` begin. It is "" for the project's own repository.
+
+    The repository gets no version of the files `secrets`. Nor does it get one of any file whose base name is in
+    `secret_names`, because a version in git may have a secret that is no longer in the working tree.
     """
     listing = run_git(root, ["ls-files", "-zst"]) if shutil.which("git") else None
     if listing is None:
@@ -79,12 +88,12 @@ def prepare(
     index = _parse_index(listing)
     skipped = _find_unsent(root, index, prefix, sent).union(secrets)
 
-    references = _list(root, "show-ref", "--head", "--tags")
-    branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
-    linked = [entry.name for entry in index if entry.mode == _SUBMODULE_MODE]
-    submodules = [name for name in linked if os.path.exists(f"{root}/{name}/.git")]
+    references = _read_git_lines(root, "show-ref", "--head", "--tags")
+    branch = "".join(_read_git_lines(root, "symbolic-ref", "-q", "HEAD"))  # "" for a detached HEAD
+    all_submodules = [entry.name for entry in index if entry.mode == _SUBMODULE_MODE]
+    submodules = [name for name in all_submodules if os.path.exists(f"{root}/{name}/.git")]  # those checked out
 
-    # An empty file beside the repository is named after all that it was built from.
+    # The stamp is an empty file beside the repository. Its name is a hash of all that the repository was built from.
     answers = sorted(skipped), sorted(secret_names), references, branch, submodules
     directory = record.directory / "git" / hash_path(prefix) / "repository"
     stamp = directory.with_name(hashlib.sha256(listing + os.fsencode(repr(answers))).hexdigest())
@@ -92,7 +101,8 @@ def prepare(
         return directory
 
     def is_withheld(name: str) -> bool:
-        """Whether the job must not get a file of the commit. After `git rm --cached`, the index lacks its name."""
+        """Whether the job must not get the committed version of a file, because the file itself stays here."""
+        # `skipped` comes from the index, and so lacks a file after `git rm --cached`.
         return name in skipped or (prefix + name not in sent and os.path.lexists(f"{root}/{name}"))
 
     shutil.rmtree(directory.parent, ignore_errors=True)
@@ -111,7 +121,7 @@ def prepare(
 
 
 def _parse_index(listing: bytes) -> list[_IndexEntry]:
-    """Parse the output of `git ls-files -zst`."""
+    """Parse the output of `git ls-files -zst`. Each record is `TAG MODE BLOB STAGE`, a tab, the name, and NUL."""
     entries = []
     for line in os.fsdecode(listing).split("\0")[:-1]:
         fields, name = line.split("\t", 1)
@@ -129,7 +139,8 @@ def _find_unsent(root: str, index: Iterable[_IndexEntry], prefix: str, sent: Con
     for entry in index:
         if prefix + entry.name in sent:
             continue
-        if entry.tag == "S" or os.path.lexists(f"{root}/{entry.name}"):
+        is_skip_worktree = entry.tag == "S"
+        if is_skip_worktree or os.path.lexists(f"{root}/{entry.name}"):
             names.add(entry.name)
     return names
 
@@ -148,15 +159,16 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
         (directory / name).mkdir(parents=True)
 
     config = ["[core]", "repositoryFormatVersion = 0"]
-    for line in _list(root, "config", "--get-regexp", _SETTINGS):  # such as `core.filemode true`
+    for line in _read_git_lines(root, "config", "--get-regexp", _SETTINGS):  # such as `core.filemode true`
         setting = line.removeprefix("core.").replace(" ", " = ")
         config.append(setting)
     if commit:
         # With fewer objects, git would choose a shorter abbreviation.
-        short_commit = _list(root, "rev-parse", "--short", commit)[0]
+        short_commit = _read_git_lines(root, "rev-parse", "--short", commit)[0]
         config.append(f"abbrev = {len(short_commit)}")
-    if _list(root, "config", "extensions.objectFormat") == ["sha256"]:
+    if _read_git_lines(root, "config", "extensions.objectFormat") == ["sha256"]:
         config += ["repositoryFormatVersion = 1", "[extensions]", "objectFormat = sha256"]
+    # Never collect garbage, and let all submodules count as initialised.
     config += ["[gc]", "auto = 0", "[submodule]", "active = ."]
     _write_lines(directory / "config", config)
 
@@ -170,11 +182,12 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
 def _forbid_updates(root: str, directory: Path, submodules: Collection[str]) -> None:
     """Make `git submodule update` fail on the node if it needs another commit.
 
-    It would otherwise empty the submodule, and report success.
+    It would otherwise empty the submodule, and report success. `submodules` has their paths.
     """
     if not submodules:
         return
     listing = run_git(root, ["config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$"])
+    # Each record is `submodule.NAME.path`, a line break, and the path.
     for record in os.fsdecode(listing or b"").split("\0"):
         setting, _, path = record.partition("\n")
         if path in submodules:
@@ -188,24 +201,24 @@ def _write_index(root: str, directory: Path, index: Sequence[_IndexEntry], skipp
     The node has no filters, such as that of git-lfs, so the files that need one are marked too.
     """
     # git answers with three fields for each file: its name, `filter`, and the value.
-    output = run_git(root, ["check-attr", "-z", "--stdin", "filter"], _join(entry.name for entry in index))
+    output = run_git(root, ["check-attr", "-z", "--stdin", "filter"], _join_with_nul(entry.name for entry in index))
     fields = os.fsdecode(output or b"").split("\0")
     filtered = {name for name, value in zip(fields[::3], fields[2::3], strict=False) if value != "unspecified"}
 
     update_index = [f"--git-dir={directory}", f"--work-tree={root}", "update-index", "-z"]
     lines = [f"{entry.mode} {entry.blob} {entry.stage}\t{entry.name}" for entry in index]
-    run_git(root, [*update_index, "--index-info"], _join(lines))
+    run_git(root, [*update_index, "--index-info"], _join_with_nul(lines))
 
     # A file with a merge conflict cannot be marked.
-    merged = {entry.name for entry in index if entry.stage == "0"}
-    marked = (skipped | filtered) & merged
-    run_git(root, [*update_index, "--skip-worktree", "--stdin"], _join(sorted(marked)))
+    without_conflict = {entry.name for entry in index if entry.stage == "0"}
+    marked = (skipped | filtered) & without_conflict
+    run_git(root, [*update_index, "--skip-worktree", "--stdin"], _join_with_nul(sorted(marked)))
 
 
 def _add_history(root: str, directory: Path, commit: str) -> None:
     """Add the commit, its newest ancestors, and the tags of these."""
     parents_by_commit = {}
-    for line in _list(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit):
+    for line in _read_git_lines(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit):
         child, *parents = line.split()
         parents_by_commit[child] = parents
 
@@ -214,7 +227,7 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
     for child, parents in parents_by_commit.items():
         if not all(parent in parents_by_commit for parent in parents):
             boundary.append(child)
-    original_shallow = Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])
+    original_shallow = Path(root, _read_git_lines(root, "rev-parse", "--git-path", "shallow")[0])
     if original_shallow.exists():
         boundary += parents_by_commit.keys() & original_shallow.read_text("ascii").split()
     if boundary:
@@ -222,7 +235,7 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
 
     # An annotated tag is an object of its own, so its line has a third word. The last word is always the commit.
     tags = {}
-    for line in _list(root, "for-each-ref", "--format=%(refname) %(objectname) %(*objectname)", "refs/tags"):
+    for line in _read_git_lines(root, "for-each-ref", "--format=%(refname) %(objectname) %(*objectname)", "refs/tags"):
         name, *objects = line.split()
         if objects[-1] in parents_by_commit:
             tags[name] = objects[0]
@@ -241,13 +254,13 @@ def _list_replaced(root: str, commit: str) -> list[tuple[str, str]]:
 def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str]) -> None:
     """Add the commit's folders, and the smallest of the contents `blobs`."""
     subtrees = []
-    for line in _list(root, "ls-tree", "-r", "-d", commit):
-        _, kind, name = line.split()[:3]
-        if kind == "tree":
-            subtrees.append(name)
+    for line in _read_git_lines(root, "ls-tree", "-r", "-d", commit):
+        _mode, kind, object_name = line.split()[:3]  # the path follows
+        if kind == "tree":  # and not a submodule
+            subtrees.append(object_name)
 
     small_blobs = _choose_smallest(root, blobs)
-    top_tree = _list(root, "rev-parse", commit + "^{tree}")
+    top_tree = _read_git_lines(root, "rev-parse", commit + "^{tree}")
     _add_objects(root, directory, [*top_tree, *subtrees, *small_blobs])
 
 
@@ -274,16 +287,17 @@ def _choose_smallest(root: str, blobs: Iterable[str]) -> list[str]:
 def _add_objects(root: str, directory: Path, names: Iterable[str]) -> None:
     """Copy these git objects from the user's repository to the new one."""
     listing = "".join(f"{name}\n" for name in names).encode()
+    # `--window=0` turns off the search for deltas, which is slow.
     pack = run_git(root, ["pack-objects", "--quiet", "--stdout", "--window=0"], listing)
     run_git(root, [f"--git-dir={directory}", "index-pack", "--stdin"], pack or b"")
 
 
-def _list(folder: str, *arguments: str) -> list[str]:
+def _read_git_lines(folder: str, *arguments: str) -> list[str]:
     """Run git in a folder, and return the lines that it prints."""
     return os.fsdecode(run_git(folder, arguments) or b"").split("\n")[:-1]
 
 
-def _join(records: Iterable[str]) -> bytes:
+def _join_with_nul(records: Iterable[str]) -> bytes:
     """Return the input for a git command with `-z`."""
     return b"".join(os.fsencode(record) + b"\0" for record in records)
 

@@ -1,4 +1,8 @@
-"""Name the command that installs what a failed job has missed, if the project's own files say how."""
+"""Name the command that installs what a failed job has missed, if the project's own files say how.
+
+`spec.project` is the local folder from which the job was submitted. A *lock file*, such as uv.lock, lists the packages
+that a project needs.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +13,17 @@ import shlex
 from ..model import Spec, get_checkout
 
 _NO_MODULE = re.compile(rb"ModuleNotFoundError: |: No module named ")
+"""Finds Python's message about a missing module."""
 _NO_PACKAGE = re.compile(rb"Cannot find (?:module|package) '[^./]|ERR_MODULE_NOT_FOUND.*package")
+"""Finds that of Node.js about a missing package, but not one about a path such as `./main.js`."""
 _NO_COMMAND = re.compile(rb"([^\s:/]+): (?:command )?not found\s*$|command not found: (\S+)", re.MULTILINE)
 """Captures the program in `sh: 1: pytest: not found`, or in the second group that of zsh's message."""
 _SHELL_SYNTAX = re.compile(r"[;&|<>()`$]|^\w+=")
 """Finds what makes a command more than a program with arguments."""
 _LOCK_FILES = (("uv.lock", "uv run"), ("poetry.lock", "uvx poetry run"), ("Pipfile.lock", "uvx pipenv run"))
 """Python's lock files, each with the command that runs a program with its packages."""
-_INSTALL = {"poetry.lock": "uvx poetry install", "Pipfile.lock": "uvx pipenv sync"}
+_INSTALL_COMMANDS = {"poetry.lock": "uvx poetry install", "Pipfile.lock": "uvx pipenv sync"}
+"""What has to run first, by lock file. `uv run` installs the packages by itself."""
 _MAX_LOCK_BYTES = 16 << 20
 
 
@@ -26,9 +33,9 @@ def suggest_command(spec: Spec, tail: bytes) -> str:
     `tail` is the end of the job's log. Blocks briefly.
     """
     command = spec.command.strip()
-    if not spec.project or "\n" in command:
+    if not spec.project or "\n" in command:  # a script of several lines does not fit into a hint
         return ""
-    missing_programs = [first or second for first, second in _NO_COMMAND.findall(tail)]
+    missing_programs = [from_sh or from_zsh for from_sh, from_zsh in _NO_COMMAND.findall(tail)]
     misses_module = bool(_NO_MODULE.search(tail))
     misses_package = bool(_NO_PACKAGE.search(tail))
     if not (missing_programs or misses_module or misses_package):
@@ -39,18 +46,21 @@ def suggest_command(spec: Spec, tail: bytes) -> str:
 
 
 def _suggest_for_python(spec: Spec, command: str, missing_programs: list[bytes], misses_module: bool) -> str:
-    """Return the hint for a project with a Python lock file or requirements.txt, or ""."""
+    """Return the hint for a project with a Python lock file or requirements.txt, or "".
+
+    `missing_programs` are those that the shell has not found. `misses_module` says that an import has failed.
+    """
     is_python = misses_module or any(name.startswith(b"python") for name in missing_programs)
     is_simple = not _SHELL_SYNTAX.search(command)
     for name, runner in _LOCK_FILES:
         lock = _read(spec, name)
         if not lock or runner in command:
-            continue
+            continue  # the project has no such file, or the command uses it already
         if is_python or _mentions(lock, missing_programs):
             program = command if is_simple else f"sh -c {shlex.quote(command)}"
             fixed = f"{runner} {program}"
-            if name in _INSTALL:
-                fixed = shlex.quote(f"{_INSTALL[name]} && {fixed}")
+            if name in _INSTALL_COMMANDS:
+                fixed = shlex.quote(f"{_INSTALL_COMMANDS[name]} && {fixed}")
             return f"it ran without the packages of {name}; fix: gridtui run -- {fixed}"
 
     if is_python and os.path.exists(f"{spec.project}/requirements.txt"):

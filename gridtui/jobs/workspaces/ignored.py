@@ -1,4 +1,8 @@
-"""Tell the user which files of a project stay on this machine because they are ignored."""
+"""Tell the user which files of a project stay on this machine because they are ignored.
+
+A *snapshot* is the stored state of the project that a job gets. Names are relative to the project's root. `CLUTTER`
+matches what editors and linters leave, which is not worth a message.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ def describe_ignored_now(spec: Spec) -> str:
     root = os.path.realpath(spec.project)
     paths: list[str] = []
     with contextlib.suppress(GridtuiError, OSError):  # the job's own scan reports these
-        for _ in walk_project(root, paths.append):
+        for _ in walk_project(root, on_ignored=paths.append):
             pass  # we want only the ignored paths
         names = []
         for path in sorted(paths):
@@ -64,7 +68,10 @@ def _take_unnamed(root: str, names: list[str]) -> list[str]:
 
 
 def _format_ignored(spec: Spec, names: list[str]) -> str:
-    """Return the message about these ignored names, with a fix for the first, or "". A folder's ends with a slash."""
+    """Return the message about these ignored names, with a fix that sends the first. Returns "" without names.
+
+    The name of a folder ends with a slash.
+    """
     if not names:
         return ""
     listed = ", ".join(clean(_locate(spec, name), 60) for name in names[:_MAX_NAMES])
@@ -72,6 +79,7 @@ def _format_ignored(spec: Spec, names: list[str]) -> str:
         listed += f" and {len(names) - _MAX_NAMES} more"
 
     first = names[0].rstrip("/")
+    # In an ignore file, the line `!NAME` makes an exception. Special characters get a backslash.
     exception = shlex.quote("!" + _SPECIAL_IN_PATTERN.sub(r"\\\g<0>", first))
     ignore_file = shlex.quote(_locate(spec, ".gridtuiignore"))
     fix = f"echo {exception} >>{ignore_file}"

@@ -3,6 +3,8 @@
 The index has a line `MODE TIME DIGEST ./NAME` per entry. MODE is hexadecimal, as from `stat -c %f`, and DIGEST is the
 SHA-256 of the content. The content of a link is its target. A `?` before the digest marks an optional file, which the
 job gets only if the node has it. The index is split into parts, so that an edit changes only one.
+
+A *workspace* is the project's lasting directory on a node. Times are in nanoseconds.
 """
 
 from __future__ import annotations
@@ -61,15 +63,19 @@ class WorkspaceIndex:
 
 
 def locate_root(spec: Spec, level: SandboxLevel | None) -> str:
-    """Return the project's path below the workspace's directory `root`.
+    """Return the project's path below the workspace's directory `root`. `level` is that of the job's sandbox.
 
-    That is its path on this machine, except in a sandbox: that shows no parents, and its options take no odd names.
+    Without a sandbox (None, or level 0), that is the project's path on this machine. A sandbox gets a fixed path,
+    because it shows no parent directories, and its options cannot take names with unusual characters.
     """
     return "/project" if level else get_checkout(spec).root
 
 
 def limit_times(times: Iterable[int], latest: int) -> dict[int, int]:
-    """Return new values for the times that must change so that none is after `latest`, and all keep their order."""
+    """Move the times that are after `latest` back, and keep the order of all. Returns the new times by the old ones.
+
+    The newest becomes `latest`, the next one `latest - TIME_STEP`, and so on. Times that can stay are left out.
+    """
     changed = {}
     for time in sorted(set(times), reverse=True):
         if time <= latest:
@@ -114,6 +120,7 @@ def build_index(
 
     for part in split_entries(entries):
         index.add_part(map(format_entry, part))
+    # The last part has the further links.
     index.add_part(index.format_link(path, target) for path, target in links.items() if target)
     return index
 

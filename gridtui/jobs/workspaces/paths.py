@@ -57,13 +57,16 @@ def find_paths(spec: Spec, items: Iterable[str] = ()) -> list[str]:
 
 
 def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
-    """Return a warning if a job names a file of its project by this machine's path, and else ""."""
+    """Return a warning if a job names a file of its project by this machine's path, and else "".
+
+    `items` are further texts to search, as in `find_paths`.
+    """
     folder = os.path.realpath(spec.project)
     root = get_checkout(spec).root or folder
     mounted = [mount.inside or mount.path for mount in spec.sandbox.mounts]
     for path in find_paths(spec, items):
         if path.startswith("~") or any(map(Path(path).is_relative_to, mounted)):
-            continue
+            continue  # these mean the node's files on purpose: its home, or what the job's sandbox mounts
         inside = _locate_in(root, path)
         if inside is not None:
             relative = shlex.quote(os.path.relpath(inside, folder))
@@ -76,12 +79,13 @@ def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
 
 
 def _locate_in(root: str, path: str) -> Path | None:
-    """Return a path as one below `root`, or None if it does not lead there.
+    """Return `path` rewritten so that it begins with `root`, or None if it does not lead into `root`.
 
-    It also counts if it gets there through a link, or leaves again through one.
+    Links are resolved only until the path has reached `root`. So if `/link` points to `root`, then `/link/data/a` gives
+    `ROOT/data/a`, even if `data` is a link that leads out again.
     """
     whole = Path(os.path.normpath(path))
-    for start in reversed((whole, *whole.parents)):
+    for start in reversed((whole, *whole.parents)):  # `/`, `/a`, `/a/b`, and so on
         real = Path(os.path.realpath(start))
         if real.is_relative_to(root):
             return real / whole.relative_to(start)
@@ -93,6 +97,7 @@ def _search_word(word: str, nesting: int) -> Iterator[str]:
     word = word[:_MAX_CHARACTERS]
     if "/" not in word:
         return
+    # Take out the paths with spaces first, because splitting the word would cut them in two.
     spaced = [path for path in _SPACED_PATH.findall(word) if _has_folder_with_space(path)]
     yield from spaced
     for path in spaced:

@@ -92,13 +92,16 @@ class ProjectRecord:
             files.write(self.directory / f"{name}.json", json.dumps({"schema": 1, **document}, separators=(",", ":")))
 
     def list_nodes(self) -> list[str]:
-        """Return the nodes that probably have a workspace, the one with the newest first."""
+        """Return the nodes that probably have a workspace, the most recently used first."""
         last_used = self.read().get("nodes", {})
         recent = [node for node in last_used if last_used[node] > time.time() - EXPIRY]
         return sorted(recent, key=lambda node: -last_used[node])
 
     def expire_later(self, paths: list[Path]) -> None:
-        """Note products that were set aside because a job had deleted them, and remove those noted a week ago."""
+        """Note these files for deletion in a week, and delete those whose week is over.
+
+        They are products that a job has deleted on its node, and that were set aside here, in the folder `.gridtui`.
+        """
         now = time.time()
         expired_before = now - _DISCARD_AFTER
         with self.edit() as state:
@@ -121,7 +124,8 @@ def list_recent_snapshots() -> Iterator[str]:
     """
     for path in _get_directory().glob("*/state.json"):
         state = files.read_json(path) or {}
-        if state.get("scanned", 0) / 1e9 > time.time() - EXPIRY:
+        scanned_at = state.get("scanned", 0) / 1e9  # it is stored in nanoseconds
+        if scanned_at > time.time() - EXPIRY:
             yield state["snapshot"]
         else:
             shutil.rmtree(path.with_name("git"), ignore_errors=True)

@@ -5,7 +5,10 @@ A workspace is the project's lasting directory on a node. It gets the sources, w
 project. A data set is a path given to `--data`, which is sent apart from the project.
 
 A scan becomes a snapshot (staging/snapshots.py), which may keep a copy of each content. A digest is the SHA-256 of a
-content. Names are relative to the project's root. The functions block.
+content. Names are relative to the project's root. Times are in nanoseconds. The functions block.
+
+The project's record (record.py) has two documents. `state` has the times of the last scan and the last delivery. In
+`delivered`, `files` has the ctime and the `Origin` of each delivered file, and `links` the links that only nodes have.
 """
 
 from __future__ import annotations
@@ -112,6 +115,7 @@ def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str
     record = ProjectRecord(source.root)
     now = time.time_ns()
     if source.is_fresh:
+        # `--fresh`: nodes empty a workspace of an older generation, and earlier products no longer go along.
         with record.edit() as state:
             state["generation"] = max(now // 10**9, state.get("generation", 0) + 1)
         with record.edit("delivered") as delivered:
@@ -165,7 +169,7 @@ class _CachingReader:
         """Return the entry for a file. `is_copied` asks for a copy, unless the file is too large for that."""
         info = os.stat(path)
         is_copied = is_copied and info.st_size <= scanner.MAX_COPY_BYTES
-        row: list[Any] = self._known.get(path) or [None, "", 0]
+        row: list[Any] = self._known.get(path) or [None, "", 0]  # for a new file: a status that never matches
         status, digest, mtime = row
 
         lacks_copy = is_copied and digest not in self._stored
@@ -177,7 +181,8 @@ class _CachingReader:
             self._is_changed = True
 
         self._seen[path] = row
-        return InputFile(name, info.st_mode & 0o777 | 0o400, digest, info.st_size, mtime)
+        mode = info.st_mode & 0o777 | stat.S_IRUSR  # its owner can always read it
+        return InputFile(name, mode, digest, info.st_size, mtime)
 
     def _choose_time(self, path: str, digest: str, info: os.stat_result) -> int:
         """Return the modification time that a file gets on nodes, after it was read again."""
@@ -188,6 +193,7 @@ class _CachingReader:
 
         (_, _, old_mtime, _), old_digest, old_time_on_nodes = known
         if digest == old_digest:
+            # Nodes keep the time that they have, unless the user has touched the file.
             return int(old_time_on_nodes) if info.st_mtime_ns == old_mtime else mtime
 
         is_from_job = self._delivered_ctimes.get(path) == info.st_ctime_ns
@@ -210,8 +216,9 @@ def _get_status(info: os.stat_result) -> list[int]:
 
 
 def _get_status_to_cache(info: os.stat_result, read_at: int) -> list[int]:
-    """Return a file's status for the cache. If the file was written just before `read_at`, that will never match.
+    """Return the status to cache for a file that was read at the time `read_at`.
 
+    If the file was written just before, this returns a status that never matches, so that the next scan reads it again.
     A second write within the same tick of the file system's clock would otherwise go unnoticed.
     """
     has_fractions = info.st_ctime_ns % 10**9 != 0
@@ -237,7 +244,7 @@ class _Scanner:
         self._secrets = set(map(os.path.realpath, source.secret_files))
         """This job's files of secrets."""
         self._all_secrets = SecretFiles()
-        """Also those of earlier jobs, which go along only as an input of their own."""
+        """The secret files of this job and of earlier ones. The latter are sent only if an input names them."""
         self._withheld: set[str] = set()
         """The paths that never go along as a part of the project. For a link, that includes its target."""
         for path in (*source.data, *source.secret_files, str(state_folder())):
@@ -262,7 +269,7 @@ class _Scanner:
         if len(self._entries) > scanner.MAX_ENTRIES:
             raise scanner.make_size_error()
 
-        data = {path: self._add_tree(FileTree(), Input(path, "data"), is_copied=False) for path in source.data}
+        data = {path: self._add_tree(FileTree(), Input(path, name="data"), is_copied=False) for path in source.data}
         return ProjectScan(self._tree, data, {"optional": optional, "ignored": self._list_ignored()})
 
     def _add_node_links(self, targets: Mapping[str, str]) -> None:
@@ -274,7 +281,10 @@ class _Scanner:
                 self._entries[name] = InputSymlink(name, target)
 
     def _add_repositories(self) -> None:
-        """Add a small `.git` to the root and to each folder that has one here, unless the real one goes along."""
+        """Add a small `.git` (git.py) to the root, and to each folder that is a repository here.
+
+        A folder is skipped if its real `.git` is among the entries.
+        """
         prefixes = [f"{name}/" for name, entry in self._entries.items() if isinstance(entry, InputDirectory)]
         for prefix in ("", *prefixes):
             if f"{prefix}.git" in self._entries:
@@ -309,7 +319,7 @@ class _Scanner:
             name = entry.path[name_start:]
             if entry.is_symlink() or entry.is_dir():
                 self._add(name, is_copied)
-            else:
+            else:  # the usual case, which needs fewer checks
                 self._add_file(entry.path, name, is_copied)
             if len(self._entries) > scanner.MAX_ENTRIES:
                 raise scanner.make_size_error()
@@ -319,11 +329,12 @@ class _Scanner:
         path = f"{self._root}/{name}"
         with contextlib.suppress(FileNotFoundError):
             mode = os.lstat(path).st_mode
+            # This is also None for a link to a file outside the project. The job then gets that file in its place.
             link = scanner.describe_link(self._root, name) if stat.S_ISLNK(mode) else None
             if link:
                 self._entries[name] = link
             elif stat.S_ISDIR(mode):
-                self._entries[name] = InputDirectory(name, mode & 0o777 | 0o700)
+                self._entries[name] = InputDirectory(name, mode & 0o777 | stat.S_IRWXU)
             elif os.path.isfile(path) and not self._is_secret(path):
                 self._add_file(path, name, is_copied)
 
@@ -355,7 +366,7 @@ class _Scanner:
         total_bytes = 0
         for top in sorted(groups, key=lambda top: sizes[top]):
             if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
-                continue  # they are named with the ignored files
+                continue  # too many files: they stay here, and `_list_ignored` tells the user
             total_bytes += sizes[top]
             is_optional = total_bytes > MAX_PRODUCT_BYTES
             if is_optional:
@@ -390,7 +401,10 @@ class _Scanner:
         return groups, sizes
 
     def _find_topmost_missing(self, name: str) -> str:
-        """Go up from a name while its parent is not among the entries, and return where that ends."""
+        """Return the topmost folder of a name that is not among the entries, or else the name itself.
+
+        For `src/build/lib/a.o`, that is `src/build` if `src` is among the entries and `src/build` is ignored.
+        """
         while True:
             parent = name.rpartition("/")[0]
             if not parent or parent in self._entries:
@@ -411,8 +425,8 @@ class _Scanner:
         """
         for name in self._ignored:
             if name.endswith(("-wal", "-journal")) and name not in self._entries:
-                parts = list_database(Path(self._root), name)
-                if parts and parts[0] in self._entries:  # the first is the database itself
+                database_files = list_database(Path(self._root), name)
+                if database_files and database_files[0] in self._entries:  # the first is the database itself
                     self._add(name, self._source.is_copied)
 
     def _add_inputs(self) -> None:
@@ -431,7 +445,10 @@ class _Scanner:
             self._add_tree(self._tree, replace(item, name=name), self._source.is_copied)
 
     def _add_tree(self, tree: FileTree, item: Input, is_copied: bool) -> FileTree:
-        """Add a file, or a directory with all its contents, to a tree. Returns that tree."""
+        """Add a file, or a directory with all its contents, to a tree. Returns that tree.
+
+        New entries replace those of the same name, except that a directory that is there already keeps its mode.
+        """
         for entry, _ in scanner.scan_input(item, partial(self._read_file, tree, is_copied)):
             existing = tree.entries.get(entry.name)
             is_known_directory = isinstance(entry, InputDirectory) and isinstance(existing, InputDirectory)
@@ -451,9 +468,12 @@ class _Scanner:
         return entry
 
     def _list_ignored(self) -> list[str]:
-        """Return the ignored files and folders with something that stays here, the likeliest data first.
+        """Return the ignored names that the user should be told of, because the job does not get them.
 
-        An ignored folder without files is added to the entries instead, because a job may write its results there.
+        A folder is listed, with a final slash, if any file in it stays here. The names that are most likely to be data
+        come first.
+
+        This also adds each ignored folder without files to the entries, because a job may write its results there.
         """
         names = []
         for name in self._ignored:
@@ -476,6 +496,7 @@ class _Scanner:
         """Yield the names of all files below a folder that a job could use. Unreadable folders are skipped."""
         with contextlib.suppress(OSError), os.scandir(f"{self._root}/{name}") as scan:
             for entry in scan:
+                # Skip `.git`, byte code, environments, the files that gridtui has set aside, data sets and secrets.
                 if is_local_only(entry) or is_set_aside(entry.name) or entry.path in self._withheld:
                     continue
                 if entry.is_dir(follow_symlinks=False):

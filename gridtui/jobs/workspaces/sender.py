@@ -5,8 +5,12 @@ A workspace is the project's lasting directory on the node. The script consists 
 `--data`. A snapshot is the stored state of a project or a data set (staging/snapshots.py), and a digest is the SHA-256
 of a content. Optional files are large results of earlier jobs, without which a job may start.
 
-Contents go to the node's input cache, so a job that waits in a backlog needs no controller. A few small ones take the
-open connection, because rsync needs a login of its own.
+Contents go to the node's input cache, so a job that waits on the node can start without this machine. A few small ones
+take the open connection, because rsync needs a login of its own.
+
+`request.level` is how strongly the job is isolated; it is 0 without a sandbox. A snapshot's `notes` have the project's
+size (`bytes`), the snapshots of its data sets by path (`data`), the names of the `optional` files, and a `generation`.
+That increases with each `--fresh`, and a node empties a workspace of an older one.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ import hashlib
 import io
 import os
 import re
+import stat
 import tarfile
 import tempfile
 import time
@@ -53,7 +58,7 @@ _REUSE_SECONDS = 60
 """For this long, the jobs of an array share what was sent for the first."""
 _MAX_CMAKE_FOLDERS = 20
 _MAX_SURVEY_LINES = 10_000
-_PREFIX = 16
+_LISTED_DIGITS = 16
 """Digits of a digest that the node lists."""
 _WORKSPACE_WEIGHT = 32 << 20
 """What a workspace is worth to placement besides its files, in bytes: it may have an environment."""
@@ -76,13 +81,15 @@ class _Survey:
     values: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
     """The values of the lines `NAME VALUE`, by name: `clock`, `directory`, `machine`, `uv` and `data`."""
     cached: frozenset[str] = frozenset()
-    """The first `_PREFIX` digits of each digest in the input cache."""
+    """The first `_LISTED_DIGITS` digits of each digest in the input cache."""
     in_workspace: frozenset[str] = frozenset()
     """The same for the files in the workspace."""
 
     @classmethod
     def parse(cls, output: bytes) -> _Survey:
         """Parse the output of the runner's command `survey` (runner/workspace.sh)."""
+        # First come the lines `NAME VALUE` and the digests in the cache. After the line `workspace` come its digests.
+        # `cached` gets the lines `NAME VALUE` too, which is harmless, because they equal no digest.
         head, _, workspace = os.fsdecode(output).partition("\nworkspace\n")
         lines = head.split("\n")
         survey = cls(cached=frozenset(lines), in_workspace=frozenset(workspace.split("\n")))
@@ -109,6 +116,7 @@ class _Survey:
         return values[0] if values else ""
 
     def has_data_set(self, name: str) -> bool:
+        # The node lists the marker file that each set has beside it.
         return f"{name}.used" in self.values["data"]
 
 
@@ -123,16 +131,17 @@ class WorkspaceSender:
         self._connect = connect
         self._locks: dict[object, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._staged: dict[object, tuple[object, float, StagedProject]] = {}
-        """The last submission by login and project, and when it was sent. The jobs of an array share that."""
+        """By login and project: the last submission, when it was sent, and the result. An array's jobs share that."""
         self._nodes: dict[str, Sequence[str]] = {}
-        """By project, as of `ProjectRecord.list_nodes`."""
+        """By project: the nodes that have a workspace of it, the most recently used first."""
         self.holdings: dict[str, frozenset[str]] = {}
         """By node: the keys of `weigh` that it has."""
 
     async def weigh(self, spec: Spec) -> Mapping[str, int]:
-        """Return how many bytes a node saves for a job by having its workspace, and by having the newest one.
+        """Return what it is worth, in bytes, to run a job on a node that already has its workspace.
 
-        The keys are those in `holdings`, which this also updates. Raises GridtuiError.
+        The result has two keys: one for any workspace of the project, and one for the newest. A node earns the values
+        of the keys that it has in `holdings`, which this also updates. Raises GridtuiError.
         """
         root = get_checkout(spec).root
         nodes = await asyncio.to_thread(ProjectRecord(root).list_nodes)
@@ -168,7 +177,8 @@ class WorkspaceSender:
     ) -> StagedProject:
         """Send a node what it lacks of a job's project. Raises SshError, StagingError or InputError.
 
-        `is_alone` means that the job gets the workspace that is free now, so the files in that need not be sent.
+        A node may have several workspaces of a project. `is_alone` means that no other job competes for the one that is
+        free now, so the files in that need not be sent. The jobs of an array reuse the result of the first for a while.
         """
         root = get_checkout(request.spec).root
         place = (login_key(node), root)
@@ -181,7 +191,7 @@ class WorkspaceSender:
                 if last_submission == submission and time.monotonic() - sent_at < _REUSE_SECONDS:
                     return staged
             staged = await self._send_with_retries(node, request, is_alone, on_progress)
-            if not request.spec.late_inputs:
+            if not request.spec.late_inputs:  # otherwise each job must get the files as they are at its start
                 self._staged[place] = submission, time.monotonic(), staged
 
         # Of a job on several nodes, only the first node counts.
@@ -213,7 +223,7 @@ class WorkspaceSender:
         survey = await self._survey(node, name="", generation=0)
         set_names, script = await self._send_uv(node, survey, on_progress)
         if set_names:
-            script += _format_call("use_data", *set_names)
+            script += _format_call("use_data", *set_names)  # the node keeps uv as a data set
         return StagedProject(script)
 
     async def _send(
@@ -225,7 +235,7 @@ class WorkspaceSender:
         workspace = self._name_workspace(request)
         async with contextlib.AsyncExitStack() as stack:
             snapshot = spec.snapshot
-            if not snapshot:
+            if not snapshot:  # with --late-inputs, the project is read only now
                 source = ProjectSource.of(spec)
                 taken = await stack.enter_async_context(snapshots.take_snapshots([source]))
                 snapshot = taken[source]
@@ -239,6 +249,7 @@ class WorkspaceSender:
 
         set_names = list(sets_by_path.values())
         script = ""
+        # A job in a container image gets no uv from us.
         if not spec.sandbox.image and await asyncio.to_thread(uv.is_wanted, spec):
             uv_sets, script = await self._send_uv(node, survey, on_progress, is_sandboxed=bool(request.level))
             set_names += uv_sets
@@ -247,20 +258,26 @@ class WorkspaceSender:
 
         index = await asyncio.to_thread(build_index, entries, root, survey.clock, notes["optional"], links)
         needed, optional = await asyncio.to_thread(_find_missing, entries, survey, notes["optional"], is_alone)
-        contents = {digest: text for digest, text in index.contents.items() if digest[:_PREFIX] not in survey.cached}
+        contents = {
+            digest: text for digest, text in index.contents.items() if digest[:_LISTED_DIGITS] not in survey.cached
+        }
         await self._send_files(node, needed, optional, sources, contents, on_progress)
 
+        # On the node: record which data sets the job uses, make a workspace equal to the index, and adjust it.
         if set_names:
             script += _format_call("use_data", *set_names)
         start_folder = f"{root}/{get_checkout(spec).folder}".rstrip("/")
         script += _format_call("enter_workspace", workspace, str(notes["generation"]), start_folder, *index.parts)
         script += _format_cmake_reset(root, entries) + link_script
         if notes["optional"]:
-            script += _format_call("warn_of_absent", root)
+            script += _format_call("warn_of_absent", root)  # says in the job's log which of them it lacks
         return StagedProject(script, tuple(Mount(f"{sets_directory}/{name}") for name in set_names))
 
     def _name_workspace(self, request: StartRequest) -> str:
-        """Return how the names of a job's workspaces begin. Each sandbox level has workspaces of its own."""
+        """Return how the names of a job's workspaces begin: `QUEUE.PROJECT/`, or `QUEUE.PROJECT/bwrap-` in a sandbox.
+
+        The node appends a number. Each sandbox level has workspaces of its own.
+        """
         project = hash_path(get_checkout(request.spec).root)
         level = f"{request.level.word}-" if request.level else ""
         return f"{self._queue}.{project}/{level}"
@@ -316,11 +333,12 @@ class WorkspaceSender:
 
             is_large = len(sizes) > MAX_INLINE_FILES or sum(sizes.values()) > MAX_INLINE_BYTES
             if is_large or (sizes and node.bwlimit):
-                # Use rsync. The manifest has no index, but it needs an id, or it would count as empty.
+                # Use rsync, which also keeps to a bandwidth limit. The manifest only lists the contents to send, but it
+                # needs some id, or it would count as empty.
                 self._stage().invalidate_cache(node.name)
                 manifest = Manifest(sources=paths, digests=sizes, id="-")
                 await self._stage().send(node, manifest, on_progress=on_progress)
-                paths = {}
+                paths = {}  # only `contents` is left to send
             if paths or contents:
                 archive = await asyncio.to_thread(_pack_objects, paths, sizes, contents)
                 await self.run(node, build_runner_command("receive"), "store the inputs", archive)
@@ -331,7 +349,7 @@ class WorkspaceSender:
         """Make sure that a node has an unchanged data set with this snapshot of `path`. Returns the set's name."""
         name = f"{hash_path(path)}-{snapshot[:16]}"
         if survey.has_data_set(name):
-            # This prints something if a job has changed the set.
+            # If a job has changed the set, this removes it, and prints something.
             is_changed = await self.run(node, build_runner_command("check", name), "check the data")
             if not is_changed:
                 return name
@@ -351,10 +369,11 @@ class WorkspaceSender:
     ) -> None:
         """Send the files of a data set, and lay them out on the node. `sources` has a local path for each digest."""
         manifest = await asyncio.to_thread(_build_data_manifest, entries, sources, survey.clock)
-        # Check all other sets first, because the new one may reuse their files.
+        # First remove the sets that jobs have changed, because the new one may reuse their files. "" means all sets.
         await self.run(node, build_runner_command("check", ""), "check the data")
         await self._stage().send_data(node, manifest, on_progress)
 
+        # data.sh builds the set from the files just sent. It gets the name as $1, and the digest of the index as $2.
         script = f"cd {quote(survey.directory)}/data || exit\n"
         script += f"set -- {quote(name, manifest.id)}\n"
         script += read_layout_script("data.sh")
@@ -367,6 +386,7 @@ class WorkspaceSender:
 
         A job outside a sandbox uses the node's own uv, if it has one. If the download fails, the script only warns.
         """
+        # `add_tools` appends a directory to the PATH of the job.
         own_uv = survey.get_value("uv")
         if own_uv and not is_sandboxed:
             return [], _format_call("add_tools", os.path.dirname(own_uv))
@@ -416,7 +436,10 @@ def _format_call(function: str, *arguments: str) -> str:
 
 
 def _format_cmake_reset(root: str, entries: Iterable[InputEntry]) -> str:
-    """Return the call of `unconfigure_cmake` for the project's CMake build folders, or "" if it has none."""
+    """Return the call of `unconfigure_cmake` for the project's CMake build folders, or "" if it has none.
+
+    CMake stores absolute paths. The call resets the folders that were configured in another workspace.
+    """
     folders = [os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")]
     if not folders:
         return ""
@@ -430,10 +453,13 @@ async def _plan_data_links(
     snapshots_by_path: Mapping[str, str],
     sets_directory: str,
 ) -> tuple[dict[str, str], str]:
-    """Decide how a job's data sets appear in its workspace. The two mappings are by each set's local path.
+    """Decide how a job's data sets appear in its workspace: as symbolic links, or the small ones as hard links.
 
-    Returns the targets of the symbolic links by their paths, and a script that lays out the small sets as hard links.
-    The place of such a set has an empty target.
+    `sets_by_path` has the name of each set on the node, and `snapshots_by_path` its snapshot, both by its local path.
+    The node keeps the sets in `sets_directory`. `entries` are the project's files.
+
+    Returns the targets of the symbolic links by their paths, and a script that lays out the hard links. Where that
+    script puts a set, the target is empty, so that only the parent directories are created.
     """
     root = locate_root(request.spec, request.level)
     links = {}
@@ -446,17 +472,22 @@ async def _plan_data_links(
             continue  # a sandbox would take over hard links
 
         notes = await asyncio.to_thread(snapshots.read_notes, snapshots_by_path[path])
-        if notes["count"] <= _MAX_HARD_LINKS:
-            links[places[0]] = ""
-            script += _format_call("link_data", set_name, places[0])
+        entry_count = notes["count"]
+        if entry_count <= _MAX_HARD_LINKS:
+            place_in_project = places[0]
+            links[place_in_project] = ""
+            script += _format_call("link_data", set_name, place_in_project)
     return links, script
 
 
 def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry]) -> list[str]:
-    """Return the paths in the workspace at which a data set appears. `root` is the project's path there.
+    """Return the paths in the workspace at which the data set with the local `path` appears.
 
-    A set inside the project stays at its place. One outside appears in the job's folder, and also at its own path if
-    the project has its own path too. Raises InputError if one of the project's entries is in the way.
+    `root` is the project's path in the workspace, and the first result is always below it. A set inside the project
+    stays at its place. One outside appears in the job's folder. If the project has the same path as on this machine,
+    which it has without a sandbox, such a set also appears at its own path.
+
+    Raises InputError if one of the project's entries is in the way.
     """
     checkout = get_checkout(spec)
     path = resolve_folders(path)
@@ -478,15 +509,16 @@ def _find_missing(
 ) -> tuple[dict[str, int], dict[str, int]]:
     """Return the sizes by digest of the needed contents that the node lacks, and those of the optional ones.
 
-    `optional` has names of files and folders. `is_alone` means that the job gets the workspace of the survey.
+    `optional` has names of files and folders. A needed content that only the surveyed workspace has counts as missing,
+    because the job may get another workspace. `is_alone` rules that out.
     """
     needed_sizes = {}
     optional_sizes = {}
     optional_prefixes = tuple(f"{name}/" for name in optional)
     for entry in entries:
-        if not isinstance(entry, InputFile) or entry.digest[:_PREFIX] in survey.cached:
+        if not isinstance(entry, InputFile) or entry.digest[:_LISTED_DIGITS] in survey.cached:
             continue
-        is_in_workspace = entry.digest[:_PREFIX] in survey.in_workspace
+        is_in_workspace = entry.digest[:_LISTED_DIGITS] in survey.in_workspace
         if f"{entry.name}/".startswith(optional_prefixes):
             if not is_in_workspace:
                 optional_sizes[entry.digest] = entry.size
@@ -504,6 +536,7 @@ def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: 
     for digest, path in paths.items():
         with contextlib.suppress(OSError), scanner.open_nonblocking(path) as source:
             contents[digest] = source.read(sizes[digest])
+        # The `-` stands in for a file that could not be read, so that the comparison fails.
         if hashlib.sha256(contents.get(digest, b"-")).hexdigest() != digest:
             raise InputChangedError(f"input {clean(path, 300)} changed while it was sent")
 
@@ -525,7 +558,7 @@ def _build_data_manifest(entries: Sequence[InputEntry], sources: Mapping[str, st
     """
     files = [entry for entry in entries if isinstance(entry, InputFile)]
     times = limit_times((entry.mtime or 0 for entry in files), clock)
-    programs = {entry.digest for entry in files if entry.mode & 0o100}
+    programs = {entry.digest for entry in files if entry.mode & stat.S_IXUSR}
 
     def adjust(entry: InputEntry) -> InputEntry:
         if isinstance(entry, InputFile):

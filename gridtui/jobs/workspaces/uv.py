@@ -61,7 +61,11 @@ def _find_local() -> str:
 
 
 def prepare_directory(machine: str) -> Path:
-    """Return a directory with the commands `uv` and `uvx`, downloading it at the first use. Raises GridtuiError."""
+    """Return a directory with the commands `uv` and `uvx`, downloading it at the first use. Raises GridtuiError.
+
+    `machine` is a key of `_WHEELS`. Both commands are a wrapper script, and the real program is `program/uv`. A
+    download also removes the directories of other versions.
+    """
     if machine not in _WHEELS:
         raise StagingError(f"cannot supply uv for {clean(machine, 30)}", hint="install uv on the node")
     all_versions = files.ensure_state_dir() / "jobs" / "uv"
@@ -88,9 +92,12 @@ def read_program(machine: str) -> bytes:
 
 
 def scan_directory(directory: Path) -> tuple[Sequence[InputEntry], dict[str, str]]:
-    """Return the entries of a directory as a data set for nodes, and a local path for each digest."""
+    """Return the files and folders in `directory`, ready to be sent to nodes, and a local path for each SHA-256.
+
+    Their names begin with `data`, as in every read-only tree that workspaces share (a data set).
+    """
     describe = scanner.describe_with(scanner.DigestCache())
-    scanned = list(scanner.scan_input(Input(str(directory), "data"), describe))
+    scanned = list(scanner.scan_input(Input(path=str(directory), name="data"), describe))
     paths = {entry.digest: path for entry, path in scanned if isinstance(entry, InputFile)}
     return [entry for entry, _ in scanned], paths
 
@@ -159,6 +166,7 @@ def export_requirements(path: Path) -> str:
             if "dependencies" not in project:
                 raise ValueError("it has no `dependencies` under [project]")
             return "".join(f"{line}\n" for line in project["dependencies"])
+        # Take uv.lock as it is, leave out the project's own packages, and print no comments.
         options = "--frozen", "--no-emit-workspace", "--no-header", "--no-annotate", "--quiet"
         done = subprocess.run([_find_local(), "export", *options], cwd=path.parent, capture_output=True, check=False)
         if done.returncode:
