@@ -1,4 +1,11 @@
-"""Open what work on jobs needs: the queue, the engines that run jobs, and the queue's copies on nodes (*replicas*)."""
+"""Open what work on jobs needs: the queue, the engines that run jobs, and the queue's copies on nodes (*replicas*).
+
+The *fleet* is the inventory that this process has loaded. The *dispatcher* is the one process that starts and follows
+an inventory's jobs.
+
+One file has the jobs of all inventories, and a `Queue` is one inventory's view of it. `queues.whole` sees them all.
+`queues.store_own()` stores the fleet's current nodes in the file, and returns the fleet's queue.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +83,11 @@ class JobAccess:
 
     @contextlib.contextmanager
     def changing(self) -> Iterator[Queue]:
-        """Yield the fleet's queue for a synchronous change. Raises UsageError in read-only mode."""
+        """Yield the fleet's queue for a synchronous change. Raises UsageError in read-only mode.
+
+        If another process keeps the queue locked, the change raises StateError. On an event loop, it does so much
+        sooner.
+        """
         self.fleet.gate.admit()
         lock_timeout = _LOCK_WAIT_ON_LOOP if _is_on_event_loop() else database.BUSY_TIMEOUT
         with self.queues.whole.nonblocking(lock_timeout):
@@ -90,10 +101,10 @@ class JobAccess:
         return engines_in_use(self.fleet, queue)
 
     def open_engines(self, queue: Queue | None = None, *, is_dispatching: bool = False) -> EngineSet:
-        """Return the engines for a queue's inventory; by default the fleet's.
+        """Return the engines for a queue's inventory; by default the fleet's. Each is loaded at its first use.
 
-        A new dispatcher gets engines of its own. Other callers borrow those of the running dispatcher where possible,
-        because these already have connections.
+        `is_dispatching` is for a new dispatcher, which gets engines of its own. Other callers borrow those of the
+        running dispatcher where possible, because these already have connections.
         """
         from ..dispatch.engine_set import EngineSet
 
@@ -106,17 +117,21 @@ class JobAccess:
         def create(name: str) -> Engine:
             return self._create_engine(name, fleet, dispatched)
 
-        return EngineSet(create, fleet.settings.jobs.engine, self.warn, borrowed)
+        default_engine = fleet.settings.jobs.engine
+        return EngineSet(create, default_engine, self.warn, borrowed)
 
     def _create_engine(self, name: str, fleet: JobView, dispatched: Queue | None) -> Engine:
         """Load an engine. `dispatched` is the queue whose jobs it will start, or None if it will only look."""
         from ..engines import create_engine
 
-        engine = create_engine(name, fleet, dispatched.id if dispatched else "")
+        queue_id = dispatched.id if dispatched else ""
+        engine = create_engine(name, fleet, queue_id)
+        # Only some engines have the attributes `secrets` and `controller`.
         if isinstance(getattr(engine, "secrets", None), SecretStore):
             engine.secrets = self.secrets  # type: ignore[attr-defined]
         if dispatched and hasattr(engine, "controller"):
-            # The epoch counts how often `job adopt` has moved the queue. Nodes obey the newest controller.
+            # The controller is the machine that owns the queue. The epoch counts how often `job adopt` has moved the
+            # queue to another one. Nodes obey the controller with the highest epoch.
             epoch, controller = dispatched.controllers.read()
             if epoch:
                 engine.controller = f"{epoch} {controller}"
@@ -134,14 +149,18 @@ class JobAccess:
 
     @contextlib.asynccontextmanager
     async def open_replicas(self, queue: Queue) -> AsyncIterator[Replicas | None]:
-        """Yield the queue's copies on nodes, or None if it is to have none."""
-        # A mixed queue has the jobs of several fleets. Its copy would take those of the others to these nodes.
+        """Yield an object that keeps the queue's copies on nodes, or None if the queue is to have none.
+
+        If the setting `jobs.replicas` cannot be applied to this inventory, that is an error only if there is no other
+        inventory. Otherwise this warns, and yields None.
+        """
+        # A mixed queue has old jobs of several inventories. Its copy would take those of the others to these nodes.
         if not self.fleet.settings.jobs.replicas or self.queues.is_mixed(queue.id):
             yield None
             return
         from ..replicas import Replicas
 
-        self.fleet.gate.admit()
+        self.fleet.gate.admit()  # raises UsageError in read-only mode
         replicas = None
         try:
             replicas = Replicas(self.queues.build_view(queue), queue, self.warn)

@@ -3,6 +3,13 @@
 The dispatcher starts and follows the jobs of one inventory. Only the process that holds that inventory's *lease* may
 run it. The *fleet* is the inventory that this process has loaded. While it dispatches, it also *stands in* for other
 inventories that share nodes with it and have no dispatcher; see `inventories.py`.
+
+One file has the jobs of all inventories, and a `Queue` is one inventory's view of it. `queues.whole` sees them all.
+`queues.store_own()` stores the fleet's current nodes in the file, and returns the fleet's queue.
+
+An *attempt* is one start of a job on a node. Early releases did not store a job's inventory. A queue that has such jobs
+of several inventories is *mixed*, and a fleet has to *claim* those that are its own. `stop.count` is above 0 once a
+stop has been requested.
 """
 
 from __future__ import annotations
@@ -45,9 +52,10 @@ class Dispatching:
         self._stop: Stop | None = None
         """Stops the fleet's own dispatcher. None while that is not running."""
         self._stopped = asyncio.Event()
+        """Set while the fleet's own dispatcher is not running."""
         self._stopped.set()
         self._resumed = asyncio.Event()
-        """Each pause replaces it, and sets it at its end."""
+        """Set except during a pause. Each pause creates a new event, so that `run` can tell that there was one."""
         self._resumed.set()
         self._reload: asyncio.Task[None] | None = None
         self._reload_error = ""
@@ -55,20 +63,26 @@ class Dispatching:
         """Nodes that have attempts but are not in the inventory, and about which the user was warned."""
 
     async def run(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
-        """Dispatch until `stop` is requested or `until()` is true. Raises LockedError if another process dispatches."""
+        """Dispatch until `stop` is requested or `until()` is true. Raises LockedError if another process dispatches.
+
+        After a pause, and after some reloads of the inventory, the dispatcher ends and a new one takes its place.
+        """
         stop = stop or Stop()
 
         def needs_restart() -> bool:
             """Whether there was a pause, or a reload has brought another fleet or other names of nodes."""
-            if self._resumed is not resumed or self._queues.store_own() is not queue:
+            # `resumed` and `queue` are what the loop below had when it started the current dispatcher.
+            was_paused = self._resumed is not resumed
+            if was_paused or self._queues.store_own() is not queue:
                 return True
-            return not self._queues.follow_reload(queue)
+            can_continue = self._queues.follow_reload(queue)  # records the new nodes, unless some were renamed or moved
+            return not can_continue
 
         def should_end() -> bool:
-            with self._queues.whole.nonblocking():
+            with self._queues.whole.nonblocking():  # a locked queue must not hold up the event loop for long
                 return needs_restart() or (until is not None and until())
 
-        self._fleet.gate.admit()
+        self._fleet.gate.admit()  # raises UsageError in read-only mode
         async with contextlib.AsyncExitStack() as stack:
             while True:
                 resumed = self._resumed
@@ -91,6 +105,7 @@ class Dispatching:
         if queue.requests.list_cancels() or queue.requests.list_releases():  # for jobs that an engine holds
             return False
         dispatcher = self._access.dispatcher
+        # It is current once it has heard from schedulers such as Slurm, and has told them of drained nodes.
         return dispatcher is not None and dispatcher.is_current
 
     async def stop(self) -> None:
@@ -105,12 +120,16 @@ class Dispatching:
 
     @contextlib.asynccontextmanager
     async def pause(self) -> AsyncIterator[None]:
-        """Give up the lease within this context, for Ctrl-Z. Afterwards, `run` may raise LockedError."""
+        """Stop the dispatcher and give up the lease within this context, for Ctrl-Z.
+
+        Afterwards, `run` starts a new dispatcher. It raises LockedError if another process has taken the lease
+        meanwhile.
+        """
         resumed = asyncio.Event()
         self._resumed = resumed
         try:
             if self._stop is not None:
-                self._access.queue.wake()
+                self._access.queue.wake()  # so that the dispatcher notices the pause now
                 await self._await_stop()
             yield
         finally:
@@ -128,7 +147,8 @@ class Dispatching:
         from ...inventory import fold
         from ..summaries import session_bound_warnings
 
-        holder = self._access.queue.dispatcher_info()
+        holder = self._access.queue.dispatcher_info()  # the process that has the lease
+        # `fleeting` has those nodes, each with the reason why its jobs end with the connection.
         reasons = holder.fleeting if holder is not None and holder.pid == os.getpid() else {}
         new_reasons = {node: reason for node, reason in reasons.items() if node not in reported}
         reported.update(new_reasons)
@@ -141,7 +161,7 @@ class Dispatching:
         from ..visits import NodeVisit
 
         own = self._queues.store_own()
-        self._queues.claim_certain()
+        self._queues.claim_certain()  # the jobs of a mixed queue that are known to be on our machines
         queue = self._queues.get(inventory) if inventory else own
         view = self._queues.build_dispatch_view(queue)
         open_dispatcher = partial(self._open_dispatcher, queue)
@@ -149,19 +169,24 @@ class Dispatching:
         return NodeVisit(view, queue, open_dispatcher, open_replicas)
 
     async def hand_over(self) -> Handover:
-        """Send the waiting jobs of all inventories to their nodes, so that they start without this machine."""
+        """Send the waiting jobs of all inventories to their nodes, so that they start without this machine.
+
+        The result's `remaining` has the numbers of the submissions that still wait here, each with the reason.
+        """
         from ..visits import Handover
 
-        self._fleet.gate.admit()
+        self._fleet.gate.admit()  # raises UsageError in read-only mode
         result = Handover()
-        self._queues.claim_certain()
+        self._queues.claim_certain()  # the jobs of a mixed queue that are known to be on our machines
         for inventory in self._queues.whole.inventories.list_active():
             queue = self._queues.get(inventory)
             numbers = queue.list_unfinished()
-            for number in filter(queue.count_waiting, self._ownership.list_unclaimed(queue)):
-                error = self._queues.build_error(number, "wait")
+            unclaimed = self._ownership.list_unclaimed(queue)
+            for number in filter(queue.count_waiting, unclaimed):
+                error = self._queues.build_error(number, "wait")  # its hint suggests `gridtui job wait`
                 result.remaining[number] = f"{error}; {error.hint}"
             if self._queues.can_dispatch(queue):
+                # Store the request. The visit carries it out, and starts no job besides.
                 await self._access.when_unlocked(partial(self._access.queue.requests.hand_over, numbers))
                 result.add(await self.prepare_visit(queue.id).hand_over(numbers, starts=False))
             else:
@@ -181,13 +206,14 @@ class Dispatching:
         from ..dispatch.dispatcher import Dispatcher
 
         access = self._access
-        self._fleet.gate.admit()
-        queue.controllers.require_current()
+        self._fleet.gate.admit()  # raises UsageError in read-only mode
+        queue.controllers.require_current()  # raises StateError if the queue was replaced, or another machine has it
         is_own = queue is access.queue
         if is_own:
             await self._ownership.dismiss_stand_in(queue)
 
         def on_message(message: bytes) -> None:
+            """Handle a message of another process: the secrets of a job, or the request that a stand-in end."""
             if message != STEP_BACK:
                 access.secrets.receive(message)
             elif not is_own:
@@ -195,7 +221,7 @@ class Dispatching:
 
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self._note_stop, stop)
-            waker = stack.enter_context(queue.lease.hold(is_stand_in=not is_own))
+            waker = stack.enter_context(queue.lease.hold(is_stand_in=not is_own))  # the socket for messages
             waker.on_message = on_message
             await self._follow_edits(queue)
             if not self._queues.can_dispatch(queue):  # only with the lease is that certain
@@ -213,7 +239,7 @@ class Dispatching:
             if is_own:
                 access.dispatcher = dispatcher
                 stack.callback(setattr, access, "dispatcher", None)
-            await stack.enter_async_context(self._fleet.monitoring())
+            await stack.enter_async_context(self._fleet.monitoring())  # placement needs samples of the nodes
             yield dispatcher
 
     async def _hold_former_nodes(self, queue: Queue, stack: contextlib.AsyncExitStack) -> None:
@@ -221,10 +247,14 @@ class Dispatching:
         former = self._queues.find_former(queue)
         if former:
             pool = await stack.enter_async_context(self._fleet.hold_connections())
-            stack.callback(pool.retire, [node.for_jobs() for node in former.values()])
+            job_logins = [node.for_jobs() for node in former.values()]
+            stack.callback(pool.retire, job_logins)  # closes their connections once their commands have ended
 
     def _note_stop(self, stop: Stop) -> None:
-        """Record that the dispatcher with this `stop` has ended, unless another call runs the fleet's dispatcher."""
+        """Record that the fleet's own dispatcher has ended, if `stop` is the one that it was opened with.
+
+        Any other `stop` belongs to a stand-in, or to a call that did not get the lease.
+        """
         if self._stop is stop:
             self._stop = None
             self._stopped.set()
@@ -232,7 +262,11 @@ class Dispatching:
     # ---- edits of the inventory ----
 
     async def _follow_edits(self, queue: Queue) -> None:
-        """Keep the attempts with their machines after an edit of the inventory. Needs the queue's lease."""
+        """Keep the attempts with their machines after an edit of the inventory. Needs the queue's lease.
+
+        A node may have a new name or a new address. This also warns, once, of each node that has attempts but is no
+        longer in the inventory.
+        """
         answers = await self._ask_readdressed_nodes(queue)
         await self._access.when_unlocked(partial(self._queues.follow_renames, queue, answers))
         if queue is self._access.queue and not self._queues.is_mixed(queue.id):
@@ -253,7 +287,10 @@ class Dispatching:
         return NewAddresses(replaced, silent=silent)
 
     def _require_current_inventory(self, queue: Queue) -> None:
-        """Raise StateError if jobs were submitted with a newer version of the inventory, and start to reload it."""
+        """Raise StateError if another process has read a newer version of the inventory, and start to reload it here.
+
+        The dispatcher calls this before it places jobs. The error makes them wait.
+        """
         if not self._queues.is_outdated(queue):
             return
         if self._reload is None or self._reload.done():
@@ -274,4 +311,4 @@ class Dispatching:
             node = self._queues.rerouted.pop()
             async with self._fleet.hold_connections() as pool:
                 await pool.disconnect(node)
-                await pool.disconnect(node.for_jobs())
+                await pool.disconnect(node.for_jobs())  # jobs may log in as another user

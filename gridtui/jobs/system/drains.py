@@ -2,6 +2,10 @@
 
 A *handed-over* job waits in the *backlog* of a node, and starts there without this machine. A drain takes such jobs
 back, so they have to be handed over again afterwards.
+
+A *scheduler*, such as Slurm, chooses nodes itself, and so has to be told of a drain. An *attempt* is one start of a
+job. It is *placed* while it is on a node, and its `peers` are the further nodes of a job that runs on several.
+`queues.whole` has the jobs of all inventories. `stop.count` is above 0 once a stop has been requested.
 """
 
 from __future__ import annotations
@@ -40,10 +44,12 @@ class NodeDrains:
     ) -> AsyncIterator[None]:
         """Drain nodes within this context, which begins when their jobs have ended.
 
-        It waits at most `patience` seconds; by default the setting `jobs.drain`.
+        It also begins after `patience` seconds (by default the setting `jobs.drain`), or when `stop` is requested. At
+        its end, the nodes take jobs again, except for those that a person has drained. `on_progress` gets lines for the
+        user.
         """
         access = self._access
-        access.fleet.gate.admit()
+        access.fleet.gate.admit()  # raises UsageError in read-only mode
         names = list_names(names)
         queue = await access.when_unlocked(access.queues.store_own)
         names = [name for name in names if name not in self._draining]  # an outer context has waited for these
@@ -61,7 +67,7 @@ class NodeDrains:
             yield
         finally:
             self._draining.difference_update(ours)
-            ours = self._without_lasting_drains(ours)
+            ours = self._without_lasting_drains(ours)  # a person may have drained one meanwhile
             for name in ours:
                 await access.when_unlocked(partial(queue.requests.undrain, name, clear_quarantine=False))
             await self._forward_and_report(ours, on_progress, drained=False)
@@ -69,9 +75,12 @@ class NodeDrains:
                 await self._hand_over_again(on_progress)
 
     async def forward(self, names: Sequence[str], drained: bool, why: str = "") -> Mapping[str, str]:
-        """Close or open nodes in their schedulers, for all users. Return the reasons of refusals by node."""
+        """Tell the nodes' schedulers that they are `drained`, or no longer are. That affects all users.
+
+        `why` is the reason for the drain. Returns the nodes for which this was refused, each with the reason.
+        """
         access = self._access
-        access.fleet.gate.admit()
+        access.fleet.gate.admit()  # raises UsageError in read-only mode
         if not any(map(is_scheduler, access.list_engines())):
             return {}  # without loading an engine
         from ..dispatch.cluster.drains import forward_drain
@@ -82,7 +91,7 @@ class NodeDrains:
     def is_handover_affected(self, names: Container[str]) -> bool:
         """Whether handed-over jobs wait on these nodes, or still wait for any node."""
         queue = self._access.queue
-        if any(queue.count_waiting(number) for number in queue.handovers.read()):
+        if any(queue.count_waiting(number) for number in queue.handovers.read()):  # the handed-over submissions
             return True
         placed_attempts = self._access.queues.whole.placed()
         return any(placed.is_in_backlog and self._is_on(placed.attempt, names) for placed in placed_attempts)
@@ -100,7 +109,10 @@ class NodeDrains:
             on_progress(f"{name}: cannot forward the {request}: {reason}")
 
     async def _await_jobs(self, names: Sequence[str], deadline: float, on_progress: OnProgress, stop: Stop) -> None:
-        """Dispatch until these nodes have no jobs, until `deadline` in `time.monotonic()`, or until `stop`."""
+        """Dispatch until these nodes have no jobs, until `deadline` in `time.monotonic()`, or until `stop`.
+
+        If another process dispatches, this only waits.
+        """
 
         def is_done() -> bool:
             return not self._count_jobs(names) or time.monotonic() > deadline
@@ -128,7 +140,7 @@ class NodeDrains:
         recalled = [number for number in queue.handovers.read() if queue.count_waiting(number)]
         if not recalled:
             return
-        handover = await self._dispatching.prepare_visit().hand_over(recalled, starts=False)
+        handover = await self._dispatching.prepare_visit().hand_over(recalled, starts=False)  # starts no job besides
         for number, reason in handover.remaining.items():
             on_progress(f"job {number} waits on this machine: {reason}")
 
@@ -137,7 +149,10 @@ class NodeDrains:
         return sum(self._is_on(placed.attempt, names) for placed in self._access.queues.whole.placed())
 
     def _is_on(self, attempt: Attempt, names: Container[str]) -> bool:
-        """Whether an attempt uses the machine of one of these nodes. Its own inventory may have other names."""
+        """Whether an attempt uses the machine of one of these nodes.
+
+        The attempt may belong to another inventory, which has other names for the same machines.
+        """
         for node in (attempt.node, *attempt.peers):
             our_names = self._access.queue.nodes.translate(attempt.key.queue, node)
             if any(name in names for name in our_names):

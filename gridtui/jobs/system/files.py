@@ -1,6 +1,13 @@
 """Read the logs of jobs, and fetch or delete their *leftovers*: the files that are still on the nodes.
 
-In a *mixed* queue, it is not stored to which inventory an old job belongs; see `ownership.py`.
+The *fleet* is the inventory that this process has loaded. Each job belongs to the queue of one inventory. An *attempt*
+is one start of a job, and its `kept` describes its leftovers.
+
+Early releases did not store a job's inventory. `queues.earlier` has their jobs. That queue is *mixed* if they come from
+several inventories. A fleet must then *claim* a job, by making sure that it is on one of its own machines.
+
+The methods `require_…` (ownership.py) raise UsageError if the fleet cannot reach or claim a job. Their `verb`, such as
+"logs", is the command for the error's hint: `gridtui job VERB`.
 """
 
 from __future__ import annotations
@@ -33,7 +40,11 @@ class JobFiles:
     async def read_streams(
         self, id: JobId, attempt: int | None, follow: bool, on_note: Callable[[str], None] | None
     ) -> AsyncGenerator[tuple[bool, bytes]]:
-        """Yield the output of one attempt of a job, as pairs of (is standard error, data); see `Jobs.logs`."""
+        """Yield the output of one attempt of a job, as pairs of (is standard error, data); see `Jobs.logs`.
+
+        With None, `attempt` is the current one. `follow` waits for more output. `on_note` is told if the node is
+        unreachable.
+        """
         from ..files.logs import read_streams
 
         queue = self._queues.get_owner(id.number)
@@ -41,7 +52,7 @@ class JobFiles:
         if _needs_node_for_log(job, attempt, follow):
             if self._queues.is_mixed(queue.id):
                 await self._ownership.require_claims({id.number}, "logs")
-            nodes = queue.list_busy_nodes().intersection((job.node, *job.peers))
+            nodes = queue.list_busy_nodes().intersection((job.node, *job.peers))  # a job may run on several
             queue = self._ownership.require_reach(id.number, "logs", nodes)
         async with (
             self._access.open_engines(queue) as engines,
@@ -76,10 +87,11 @@ class JobFiles:
         self, ids: Sequence[JobId], verb: str, action: LeftoverAction
     ) -> Sequence[LeftoverResult]:
         """Call `action` once for the jobs of each inventory. `verb` is the command, as in `gridtui job VERB`."""
-        self._access.fleet.gate.admit()
+        self._access.fleet.gate.admit()  # raises UsageError in read-only mode
+        # Without ids, `action` is still called once, for the fleet's own queue.
         ids_by_queue: dict[Queue, list[JobId]] = {} if ids else {self._access.queue: []}
         for id in ids:
-            queue = self._ownership.require_reach(id.number, verb, ())
+            queue = self._ownership.require_reach(id.number, verb, nodes=())
             ids_by_queue.setdefault(queue, []).append(id)
 
         results: list[LeftoverResult] = []
@@ -101,12 +113,14 @@ class JobFiles:
         await self._ownership.require_claims({id.number for id in active if is_among(id, ids)}, verb)
         async with self._access.open_engines(earlier) as engines:
             for attempt in self.list_leftovers(ids):
-                if not attempt.kept or not may_use_runner(attempt.engine) or claims.is_certain(attempt.node):
-                    continue
+                if not attempt.kept or not may_use_runner(attempt.engine):
+                    continue  # it has no leftovers, or they are with a scheduler such as Slurm
+                if claims.is_certain(attempt.node):
+                    continue  # the name has never meant another machine
                 if attempt.node in self._access.fleet.nodes:
                     on_node = await engines.get(SSH_ENGINE).files(attempt.node, attempt.key)
                     if on_node.files:
-                        continue
+                        continue  # so this is the right machine
                 raise self._queues.build_error(attempt.key.id.number, verb)
 
     async def _discard_with_audit(self, files: LeftoverFiles, ids: Sequence[JobId]) -> Sequence[LeftoverResult]:
@@ -122,6 +136,7 @@ class JobFiles:
             await self._audit_discard(ids, nodes_by_status)
 
     async def _audit_discard(self, ids: Sequence[JobId], nodes_by_status: Mapping[str, set[str]]) -> None:
+        """Add a discard to the audit log, unless it concerned no node. The statuses are ok, failed and unknown."""
         # `AuditTrail.record` does not fit, because a scheduler's nodes need not be in the inventory.
         from ...ops.audit import AuditRecord
 
@@ -129,8 +144,8 @@ class JobFiles:
         outcome = {status: sorted(names) for status, names in nodes_by_status.items() if names}
         if not outcome:
             return
-        reached = [fleet.nodes[name].for_jobs() for name in outcome.get("ok", ()) if name in fleet.nodes]
-        await fleet.audit.add([AuditRecord("job", f"discard {format_ids(ids)}", outcome)], reached)
+        reached_logins = [fleet.nodes[name].for_jobs() for name in outcome.get("ok", ()) if name in fleet.nodes]
+        await fleet.audit.add([AuditRecord("job", f"discard {format_ids(ids)}", outcome)], reached_logins)
 
 
 def _needs_node_for_log(job: Job, attempt: int | None, follow: bool) -> bool:
@@ -138,4 +153,4 @@ def _needs_node_for_log(job: Job, attempt: int | None, follow: bool) -> bool:
     is_earlier_attempt = (attempt or job.attempt) < job.attempt
     if job.state in ENDED or is_earlier_attempt:
         return False
-    return follow or job.state in PLACED
+    return follow or job.state in PLACED  # it is on a node now

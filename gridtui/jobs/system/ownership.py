@@ -5,6 +5,11 @@ loaded. Early releases did not store a job's inventory. If they were used with s
 fleet *claims* such a job once it is certain that the job is on one of its machines; see `claims.py`.
 
 An *attempt* is one start of a job. A *stand-in* dispatches the jobs of another inventory that has no dispatcher.
+
+A *submission* is what one `job submit` creates: a job or an array of jobs, with one `number`. One file has the jobs of
+all inventories, and a `Queue` is one inventory's view of it. `queues.whole` sees them all, and `queues.earlier` those
+of early releases. `dispatcher_info()` describes the process that holds a queue's *lease*, which is the right to start
+its jobs.
 """
 
 from __future__ import annotations
@@ -70,33 +75,37 @@ class JobOwnership:
         self._access.on_warning(f"not waiting for job {format_ids(ids, 200)} of {origin}; {fix}")
 
     def find_unserved(self, numbers: Collection[int], *, counts_dispatchers: bool = True) -> dict[int, Queue]:
-        """Return those of the submissions that nobody brings forward, each with the queue of its inventory.
+        """Return those of the submissions that this fleet cannot dispatch, each with the queue of its inventory.
 
-        They belong to another inventory, and the fleet lacks their nodes. With `counts_dispatchers`, a submission is
-        left out if another process dispatches its inventory.
+        Either they are in a mixed queue and the fleet has not claimed them, or they belong to another inventory that
+        the fleet cannot stand in for. With `counts_dispatchers`, the second kind is left out if another process
+        dispatches that inventory.
         """
         unserved: dict[int, Queue] = {}
         for inventory in self._queues.whole.inventories.list_active():
             queue = self._queues.get(inventory)
             holder = queue.dispatcher_info()
-            if not holder or holder.is_stand_in:  # otherwise an earlier release still dispatches them all
+            # Any other dispatcher of a mixed queue is an earlier release, which serves all its jobs.
+            if not holder or holder.is_stand_in:
                 unclaimed = self.list_unclaimed(queue).intersection(numbers)
                 unserved |= dict.fromkeys(sorted(unclaimed), queue)
 
             has_other_dispatcher = holder is not None and holder.pid != os.getpid()
             if queue is self._access.queue or (counts_dispatchers and has_other_dispatcher):
                 continue
+            # An adoption means that another machine has taken the queue over.
             can_dispatch = self._queues.can_dispatch(queue) and not queue.controllers.describe_adoption()
             unfinished = set(queue.list_unfinished()).intersection(numbers)
             for number in sorted(unfinished):
-                if not (can_dispatch and self._queues.can_place(queue, number)):
+                is_served = can_dispatch and self._queues.can_place(queue, number)  # we have the nodes that it needs
+                if not is_served:
                     unserved[number] = queue
         return unserved
 
     async def dismiss_stand_in(self, queue: Queue) -> None:
         """Ask a stand-in to give up the queue's lease, and wait a little for that.
 
-        It may lack nodes or groups of this inventory, and it may stay open for days.
+        A stand-in may lack nodes or groups of this inventory, and its process may go on running for days.
         """
         deadline = time.monotonic() + STOP_TIMEOUT
         while True:
@@ -115,18 +124,23 @@ class JobOwnership:
         return set(self._queues.earlier.list_unfinished()).difference(queue.list_unfinished())
 
     async def claim_earlier(self, named: Collection[int] = ()) -> None:
-        """In a mixed queue, claim the jobs that are on the fleet's machines, and the `named` ones that are on none."""
+        """In a mixed queue, claim the jobs that are on the fleet's machines.
+
+        A submission that has no attempt gives no clue. It is claimed only if its number is in `named`.
+        """
         await self._access.when_unlocked(self._queues.claim_certain)
         earlier = self._queues.earlier
         if not self._queues.is_mixed(earlier.id) or not earlier.has_active_jobs():
             return
 
         claims = self._queues.claims
+        # If a node's name has meant other machines too, only the node can say whether it has the attempts.
         async with self._access.open_engines(earlier) as engines:
-            is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
+            is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), origin="an earlier gridtui")
         on_our_nodes = {key for key in is_known if is_known[key]}
-        if claims.choose(named, on_our_nodes) or any(map(claims.is_own, named)):
-            self._access.fleet.gate.admit()
+        claimable = claims.choose(named, on_our_nodes)
+        if claimable or any(map(claims.is_own, named)):
+            self._access.fleet.gate.admit()  # raises UsageError in read-only mode
             await self.dismiss_stand_in(earlier)
             await self._access.when_unlocked(partial(claims.claim, named, on_our_nodes))
 
@@ -141,9 +155,10 @@ class JobOwnership:
     # ---- edited addresses ----
 
     async def follow_new_addresses(self) -> None:
-        """Recognise the fleet as a stored inventory in which all addresses have changed.
+        """Let the fleet take over a stored inventory, if it is that inventory with all its addresses changed.
 
-        Such an inventory looks like another fleet. It is the same one if the fleet's nodes have its attempts.
+        After such an edit, the stored inventory looks like another fleet. It is the same one if each node that should
+        have attempts knows one of them at its new address.
         """
         if self._access.fleet.settings.guard.read_only:
             return
@@ -159,11 +174,12 @@ class JobOwnership:
         """Return for each of these nodes whether it knows one of its attempts. A silent node is left out."""
         keys_by_node: dict[str, list[AttemptKey]] = {}
         for attempt in attempts:
+            # A job may run on several nodes. Each knows the attempt under a key with its own position, the rank.
             for rank, node in enumerate((attempt.node, *attempt.peers)):
                 if node in nodes:
                     keys_by_node.setdefault(node, []).append(attempt.key.of_rank(rank))
         async with self._access.open_engines() as engines:
-            is_known = await self._ask_for_attempts(engines, keys_by_node, "its former address")
+            is_known = await self._ask_for_attempts(engines, keys_by_node, origin="its former address")
 
         knows_attempts = {}
         for node, keys in keys_by_node.items():

@@ -2,6 +2,10 @@
 
 A job's secrets are never stored. They stay in the memory of the process that submits it, which sends them to the
 dispatcher, the process that starts jobs.
+
+A *submission* is what one `job submit` creates: a job or an array of jobs, with one number. An *engine* runs jobs:
+gridtui's own over SSH, or a scheduler such as Slurm. *Replicas* are copies of the queue on nodes, from which another
+machine can *adopt* it.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ class Submitter:
     async def submit_all(self, submissions: Sequence[Submission], *, detach: bool = False) -> Sequence[int]:
         """Submit all or nothing, and return the numbers. `detach` marks the jobs for a handover to the nodes."""
         access = self._access
-        access.fleet.gate.admit()
+        access.fleet.gate.admit()  # raises UsageError in read-only mode
         valid = await validate_submissions(submissions, access.fleet, access.open_engines, access.on_warning)
         secrets_by_position = {
             position: read_secrets(submission.spec)
@@ -37,9 +41,9 @@ class Submitter:
         }
         from ..staging import snapshots
 
-        access.queue.controllers.require_current()
+        access.queue.controllers.require_current()  # raises StateError if the queue was replaced or adopted
         await self._remember_earlier_secret_files()
-        queue = await access.when_unlocked(access.queues.store_own)
+        queue = await access.when_unlocked(access.queues.store_own)  # stores our inventory, and returns its queue
         async with access.open_replicas(queue) as replicas:
             if access.queue.dispatcher_info():
                 replicas = None  # the dispatcher copies the queue within a second
@@ -51,7 +55,7 @@ class Submitter:
             access.secrets.values |= secrets
             self.share_secrets(secrets)
             if replicas:
-                await replicas.copy()
+                await replicas.copy()  # now with the new jobs
         return numbers
 
     async def _remember_earlier_secret_files(self) -> None:
@@ -59,18 +63,25 @@ class Submitter:
         from ..staging import secret_files, snapshots
 
         if secret_files.is_stored():
-            return
+            return  # the list exists, so this is not the first time
         paths = self._access.queues.whole.specs.list_earlier_secret_files()
         if paths:
             await asyncio.to_thread(snapshots.remember_secret_files, paths)
 
     def share_secrets(self, numbers: Iterable[int]) -> None:
-        """Send the secrets of these submissions to all dispatchers, because any of them may stand in for ours."""
+        """Send the secrets of these submissions to the dispatchers of all inventories.
+
+        Any of them may start our jobs while our inventory has no dispatcher.
+        """
         for number in numbers:
-            self._access.queue.wake(self._access.secrets.encode(number))
+            message = self._access.secrets.encode(number)
+            self._access.queue.wake(message)
 
     def recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
-        """Read the secrets of these jobs again, as far as this process can. Return the submissions that have some."""
+        """Read the secrets of these jobs again from their variables and files, unless this process still has them.
+
+        Returns the numbers of the submissions whose secrets it has now.
+        """
         queue = self._access.queue
         known = self._access.secrets.values
         numbers = [id.number for id in ids]
@@ -87,10 +98,10 @@ class Submitter:
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Hold jobs, and return those that changed. Raises UsageError if one is in an engine that cannot hold jobs."""
-        self._access.fleet.gate.admit()
+        self._access.fleet.gate.admit()  # raises UsageError in read-only mode
         for engine, id in self._find_one_job_per_engine(ids).items():
             if may_use_runner(engine):
-                continue
+                continue  # gridtui's own engine
             if not self._access.open_engines().get(engine).can_hold:  # opens no connection
                 raise UsageError(
                     f"cannot hold job {id}: the engine {engine} does not support it",
@@ -103,6 +114,7 @@ class Submitter:
         """Return the engines that have one of these jobs now, each with the first such job."""
         wanted = set(ids)
         first_jobs = {}
+        # Go backwards, so that the first job of each engine is written last, and stays.
         for placed in reversed(self._access.queues.whole.placed()):
             job = placed.attempt.key.id
             if is_among(job, wanted):

@@ -35,12 +35,17 @@ class JobWaiter:
         self._submitter = submitter
 
     async def wait(self, ids: Sequence[JobId], on_progress: ProgressCallback | None, stop: Stop) -> Sequence[Job]:
-        """Return the jobs when they have ended, or when `stop` is requested. No `ids` means all that we can serve."""
+        """Return the jobs when they have ended, or when `stop` is requested.
+
+        Without `ids`, wait for all unfinished jobs that this process can dispatch.
+        """
+        # Find the jobs that are ours without looking so: those of early releases, which stored no inventory, and those
+        # from before an edit of all addresses.
         await self._ownership.claim_earlier()
         await self._ownership.follow_new_addresses()
         ids = ids or self._ownership.list_servable()
         awaited = AwaitedJobs(self._access.queue, ids, on_progress)
-        with_secrets = self._submitter.recover_secrets(ids)
+        numbers_with_secrets = self._submitter.recover_secrets(ids)
         checked_at = -math.inf
 
         def is_done() -> bool:
@@ -52,18 +57,19 @@ class JobWaiter:
                 checked_at = time.monotonic()
                 unserved = self._ownership.find_unserved(awaited.pending)
                 if unserved:
-                    raise self._access.queues.build_error(min(unserved), "wait")
+                    raise self._access.queues.build_error(number=min(unserved), verb="wait")
             return False
 
         shared_at = -math.inf
         stalled_polls = 0
-        while not is_done() and not stop.count:
+        while not is_done() and not stop.count:  # `count` is that of the requests to stop
             try:
                 await self._dispatching.run(stop, is_done)
             except LockedError:  # another process dispatches
+                # Secrets are never stored, so each new dispatcher has to get them from us.
                 if time.monotonic() - shared_at > _RECHECK_INTERVAL:
                     shared_at = time.monotonic()
-                    self._submitter.share_secrets(with_secrets)
+                    self._submitter.share_secrets(numbers_with_secrets)
                 stalled_polls = self._watch_for_stall(stalled_polls)
                 await asyncio.sleep(self._access.POLL_INTERVAL)
         return awaited.jobs()
@@ -94,7 +100,11 @@ class JobWaiter:
 
 
 def _was_interrupted(attempt: Attempt) -> bool:
-    """Whether it was lost, or stopped by its node after its start, as at a reboot or when the owner returned."""
+    """Whether an attempt was lost, or was stopped by its node after its start.
+
+    A lost attempt has reported no end, as after a reboot. EVICTED means that the node's owner has returned, and BROKEN
+    that the sandbox has failed.
+    """
     is_lost = attempt.cause is None and attempt.exit is None
     was_stopped = attempt.cause in (Cause.EVICTED, Cause.BROKEN) and attempt.started is not None
     return is_lost or was_stopped
