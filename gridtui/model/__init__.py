@@ -477,7 +477,7 @@ class Verdict:
     def problem_since(self) -> float:
         """When the worst confirmed reason began; without one, `since`."""
         for reason in self.reasons:
-            if not reason.soft:
+            if not reason.soft:  # the worst comes first
                 return reason.since
         return self.since
 
@@ -545,6 +545,7 @@ def _sanitise_match(match: re.Match[str]) -> str:
             marks = 0
         elif category in ("Mn", "Me"):  # a combining mark
             marks += 1
+            # Variation selectors choose how the character before them is drawn. Unicode has two blocks of them.
             is_variation_selector = "\ufe00" <= char <= "\ufe0f" or char >= "\U000e0100"
             if marks <= _MAX_MARKS and not is_variation_selector:
                 shown.append(char)

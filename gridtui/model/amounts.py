@@ -124,6 +124,7 @@ def parse_duration(text: str, *, bare: int | None = 1, least: float = 0.0, most:
     """Parse `90`, `1.5h`, `1h30m`, `2 days`, `1:30:00` or `1-02:00:00` into seconds.
 
     `bare` is the unit of a bare number, in seconds. With None, a unit is required.
+    The result must be from `least` to `most` seconds.
     """
     seconds = _parse_seconds(text, bare)
     if least <= seconds <= most:
@@ -203,12 +204,14 @@ def _find_time_factor(part: re.Match[str], bare: int | None, text: str) -> int:
     if unit in _NANOSECONDS:
         return _NANOSECONDS[unit]
     if unit:
+        # In the first part, the text may be no duration at all, so the examples of the hint say enough.
         reason = "" if is_first else f"unknown unit `{unit}`"
         raise invalid("duration", text, reason)
 
-    if not is_last:
+    # The number has no unit.
+    if not is_last:  # as in `1,5h` or `10 000s`
         raise invalid("duration", text, _separator_hint(part.string))
-    if bare is None or not is_first:
+    if bare is None or not is_first:  # the latter as in `1h30`
         raise invalid("duration", text, f"`{number}` needs a unit")
     return bare * _NANO
 
@@ -216,7 +219,7 @@ def _find_time_factor(part: re.Match[str], bare: int | None, text: str) -> int:
 def split_duration(text: str, *, most: float = MAX_SECONDS) -> tuple[float, str] | None:
     """Split a line such as `1h 30m new fans` into a duration and the rest. Return None if it starts with other text.
 
-    Raises UsageError if the first word resembles a duration but is invalid.
+    The duration is in seconds. Raises UsageError if the first word resembles a duration but is invalid.
     """
     text = text.strip()
     if match := re.match(_DURATION_WITH_UNITS, text[:_MAX_LENGTH]):
@@ -260,7 +263,11 @@ def is_within_hours(minute: int, begin: int, end: int) -> bool:
 
 
 def parse_time(text: str, now: float) -> float:
-    """Parse `now`, the latest `14:30`, an age (`2h`, `2 days ago`) or an ISO date into seconds since the epoch."""
+    """Parse a moment into seconds since the epoch.
+
+    The text is `now`, a time of day (`14:30`, which means yesterday's if today's is still to come), an age (`2h`, `2
+    days ago`) or an ISO date.
+    """
     lowered = text.strip().lower()
     if lowered == "now":
         return now
@@ -304,7 +311,10 @@ def parse_rate(text: str, *, bare: int = 1, least: int = 0) -> int:
 
 
 def _list_size_units(bare: int = 1, rate: bool = False) -> Mapping[str, int]:
-    """Return the bytes of each unit. A unit without a prefix is `bare` bytes. With `rate`, `/s` may follow a unit."""
+    """Return the bytes of each unit, by its name. With `rate`, `/s` may follow a unit.
+
+    No unit at all, and one without a prefix such as `b`, count as `bare` bytes.
+    """
     units = _SIZES | dict.fromkeys(_SIZE_ENDINGS, bare)
     if rate:
         units |= {f"{name}/s": factor for name, factor in units.items()}
@@ -313,12 +323,12 @@ def _list_size_units(bare: int = 1, rate: bool = False) -> Mapping[str, int]:
 
 def _parse_bytes(text: str, kind: str, units: Mapping[str, int], most: int) -> int:
     """Parse a number with one of `units` into whole bytes, from 0 to `most`. `1.3K` is rounded down."""
-    numerator, denominator, factor = _parse_with_unit(text, kind, units)
+    numerator, denominator, unit_bytes = _parse_with_unit(text, kind, units)
     if numerator < 0:
         raise invalid(kind, text, "it is negative")
 
     count, remainder = divmod(numerator, denominator)
-    if factor == 1 and remainder:
+    if unit_bytes == 1 and remainder:
         raise invalid(kind, text, "not a whole number of bytes")
     if count > most:
         raise invalid(kind, text, "too large")
@@ -393,7 +403,7 @@ def parse_bool(text: str) -> bool:
 
 
 def format_exact_duration(value: float) -> str:
-    """Format a duration so that it parses back exactly."""
+    """Format seconds so that they parse back exactly: `1h30m` for 5400, and `90.5s` for 90.5."""
     if value != int(value):
         return f"{format_number(value)}s"
     left = int(value)

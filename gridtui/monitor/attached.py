@@ -6,6 +6,9 @@ computed on both sides.
 
 The client sends `add`, `remove` and `call`. It gives each node a number, by which the monitor's messages name the node.
 The monitor reports a node only while both have the same login for it.
+
+A *watcher* (`watch`) holds what is known about one node, and `watch.ring` has its recent pings. On the client, it is a
+`MirroredNode`, which the reports update. A link is *congested* while the other side does not read fast enough.
 """
 
 from __future__ import annotations
@@ -64,7 +67,10 @@ class AttachedSource:
 
     @classmethod
     async def open(cls, name: str, request: tuple[Any, ...], pool: Pool) -> AttachedSource | None:
-        """Attach to the monitor on the socket `name`. Return None if none listens, or if it declines the request."""
+        """Attach to the monitor on the socket `name`. Return None if none listens, or if it declines the request.
+
+        `request` has the client's settings for monitoring and the path of its SSH agent, by which the monitor decides.
+        """
         accepted = await asyncio.to_thread(_request_attachment, name, request)
         if not accepted:
             return None
@@ -80,7 +86,10 @@ class AttachedSource:
         return self._nodes[number]
 
     def _forward(self, kind: str, node: str, method: object, *arguments: Any) -> None:
-        """Send a node's message `call` to the monitor, if clients may call that method. Drop any other."""
+        """Pass a message of a `MirroredNode` on to the monitor, if it calls one of `_CALLS`. Drop any other.
+
+        For such a call, `kind` is "call", `node` is the node's name, and `method` is that of its watcher.
+        """
         if method in _CALLS:
             self._link.send(kind, node, method, *arguments)
 
@@ -117,7 +126,7 @@ class AttachedSource:
             case "history", number, ring, history if number in self._nodes:
                 self._nodes[number].ring = ring
                 self._nodes[number].history = history
-            case "outage", number, text if number in self._nodes:
+            case "outage", number, text if number in self._nodes:  # the monitor cannot observe the node
                 self._nodes[number].mark_unobserved(text)
 
     async def _run_watchdog(self) -> None:
@@ -138,7 +147,7 @@ def _request_attachment(name: str, request: tuple[Any, ...]) -> tuple[socket.soc
         try:
             connection.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
             reply = watch_socket.receive(connection)
-            if isinstance(reply, tuple):
+            if isinstance(reply, tuple):  # it accepts; the first item is its ping method
                 # After `detach`, closing `connection` leaves the descriptor open.
                 return socket.socket(fileno=connection.detach()), PingMethod(reply[0])
         finally:
@@ -207,7 +216,7 @@ async def _listen(monitor: Monitor, link: WorkerLink, subscriptions: dict[int, _
 async def _report_all(monitor: Monitor, link: WorkerLink, subscriptions: dict[int, _Subscription]) -> bool:
     """Send one round of reports, as far as the client keeps up. Returns False if a node is missing for too long."""
     if not link.congested:
-        link.send("alive")
+        link.send("alive")  # for the client's watchdog, in case nothing has changed
     for position, (number, subscription) in enumerate(tuple(subscriptions.items()), start=1):
         if position % _NODES_PER_TURN == 0:
             await asyncio.sleep(0)
@@ -221,8 +230,10 @@ async def _report_all(monitor: Monitor, link: WorkerLink, subscriptions: dict[in
 def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subscription) -> bool:
     """Send what has changed about one node. Returns False if the monitor has lacked that node for too long."""
     watch = monitor.watch(subscription.name) if subscription.name in monitor.nodes else None
+    # The reports also start anew if the monitor has replaced the watcher, as after an edit of the inventory.
     is_first = subscription.reporter is None or subscription.reporter.watch is not watch
     if watch is None or (is_first and login_key(watch.node) != subscription.login):
+        # The monitor lacks the node, or logs in differently. It may be about to reload its inventory.
         return time.monotonic() - subscription.matched_at < MAX_MISMATCH
     subscription.matched_at = time.monotonic()
 
@@ -240,12 +251,12 @@ def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subs
     values = (watch.sample, watch.state, watch.reach, watch.facts)
     if is_first or any(value is not sent for value, sent in zip(values, subscription.sent_values, strict=True)):
         subscription.sent_values = values
-        if watch.outage:
+        if watch.outage:  # the reason why the monitor cannot observe the node
             link.send("outage", number, watch.outage)
         else:
             subscription.reporter.report()
 
     if is_first:
         link.send("history", number, watch.ring, watch.history)
-    link.split()
+    link.split()  # sends the messages so far if they fill a frame; those of one node stay together
     return True

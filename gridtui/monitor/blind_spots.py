@@ -40,24 +40,29 @@ def suggest_ignoring(rule: str, name: str) -> str:
 
 
 def find_failed_probes(parts: Mapping[str, Any], failed: frozenset[str], rules: Rules) -> Iterator[BlindSpot]:
-    """Yield a blind spot for each probe that has failed, and that a rule depends on. `failed` is `Queries.failed`."""
+    """Yield a blind spot for each probe that has failed, and that a rule depends on.
+
+    `failed` has the probes that ran out of time on the node, and `nvidia-smi` if a GPU lacks that program.
+    """
     for probe, (subject, rule_names) in _PROBES.items():
         failure = _explain_failure(probe, parts.get(probe), failed)
         if failure is None:
             continue
         why, fix = failure
-        active_rules = [name for name in rule_names if rules.find(name, "")]
+        active_rules = [name for name in rule_names if rules.find(name, "")]  # "": for no particular object
         if active_rules:
             rule = active_rules[0]
-            yield BlindSpot(rule, "", f"{subject} are not watched: {why}", fix or suggest_ignoring(rule, ""))
+            text = f"{subject} are not watched: {why}"
+            yield BlindSpot(rule, object="", text=text, fix=fix or suggest_ignoring(rule, ""))
 
 
 def _explain_failure(probe: str, part: object, failed: frozenset[str]) -> tuple[str, str] | None:
-    """Return why a probe has failed, and the fix ('' if none is known). `part` is the probe's result.
+    """Return why a probe has failed, and the fix ('' if none is known).
 
-    Return None if it has worked, or has nothing to measure on this node and so hides nothing.
+    `part` is the probe's result, and `failed` is as in `find_failed_probes`. Return None if the probe has worked, or
+    has nothing to measure on this node and so hides nothing.
     """
-    result = part if isinstance(part, Unsupported) else Unsupported()
+    result = part if isinstance(part, Unsupported) else Unsupported()  # the default has no obstacle
     if result.obstacle is Obstacle.SKIPPED or probe in failed:
         return "reading them hangs", FIND_HANG
     if result.obstacle is Obstacle.SYSTEMCTL_FAILED:
@@ -104,7 +109,9 @@ def diagnose(
             fix = PLAYBOOK if spot.fix.startswith(PLAYBOOK) else spot.fix  # without the name of this one node
             nodes_by_finding.setdefault((spot.text, fix), []).append(node.name)
         if not node.up:
-            nodes_by_finding.setdefault(("not checked", "gridtui check"), []).append(node.name)
+            text = "not checked"
+            fix = "gridtui check"
+            nodes_by_finding.setdefault((text, fix), []).append(node.name)
 
     if not nodes_by_finding:
         yield True, "none", ""

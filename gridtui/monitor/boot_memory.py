@@ -36,8 +36,9 @@ class BootMemory:
     kills: list[tuple[float, int]] = field(default_factory=list)
     """The recent kills for memory: when they were noticed, and how many there were."""
     idle: IdleCards = field(default_factory=dict)
+    """The GPUs that are held without load, and since when."""
     gpus: dict[str, str] = field(default_factory=dict)
-    """The title of each card by its key, also from earlier boots."""
+    """The title of each GPU by its key, also from earlier boots."""
     reboots: tuple[Reboot, ...] = ()
     has_rebooted: bool = False
     """Whether this boot is still missing in `reboots`."""
@@ -45,7 +46,7 @@ class BootMemory:
     awaited_units: tuple[str, ...] = ()
     """The units that failed in an earlier boot, and whose timer has not run them again."""
     stamp: str = ""
-    """The `Queries.stamp` to which `refused` applies."""
+    """Changes with the login and sudoers (`Queries.stamp`). `refused` applies only while it stays the same."""
     defects: Counts = field(default_factory=dict)
     """The defects of the disks, also from earlier boots."""
 
@@ -85,7 +86,7 @@ class BootMemory:
 
 
 def _read_result(entry: Any) -> Result:
-    """Read the stored result of one command. If it is damaged, this raises one of the errors that `from_json` takes."""
+    """Read the stored result of one command. Damaged data raises one of the errors that `from_json` catches."""
     stored_readings = entry["readings"]  # in earlier releases, None meant "not measured"
     readings = {}
     for name, (value, text) in (stored_readings or {}).items():

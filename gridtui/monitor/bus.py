@@ -48,7 +48,10 @@ class EventBus:
                 reader.wake.set()
 
     def record_status(self, node: str) -> None:
-        """Pass the listener a change of state that no event reports."""
+        """Pass a node's current status to the listener, but not to the log or the readers.
+
+        This is for a change that has to be stored, although no event reports it.
+        """
         if self.listener:
             self.listener(StatusUpdated(node, self._status(node)))
 

@@ -5,6 +5,8 @@ into a sample. The request names a *tier*: FAST has the counters that change all
 has everything. To save CPU, the work for many nodes is done together, in short *slots* of time.
 
 Times are those of the event loop's clock, unless they are called wall times.
+
+A *refresh* is a full sample outside the schedule. A *watcher* holds what is known about one node, and gets its samples.
 """
 
 from __future__ import annotations
@@ -61,7 +63,10 @@ class SampleListener(Protocol):
         """Whether other nodes are waiting to log in, which takes priority over fresh samples."""
 
     def on_sample(self, sample: Sample, rtt: float, rechecked: Container[str] = ()) -> None:
-        """Handle a sample that arrived `rtt` seconds after its request. `rechecked`: see `health.Observation`."""
+        """Handle a sample that arrived `rtt` seconds after its request.
+
+        `rechecked` has the slow metrics that a refresh has just measured again; see `health.Observation`.
+        """
 
     def verify_reach(self) -> None:
         """Check whether a silent node is still reachable."""
@@ -83,7 +88,10 @@ class ProbeBatch:
         """The timer and the callbacks of each slot. A slot's number is its time divided by `BATCH_SLOT`."""
 
     def find_slot(self, when: float) -> list[Callable[[], None]]:
-        """Return the list of callbacks that run at the last multiple of `BATCH_SLOT` before `when`."""
+        """Return the list of callbacks that run at the last multiple of `BATCH_SLOT` before `when`.
+
+        The slot and its timer are created if needed. The caller may add to the list, and remove from it.
+        """
         number = int(when / BATCH_SLOT)
         if number not in self._slots:
             timer = self._loop.call_at(number * BATCH_SLOT, self._run_slot, number)
@@ -107,7 +115,7 @@ class ProbeBatch:
         expects_more = self.enabled or is_shared
         if not expects_more or len(self._replied) >= MAX_BATCH:
             self.flush()
-        elif len(self._replied) == 1:
+        elif len(self._replied) == 1:  # the first waiting reply makes sure that there is a next slot
             self.find_slot(self._loop.time() + BATCH_SLOT)  # even an empty slot calls `flush`
 
     def flush(self) -> None:
@@ -140,6 +148,7 @@ class ProbeChannel:
         self._intervals = intervals
         self._loop = asyncio.get_running_loop()
         self._nonce = probes.new_nonce()
+        """A random text that marks the lines of the protocol."""
         self._decoder = probes.Decoder(self._nonce)
         self._sampler = probes.Sampler(watch.node.name)
         self._channel: Channel | None = None
@@ -182,7 +191,7 @@ class ProbeChannel:
         Raises ShellError (no shell), ProbeError (invalid or overdue reply) or SshError. If probes are skipped, returns
         after `SKIP_DURATION` so that they are retried.
         """
-        self._channel = await connection.open(probes.COMMAND, self)
+        self._channel = await connection.open(probes.COMMAND, self)  # it calls our `received` and `closed`
         self._channel.write(probes.script(self._nonce, skip=self._skip))
         self._on_timer()
         await self._ended
@@ -249,7 +258,7 @@ class ProbeChannel:
 
     def closed(self, error: SshError | None) -> None:
         """Make `follow` raise an error that says why the channel has closed."""
-        if error is None and self.answered_at < 0:
+        if error is None and self.answered_at < 0:  # it has never answered
             error = ShellError(NO_SHELL, hint=SHELL_HINT)
         self._end(error or ShellError("the probe's shell exited"))
 
@@ -268,9 +277,10 @@ class ProbeChannel:
         """Do the work of one interval: plan the next one, and request a sample unless a reply is still missing."""
         now = self._loop.time()
         interval = self._watch.node.interval or self._intervals.fast
-        was_batched = self._slot is not None
+        was_batched = self._slot is not None  # this call comes from a slot
         self._schedule_next(now, interval)
-        # Deadlines are compared with a time that is slightly ahead, because the previous timer may have been later.
+        # Timers are not exact. If the last one was late, `now` may fall just short of a deadline that counts from it,
+        # and the work would wait a whole interval. So deadlines are compared with a time that is slightly ahead.
         soon = now + min(BATCH_SLOT, interval / 2)
 
         if self._requested_at is not None:
@@ -293,7 +303,7 @@ class ProbeChannel:
             self._request(probes.Tier.GPU)
         else:
             self._request(probes.Tier.FAST)
-        self._is_shared = was_batched
+        self._is_shared = was_batched  # after `_request`, which resets it
 
     def _schedule_next(self, now: float, interval: float) -> None:
         """Arrange the next call of `_on_timer`: in a slot of the batch if possible, or else with a timer of its own."""
@@ -320,6 +330,7 @@ class ProbeChannel:
         waited = now - requested_at
         if waited > SILENCE_TIMEOUT:
             self._watch.verify_reach()
+        # `gpu_wait` is the time that the node has waited for nvidia-smi, which has a time limit of its own.
         if soon - requested_at > self._intervals.overdue + self._decoder.gpu_wait:
             self.hung_probes = find_hung_probes(self._decoder) - self._skip
             self._end(ProbeError(f"no sample received for {duration(waited)}"))
@@ -341,21 +352,22 @@ class ProbeChannel:
             tier = probes.Tier.SLOW
         self._requested_at = self._loop.time()
         self._request_wall_time = time.time()
-        self._channel.write(self._decoder.tick(tier))
+        request_line = self._decoder.tick(tier)
+        self._channel.write(request_line)
 
     def _on_reply(self, block: probes.Block) -> None:
         """Note when a reply has arrived, and hand it to the batch."""
         self.answered_at = self._loop.time()
         if self._requested_at is None:  # nobody has asked for it
             self._round_trip = 0.0
-            self._reply = (block, block.ended)
+            self._reply = (block, block.ended)  # the wall time of its arrival has to do
         else:
             self._round_trip = self.answered_at - self._requested_at
             self._reply = (block, self._request_wall_time)
         self._requested_at = None
 
         self._batch.add_reply(self, self._is_shared)
-        if self._refresh_wanted:
+        if self._refresh_wanted:  # it had to wait for this reply
             self.refresh()
 
     def parse_reply(self) -> None:
@@ -374,7 +386,8 @@ class ProbeChannel:
         if not sample:
             return
         self._sample = None
-        if self._is_first and "cpu" not in sample.metrics and not self._watch.logins_pending:
+        lacks_rates = self._is_first and "cpu" not in sample.metrics
+        if lacks_rates and not self._watch.logins_pending:
             self._request_soon()  # rates need a second sample, for which the user is waiting
         self._is_first = False
 
@@ -399,5 +412,5 @@ def _find_shared_slot(interval: float) -> float | None:
 
 def find_hung_probes(decoder: probes.Decoder) -> frozenset[str]:
     """Return the probe at which an overdue reply stopped; empty if it cannot be skipped."""
-    section = decoder.section
+    section = decoder.section  # the part of the block that was being received
     return frozenset(probe.name for probe in probes.PROBES if section in probe.sections)

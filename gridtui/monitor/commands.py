@@ -10,6 +10,8 @@ that only a node's history shows, such as a GPU that has disappeared.
 - A *reading* is the value of one rule for one object, such as a disk or a container.
 - A *blind spot* is something that a rule should watch but cannot see.
 - A *stamp* is a text that changes whenever the circumstances of a query do. The query then runs again at once.
+- `Result.hide` returns a result with the same objects, but all marked as not measured. Their problems then stay open.
+- `rules.metrics` has a node's rules by name. `rules.find(rule, object)` is None if that rule is off for the object.
 """
 
 from __future__ import annotations
@@ -147,7 +149,7 @@ class NodeCommands:
         self._invalidate()
 
     def forget_gpus(self, problems: Container[str]) -> None:
-        """Accept that the cards with these problem keys were removed."""
+        """Stop expecting the GPUs that have these problem keys (`gpu.state:CARD`), because they were removed."""
         known = self._memory.gpus
         self._memory.gpus = {key: title for key, title in known.items() if join_key("gpu.state", key) not in problems}
         self._invalidate()
@@ -169,6 +171,8 @@ class NodeCommands:
         if type(parts) is not SampleParts or type(metrics) is not SampleMetrics or not metrics.eager:
             return  # the sample is not from the probe loop, or has no values
 
+        # `parts.slow` has the slow parts, and `metrics.eager` is the dictionary behind the metrics. Building the
+        # additions is costly, so they are reused as long as the slow parts and the rules are the same objects.
         old_metrics = self._metrics
         if parts.slow is not self._source_parts or rules is not self._source_rules:
             self._source_parts = parts.slow
@@ -189,7 +193,7 @@ class NodeCommands:
         metrics: dict[str, float] = {}
 
         private_points: tuple[str, ...] = ()
-        if queries.mounts:
+        if queries.mounts:  # the node sends this list only if it has left some file system unmeasured
             slow, private_points = self._add_private_mounts(slow, queries.mounts, rules, spots)
             systems = slow["filesystems"]
             metrics |= filesystems.metrics(systems if isinstance(systems, tuple) else ())
@@ -206,7 +210,7 @@ class NodeCommands:
         self._track_failed_units(slow)
         self._add_results(queries.home, readings, metrics, spots)
 
-        self._metrics = find_maxima(readings) | metrics
+        self._metrics = find_maxima(readings) | metrics  # a rule's metric is the value of its worst object
         self._parts = {
             **slow,
             "readings": readings,
@@ -233,7 +237,11 @@ class NodeCommands:
         self._memory.reboots = tuple(reboot for reboot in reboots if sample.time - reboot.noticed < RETENTION)
 
     def _start_boot(self, boot_id: str) -> None:
-        """Forget everything but what a reboot does not repair."""
+        """Begin a new memory after a reboot.
+
+        It keeps what a reboot does not repair: the known GPUs, the earlier reboots, failed units and containers, and
+        the defects of disks.
+        """
         old = self._memory
         containers = (self._expired | old.results).get("containers")
         self._expired = {}
@@ -249,7 +257,10 @@ class NodeCommands:
             self._memory.results["containers"] = containers.hide()
 
     def _follow_queries(self, part: object) -> Queries:
-        """Take note of the sample's part `queries`, and return it; an empty one if it was not measured."""
+        """Return the sample's part `queries`, which says what the node needs; an empty one if it was not measured.
+
+        This also sets `home`, and forgets the refusals of sudo if the stamp has changed.
+        """
         if isinstance(part, Queries):
             queries = part
             self.home = queries.home
@@ -277,15 +288,17 @@ class NodeCommands:
 
         private_points = []
         for point, line in filesystems.find_unmeasured(mounts, systems).items():
-            if line.startswith(filesystems.RISKY):
+            if line.startswith(filesystems.RISKY):  # the node has not even tried to measure it
                 text = f"{point} is not watched: it is below a mount that can hang"
                 fix = "mount it elsewhere, or " + suggest_ignoring("disk", point)
                 spots.append(BlindSpot("disk", point, text, fix))
             elif rules.find("disk", point):
                 private_points.append(point)
                 if point in measured_by_root:
-                    systems += filesystems.parse_one(line, measured_by_root[point].text)
+                    raw_numbers = measured_by_root[point].text
+                    systems += filesystems.parse_one(line, raw_numbers)
 
+        # Without any file system, the part stays what it was, such as `Unsupported`.
         parts = {**slow, "filesystems.own": own_part, "filesystems": systems or own_part}
         return parts, tuple(private_points)
 
@@ -297,14 +310,16 @@ class NodeCommands:
             return []
         stamp = f"{packages.stamp} {packages.has_old_lists}"
         last_result = self._memory.results.get(_UPDATES)
-        is_upgrading = packages.broken is None
+        is_upgrading = packages.broken is None  # broken packages are not listed while dpkg runs
         if last_result and is_upgrading:
             stamp = last_result.stamp  # an upgrade would change the stamp all the time
         return [_Command(_UPDATES, interval=UPDATES_INTERVAL, stamp=stamp)]
 
     def _plan_other_commands(self, rules: Rules) -> list[_Command]:
         """Return the custom checks, and the commands that follow a reboot."""
-        planned = [_Command(_identify_check(check), CHECK, check.interval, check) for check in rules.checks]
+        planned = [
+            _Command(_identify_check(check), rule=CHECK, interval=check.interval, check=check) for check in rules.checks
+        ]
         if self._memory.has_rebooted:
             planned.append(_Command(_SHUTDOWN))
         if self._memory.awaited_units:
@@ -315,7 +330,7 @@ class NodeCommands:
         """Forget the results of commands that are no longer planned, and the expired ones once all are replaced."""
         results = self._memory.results
         planned_ids = {command.id for command in self._commands}
-        for command_id in results.keys() - planned_ids - {_TOP}:
+        for command_id in results.keys() - planned_ids - {_TOP}:  # `_TOP` is never planned; `take_due` handles it
             del results[command_id]
         if planned_ids.issubset(results):
             self._expired = {}
@@ -336,30 +351,33 @@ class NodeCommands:
         """Return the readings that come from the probe loop, compared with the node's history. Updates that history."""
         readings: _Readings = {}
         for part in (slow.get("faults"), slow.get("restarts")):
-            if isinstance(part, dict):
+            if isinstance(part, dict):  # these two probes deliver readings, unless they have failed
                 readings |= part
 
         if "fs.readonly" in readings:  # so the list of mounts could be read
             readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
-            if queries.stamp and "mounts" not in queries.needed:
+            is_need_known = bool(queries.stamp)  # the stamp is empty if the part `queries` was not measured
+            if is_need_known and "mounts" not in queries.needed:
                 readings["mounts.state"] = {}  # there is no mount to query, so none has a problem
 
         kills = slow.get("oom")
         if isinstance(kills, OomKills):
-            readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
+            readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}  # "" is the node as a whole
 
         memory = self._memory
         gpus = get_gpus(slow)
         has_looked_for_gpus = slow.get("gpus") not in (None, SKIPPED)
         if gpus or (memory.gpus and has_looked_for_gpus):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
-            memory.idle = track_idle(memory.idle, gpus, now=slow["taken"]["gpus"])
+            measured_at = slow["taken"]["gpus"]
+            memory.idle = track_idle(memory.idle, gpus, now=measured_at)
         return readings
 
     def _find_turned_read_only(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
         """Return the readings of `fs.readonly`, with the value 1 for each file system that has turned read-only.
 
         A reading has a text if its file system is read-only now. That is a fault only if it was writable in this boot.
+        So this also remembers which file systems have been writable.
         """
         was_writable = set(self._memory.writable)
         self._memory.writable = []
@@ -376,14 +394,16 @@ class NodeCommands:
     def _count_kills(self, counters: OomKills, now: float) -> Reading:
         """Return how many processes the kernel has killed for lack of memory within `OOM_WINDOW`.
 
-        A job that has hit its own limit does not count. Nor do kills before the first sample, whose time is unknown.
+        `counters` are totals, which this compares with the remembered ones and then remembers. A job that has hit its
+        own limit does not count. Nor do kills before the first sample, whose time is unknown.
         """
         memory = self._memory
         old_total, old_by_jobs = memory.oom or (counters.total, counters.by_jobs)
         new_by_jobs = max(0, counters.by_jobs - old_by_jobs)
         new_kills = counters.total - old_total - new_by_jobs
 
-        # The counter of jobs is read later, and may already include kills that the total lacks. Add them in advance.
+        # The counter of jobs is read later, and may already include kills that the total lacks. Add them to the
+        # remembered total now, so that they do not count as new when the node's total catches up.
         total = counters.total
         if new_by_jobs and new_kills < 0:
             total += abs(new_kills)
@@ -399,7 +419,10 @@ class NodeCommands:
         return Reading(float(recent_kills), f"out of memory: the kernel killed {recent_kills} {noun}")
 
     def _track_failed_units(self, slow: Mapping[str, Any]) -> None:
-        """Remember the failed units, which systemd forgets at a reboot. One that is running again still counts."""
+        """Remember the failed systemd units, because systemd forgets them at a reboot.
+
+        A unit that has failed and is now running again stays in the list, because that run may fail too.
+        """
         failed = slow.get("units")
         running = slow.get("unfinished")
         if isinstance(failed, tuple) and isinstance(running, tuple):
@@ -408,7 +431,11 @@ class NodeCommands:
             self._memory.failed_units = tuple(failed_names | running_again)
 
     def _add_results(self, home: Home, readings: _Readings, metrics: dict[str, float], spots: list[BlindSpot]) -> None:
-        """Add the latest result of each planned command to `readings`, `metrics` and `spots`."""
+        """Add the latest result of each planned command to `readings`, `metrics` and `spots`.
+
+        `home` is the network mount with the login's home directory. While it hangs, no command can run. Custom checks
+        are then UNKNOWN, and the mount itself is reported.
+        """
         for command in self._commands:
             result = self._memory.results.get(command.id)
             if command.check:
@@ -456,7 +483,8 @@ class NodeCommands:
     def take_due(self, sample: Sample, rules: Rules, direct: bool = False) -> list[_Command]:
         """Return the commands that are due, and mark them as running. The caller must now `run` them.
 
-        `direct` is for a single check instead of a monitor.
+        `direct` is for one run of `gridtui check` instead of a monitor. A command without an interval is then
+        always due.
         """
         if self.home and self.home.hangs:
             return []  # each session would hang too, and stay
@@ -510,7 +538,10 @@ class NodeCommands:
         self._invalidate()
 
     def give_up(self, command: _Command) -> None:
-        """Record that `gridtui check` had no time left for a command. It stays due."""
+        """Record that `gridtui check` had no time left for a command. It stays due.
+
+        A custom check becomes UNKNOWN, and a query leaves blind spots. The other commands leave no trace.
+        """
         results = self._memory.results
         if command.check:
             results[command.id] = _build_failed_check(command.check, "did not finish within --max-runtime")
@@ -544,7 +575,10 @@ class NodeCommands:
     async def _query(
         self, command: _Command, connection: Connection, previous: Result, sample: Sample, sudo: bool
     ) -> Result:
-        """Run one of `_QUERIES`, or `_SPACE`. If it fails, the objects of the `previous` result become unmeasured."""
+        """Run one of `_QUERIES`, or `_SPACE`. If it fails, the objects of the `previous` result become unmeasured.
+
+        This also remembers the programs that sudo refuses, and does not try sudo for them again within `SUDO_PAUSE`.
+        """
         refused = self._memory.refused
         paused_programs = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
         script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused_programs)
@@ -553,7 +587,7 @@ class NodeCommands:
         with suppress(ShellError):
             reply = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
             if not reply.truncated:
-                output = commands.strip_noise(reply.stdout)
+                output = commands.strip_noise(reply.stdout)  # None if the script has not run
         if output is None:
             spots = _describe_failed_query(command, "failed", FIND_HANG)
             return previous.hide(*spots)
@@ -564,9 +598,10 @@ class NodeCommands:
         if command.id == "disks":
             return commands.parse_disks(output, previous, self._memory.defects, sample.time)
         if command.id == "containers":
-            node_time = sample.time + sample.metrics.get("clock", 0.0)
+            clock_offset = sample.metrics.get("clock", 0.0)
+            node_time = sample.time + clock_offset
             return commands.parse_containers(output, previous, node_time, sample.metrics.get("uptime", math.inf))
-        if command.points:
+        if command.points:  # `_SPACE`
             return commands.parse_space(output, command.points)
         return commands.parse_mounts(output)
 
@@ -581,12 +616,12 @@ def _plan_queries(queries: Queries, private_points: tuple[str, ...], rules: Rule
     for name, (rule, interval) in _QUERIES.items():
         if name not in queries.needed or rule not in rules.metrics:
             continue
-        if name == "containers" and queries.is_dormant:
+        if name == "containers" and queries.is_dormant:  # its only engine is a Docker that does not run
             planned.append(_Command(name, rule, DORMANT_INTERVAL, stamp=f"{stamp} dormant"))
         else:
             planned.append(_Command(name, rule, interval, stamp=stamp))
     if private_points:
-        planned.append(_Command(_SPACE, "disk", stamp=f"{stamp} {private_points}", points=private_points))
+        planned.append(_Command(_SPACE, rule="disk", stamp=f"{stamp} {private_points}", points=private_points))
     return planned
 
 
@@ -595,7 +630,8 @@ def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindS
     consequence = f"not watched: the query {why}"
     if command.points:
         return [BlindSpot(command.rule, point, f"{point} is {consequence}", fix) for point in command.points]
-    return [BlindSpot(command.rule, "", f"{command.id} are {consequence}", fix)]
+    # The id is a plural, as in "disks are not watched: the query failed".
+    return [BlindSpot(command.rule, object="", text=f"{command.id} are {consequence}", fix=fix)]
 
 
 # ---- custom checks ----
@@ -623,7 +659,10 @@ def _build_failed_check(check: CustomCheck, text: str) -> Result:
 
 
 async def _run_check(check: CustomCheck, connection: Connection) -> Result:
-    """Run a custom check, which is a monitoring plugin. Its performance data become metrics `check.NAME.LABEL`."""
+    """Run a custom check, which is a monitoring plugin as for Nagios. Raises SshError if the connection ends.
+
+    Its state becomes the metric `check.NAME`, and its performance data become `check.NAME.LABEL`.
+    """
     script = commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo)
     started = time.monotonic()
     timed_out = _build_failed_check(check, f"did not finish within {duration(check.timeout)}")
@@ -657,7 +696,10 @@ def _counts_updates(packages: Packages, rules: Rules) -> bool:
 
 
 def _is_count_unknown(packages: Packages, counted: Result | None, rules: Rules) -> bool:
-    """Whether a threshold on the number of updates would pass only because they could not all be counted."""
+    """Whether a threshold on the number of updates would pass only because they could not all be counted.
+
+    `counted` is the result of the last count; None before the first.
+    """
     if packages.age is None:  # the node has no package lists
         return True
     if counted is None or packages.has_old_lists:  # the count is on its way, or the rule `updates.age` warns
@@ -684,6 +726,7 @@ async def _count_updates(connection: Connection) -> Result:
 
 def _needs_top_process(sample: Sample, rules: Rules) -> bool:
     """Whether memory or load violates a threshold, so that the alert should name the process behind it."""
+    # `TOP_RESOURCES` has the metrics of memory and load. A zone is the range of values that raise no alert.
     for metric in TOP_RESOURCES.keys() & rules.zones.keys():
         low, high = rules.zones[metric]
         value = sample.metrics.get(metric)
@@ -702,7 +745,10 @@ async def _find_top(connection: Connection) -> Result:
 
 
 def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:
-    """Name the program and user with the most memory (`mem`) and the most load (`cpu`), in the texts of readings."""
+    """Name the program and user with the most memory (`mem`) and the most load (`cpu`).
+
+    Only the texts of the readings matter, such as `java (user ann), 12.3 GB`. Their values are 0.
+    """
     memory = Counter[str]()
     load = Counter[str]()
     for process in processes:

@@ -1,7 +1,9 @@
 """Describe events and verdicts, in the same words for the command line and the dashboard.
 
 A *verdict* is a node's state with a *reason* for each problem. It is *known* once the node has been checked, and has a
-`layer` while the node is down. A *soft* reason is not confirmed yet.
+`layer` while the node is down. A *soft* reason is not confirmed yet. A node that is down because its gateway or this
+machine has failed is *blamed* on that. A *mute* suppresses a node's alert, and `acknowledged` has the problems that no
+longer alert while others still do.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ def event_time(event: Event) -> float:
         return event.time
     if isinstance(event, FactsReceived):
         return event.facts.time
-    return event.status.reach.time
+    return event.status.reach.time  # a status update
 
 
 def label_verdict(verdict: Verdict) -> str:

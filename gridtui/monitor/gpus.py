@@ -1,4 +1,8 @@
-"""What only a GPU's history shows: that it is held but idle, or that it is gone."""
+"""What only a GPU's history shows: that it is held but idle, or that it is gone.
+
+A *card* is a GPU. Its `key` identifies it from one sample to the next, and its `share` is its load in percent. A
+*reading* is the value of a rule for one card.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,10 @@ def get_gpus(parts: Mapping[str, Any]) -> tuple[Gpu, ...]:
 
 
 def track_idle(before: IdleCards, gpus: tuple[Gpu, ...], now: float) -> IdleCards:
-    """Return the cards that a process or job holds without load. `before` is the result for the previous sample."""
+    """Return the cards that a process or job holds without load. `before` is the result for the previous sample.
+
+    A card's idle time goes on only if it has the same holders, and the last sample is at most `MAX_GAP` ago.
+    """
     idle = {}
     for gpu in gpus:
         holders = _describe_holders(gpu)
@@ -68,7 +75,7 @@ def compare_cards(known: dict[str, str], gpus: tuple[Gpu, ...]) -> dict[str, Rea
     listed_cards = [gpu for gpu in gpus if gpu.index >= 0]
     known.update({gpu.key: gpu.title for gpu in listed_cards})
 
-    has_general_error = "" in readings
+    has_general_error = "" in readings  # the key of an error that concerns no particular card
     has_only_errors = readings and not listed_cards
     if has_general_error or has_only_errors:
         return readings  # nvidia-smi failed as a whole, which says nothing about the other cards

@@ -1,7 +1,7 @@
 """Ring buffers with one node's recent values and outages, for plots.
 
 A ring buffer has `BUFFER_LENGTH` rows, and each new row overwrites the oldest one. NaN marks a gap. An *object* is a
-single file system or GPU.
+single file system or GPU. The *parts* of a sample are its detailed results, by probe.
 """
 
 from __future__ import annotations
@@ -49,7 +49,11 @@ class Presence(IntEnum):
 
 
 def find_presence(verdict: Verdict, reach: Reach) -> Presence:
-    """Return whether a node is up, down or down on purpose. It is unseen if we cannot tell."""
+    """Return whether a node is up, down or down on purpose.
+
+    It is unseen if we cannot tell: it was not checked yet, the fault is on this machine, or the login waits for a
+    person.
+    """
     is_unchecked = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)
     if is_unchecked or verdict.blamed == CONTROLLER or reach.needs_login:
         return Presence.UNSEEN
@@ -72,7 +76,7 @@ def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
             continue  # the driver does not list this card
         name = name_gpu(gpu.number)
         if gpu.share is not None:
-            values[join_key("gpu", name)] = gpu.share
+            values[join_key("gpu", name)] = gpu.share  # its load in percent
         if gpu.memory and gpu.memory_used is not None:
             values[join_key("gpu.mem.used", name)] = 100 * gpu.memory_used / gpu.memory
         if gpu.celsius is not None:
@@ -178,7 +182,7 @@ class MetricBuffer:
                 return
             else:
                 break
-        del changes[:-MAX_CHANGES]
+        del changes[:-MAX_CHANGES]  # keep only the newest
         changes.append((time, presence))
 
     def add(self, metrics: Mapping[str, float], time: float = math.nan) -> None:
@@ -186,7 +190,7 @@ class MetricBuffer:
         row = self._count % BUFFER_LENGTH
         self._times[row] = time
         values = self._values
-        for position, name in enumerate(PLOTTED_METRICS, row * _WIDTH):
+        for position, name in enumerate(PLOTTED_METRICS, start=row * _WIDTH):
             values[position] = metrics.get(name, math.nan)
         self._count += 1
 

@@ -25,6 +25,7 @@ class JobLoginMonitor(Monitor):
     """
 
     def __init__(self, nodes: Mapping[str, Node], settings: Settings, pool: Pool, mutes: MuteStore) -> None:
+        # Queries are the slow commands for disks, mounts and containers.
         # A query does not run if its rule is off.
         thresholds = dict.fromkeys(("smart.state", "mounts.state", "containers.failed"), "off")
         settings = replace(settings, thresholds=thresholds, posture=replace(settings.posture, sudo=False))

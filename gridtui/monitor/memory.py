@@ -2,6 +2,9 @@
 
 Checks and monitors continue from this *memory*, and add to it. For each node, the latest observation wins. A node's
 *place* is its address and port. All methods but `recall` block.
+
+A *verdict* is a node's state with its reasons. It is *known* once the node has been checked. The *controller* is this
+machine. A node is *blamed* on it if the fault is here, such as a lost network.
 """
 
 from __future__ import annotations
@@ -47,12 +50,13 @@ class NodeMemory:
 
 
 def is_logged(before: Verdict | None, after: Verdict) -> bool:
-    """Whether a verdict is news for the event log.
+    """Whether the change from the verdict `before` (None if there was none) to `after` belongs in the event log.
 
-    The controller's own alert covers the nodes that are blamed on it, and also their recovery.
+    A node that is blamed on the controller is not logged, because the controller's own alert covers it. Neither is its
+    recovery.
     """
     blamed = after.blamed
-    if before and after.state is State.OK:
+    if before and after.state is State.OK:  # for a recovery, the earlier blame counts
         blamed = before.blamed
     return after.known and blamed != CONTROLLER and has_changed(before, after)
 
@@ -60,7 +64,9 @@ def is_logged(before: Verdict | None, after: Verdict) -> bool:
 def describe_controller(verdict: Verdict, now: float) -> MessageLogged:
     """Return the log message for a change of the controller's own verdict."""
     text = "; ".join(reason.text for reason in verdict.reasons) or "resolved"
-    return MessageLogged(now, None, f"{CONTROLLER}: {text}", alarm=bool(verdict.reasons), is_controller_verdict=True)
+    return MessageLogged(
+        now, node=None, text=f"{CONTROLLER}: {text}", alarm=bool(verdict.reasons), is_controller_verdict=True
+    )
 
 
 def list_events(before: NodeMemory | None, after: NodeMemory) -> list[Event]:
@@ -73,14 +79,16 @@ def list_events(before: NodeMemory | None, after: NodeMemory) -> list[Event]:
     if is_logged(old_verdict, new_verdict):
         node = new_verdict.node
         now = after.health.time
-        events.append(VerdictChanged(now, node, old_verdict or Verdict(node, State.UNKNOWN, now), new_verdict))
+        shown_before = old_verdict or Verdict(node, State.UNKNOWN, since=now)
+        events.append(VerdictChanged(now, node, shown_before, new_verdict))
     return events
 
 
 class FleetMemory:
     """The stored memory of all nodes of one inventory.
 
-    `identity` is that of a check of all nodes, and determines the file's name. Storage errors go to `on_error`.
+    `identity` tells the inventory from others, and determines the file's name. A check of all nodes has the same
+    identity. Storage errors go to `on_error`.
     """
 
     def __init__(self, identity: Sequence[str], on_error: Callable[[StateError], None]) -> None:
@@ -119,7 +127,7 @@ class FleetMemory:
 
         file = self._file
         if not stamp:
-            # There is no such file yet. Up to 0.3.0, the file of the check had these entries, without `place`.
+            # There is no such file yet. Up to 0.3.0, `check-*.json` had these entries, without `place`.
             file = spare.VitalFile(self._name.replace("nodes", "check"))
         document = file.read()
         if isinstance(document, dict) and isinstance(document.get("nodes"), dict):
@@ -132,7 +140,7 @@ class FleetMemory:
         """Return what is known about a node; None if it was never observed at its address and port."""
         entry = self._entries.get(node.name)
         place = get_location(node)
-        if entry is None or entry.get("place", place) != place:
+        if entry is None or entry.get("place", place) != place:  # an old entry without a place counts as a match
             return None
 
         parsed_entry, memory = self._recalled.get(node.name, (None, None))
@@ -171,7 +179,10 @@ class FleetMemory:
         return None
 
     def _write(self, nodes: Mapping[str, Node], is_monitor: bool) -> None:
-        """Write the file, without old entries that are not among `nodes`. The caller holds the lock."""
+        """Write the file. The caller holds the lock, and the arguments are those of `save`.
+
+        An entry that is not among `nodes` is dropped once it is older than `RETENTION`.
+        """
         if is_monitor:
             self._monitor = os.getpid()
         elif self._monitor == os.getpid():  # this monitor is ending
@@ -192,7 +203,7 @@ class FleetMemory:
         # An entry from the future is not newer: the clock was set back.
         if old and new.health.time < old.health.time <= time.time():
             return []
-        if old and not new.counters:
+        if old and not new.counters:  # keep the counters for the next run, as when the node is down now
             new = NodeMemory(new.health, old.counters)
 
         entry = {"place": get_location(node), "memory": new.health.to_json(), "counters": new.counters}

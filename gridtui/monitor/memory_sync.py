@@ -36,8 +36,8 @@ _NODES_PER_TURN = 50
 class MemorySync:
     """Loads the stored state for one monitor, and saves it while that runs.
 
-    `identify` returns the identity of a check of all nodes, which changes with the inventory's files. `locate_posture`
-    returns the file with the posture reports.
+    `identify` returns the inventory's identity, which selects the stored memory and changes with the inventory's files.
+    `locate_posture` returns the file with the posture reports.
     """
 
     def __init__(self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None]) -> None:
@@ -53,7 +53,10 @@ class MemorySync:
         self._errors.setdefault(f"{error}; continuing without stored state", False)
 
     def load(self) -> FleetMemory:
-        """Read the memory once for each identity, and posture reports whenever they change. Blocks."""
+        """Return the stored memory, and read the posture reports if they have changed. Blocks.
+
+        The memory is read only at the first call, and again when the inventory has another identity.
+        """
         identity = self._identify()
         if self._memory is None or self._memory.identity != identity:
             self._memory = FleetMemory(identity, self._on_error)
@@ -78,7 +81,8 @@ class MemorySync:
         if not self._memory:
             return ""
         saved_at = self._memory.saved_at
-        if not 0 < saved_at < time.time() or self._memory.has_monitor():
+        is_time_valid = 0 < saved_at < time.time()  # it is 0 if nothing was ever saved
+        if not is_time_valid or self._memory.has_monitor():
             return ""
         start = time.strftime("%b %d %H:%M", time.localtime(saved_at))
         length = duration(time.time() - saved_at)
@@ -88,6 +92,7 @@ class MemorySync:
         """Save the monitor's news and give it new posture reports, until cancelled. Then save a last time."""
 
         def others_know_better() -> bool:
+            """Whether we must not save: the background monitor does that, or our verdicts are from before a suspend."""
             return is_attached() or monitor.is_catching_up
 
         saved_version = None
@@ -99,7 +104,8 @@ class MemorySync:
                     continue
                 polls += 1
 
-                # The version changes with each event, when a node has run all its commands, and every `IDLE_POLLS`.
+                # Save whenever this version changes: with each event, when a node has run all its custom checks and
+                # slow queries (it is then complete), and every `IDLE_POLLS`.
                 complete_nodes = sum(monitor.watch(name).is_complete for name in monitor.nodes)
                 version = (monitor.bus.count, complete_nodes, polls // IDLE_POLLS)
                 must_save = version != saved_version
@@ -130,7 +136,7 @@ class MemorySync:
         new_errors = [text for text, is_logged in self._errors.items() if not is_logged]
         for text in new_errors:
             self._errors[text] = True
-            monitor.emit(MessageLogged(time.time(), None, text))
+            monitor.emit(MessageLogged(time.time(), node=None, text=text))
 
 
 async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
@@ -139,10 +145,10 @@ async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
     watchers = [monitor.watch(name) for name in nodes]
     observed = {}
     for position, watch in enumerate(watchers, start=1):
-        node_memory = watch.remember()
+        node_memory = watch.remember()  # None if this process has not observed the node
         if node_memory:
             observed[watch.node.name] = node_memory
         if position % _NODES_PER_TURN == 0:
             await asyncio.sleep(0)
     if observed:
-        await asyncio.to_thread(memory.save, nodes, observed, continues)
+        await asyncio.to_thread(memory.save, nodes, observed, is_monitor=continues)

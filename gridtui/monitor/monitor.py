@@ -7,6 +7,9 @@
   *controller*, which is this machine, if the fault is here. A blamed node raises no alert of its own.
 - To find the cause first, the publication of a verdict may be *deferred* for a few seconds.
 - A node's *route* is the local address from which it is reached.
+- A *mute* suppresses a node's alerts, as an acknowledgement or a silence does. An *outage* (`watch.outage`) is the
+  reason why the source cannot observe a node. The node itself may be fine.
+- `watch.history` buffers a node's recent samples for plots, and `watch.ring` its recent pings.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ MAX_SAMPLE_AGE = 3.0
 
 
 class SampleAverager:
-    """The recorder's view of a monitor: one value per metric since the last call. About 15 µs per call."""
+    """Gives the recorder, which stores the long history, one value per metric since it last asked (in about 15 µs)."""
 
     def __init__(self, watch: Callable[[str], MonitoredNode], metrics: Sequence[str], fast: float) -> None:
         """`watch` returns a node's watcher. `fast` is the default sampling interval, in seconds."""
@@ -64,6 +67,7 @@ class SampleAverager:
         It is the mean for pings and plotted metrics, and the latest value for the others.
         """
         watch = self._watch(name)
+        # Each buffer counts all values that were ever added, so the difference is what is new.
         seen_samples, seen_pings = self._seen_counts.get(name, (0, 0))
         if seen_samples > watch.history.count or seen_pings > watch.ring.count:  # the node has a new watcher
             seen_samples = 0
@@ -218,7 +222,7 @@ class Monitor:
         Raises SettingsError before anything changes.
         """
         rules = self._build_rules(nodes, self._settings)
-        old_children = self._parents.keys()
+        old_children = self._parents.keys()  # of the old dictionary, which is replaced below
         self.nodes = nodes
         self._parents = {name: node.parent for name, node in nodes.items() if node.parent}
         self._gateways = set(self._parents.values())
@@ -235,12 +239,14 @@ class Monitor:
             if watch.node is not node and watch.node != node:  # `is` only saves time
                 watch.update(node, rules[name])
 
+        # A node that has got, lost or changed its parent may now be down for another cause.
         children = {*old_children, *self._parents}
         self._update_blame(children & nodes.keys())
 
     def _build_rules(self, nodes: Mapping[str, Node], settings: Settings) -> dict[str, health.Rules]:
         """Return each node's rules. Raises SettingsError."""
-        is_live = self._source.method is not PingMethod.NONE  # Prometheus, which does not ping, has samples less often
+        # Only Prometheus as the source does not ping. Its samples come less often, which the rules must allow for.
+        is_live = self._source.method is not PingMethod.NONE
         return health.rules_by_node(nodes.values(), settings, live=is_live)
 
     def _remove_node(self, name: str) -> None:
@@ -259,12 +265,15 @@ class Monitor:
             watch.update(watch.node, rules[name])
 
     def use_ssh(self) -> None:
-        """Replace a source that has ended by connections of this process. Alerts and plots continue."""
+        """Connect to the nodes from this process, because the old source, such as the background monitor, has ended.
+
+        Each node gets a new watcher, which takes over the state of the old one, so that alerts and plots continue.
+        """
         self._source = _create_ssh_source(len(self.nodes), self._settings, self.pool)
         for name, old in self._watchers.items():
             new = self._source.add(old.node, old.rules, self)
             self._watchers[name] = new
-            memory = old.remember() or old.remembered
+            memory = old.remember() or old.remembered  # what it has observed, or else what it has started from
             _, posture = self.recall(old.node)
             new.restore(memory, posture)
             new.ring = old.ring
@@ -317,14 +326,14 @@ class Monitor:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether this process was suspended so recently that others may know better."""
+        """Whether this process was suspended so recently that other processes may have newer verdicts."""
         now = platform.read_boot_clock()
         has_just_resumed = now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD  # the heartbeat has not noticed it yet
         return has_just_resumed or now - self._resumed_at < CATCH_UP_TIME
 
     @property
     def is_behind(self) -> bool:
-        """Whether this process stood still, even briefly, so recently that it must not answer a check."""
+        """Whether this process has just stood still, even briefly. `gridtui check` must then not rely on its data."""
         now = platform.read_boot_clock()
         is_stalled = now - self._beat_at > HEARTBEAT + STALL_THRESHOLD
         was_stalled = now - self._stalled_at < STALL_RECOVERY
@@ -336,6 +345,7 @@ class Monitor:
     def verdict(self, name: str) -> Verdict:
         """Return a node's published verdict. This is faster than `status`."""
         watch = self.watch(name)
+        # During an outage, the published verdict is out of date, and only `status` allows for that.
         return watch.status().verdict if watch.outage else watch.published
 
     def watch(self, name: str) -> MonitoredNode:
@@ -385,7 +395,7 @@ class Monitor:
 
         verdict = watch.state.verdict
         published = watch.published
-        if name in self._deferred:
+        if name in self._deferred:  # a timer will publish it
             if published.layer is not None and verdict.layer is None:
                 self._publish(name)  # recovered within the grace period
         else:
@@ -395,11 +405,12 @@ class Monitor:
             if health.has_changed(published, verdict):
                 self._publish_or_defer(watch)
             else:
-                watch.published = verdict
+                watch.published = verdict  # at most details differ, which need no event
 
         _note_presence(watch)
         self.bus.notify_status(name)
-        if bool(watch.outage) != (name in self._unobserved):
+        had_outage = name in self._unobserved
+        if bool(watch.outage) != had_outage:
             self._on_outage_change(watch)
 
     def _on_outage_change(self, watch: MonitoredNode) -> None:
@@ -423,9 +434,10 @@ class Monitor:
 
         parent = self._watchers.get(self._parents.get(name, ""))
         if parent and not parent.reach.failed:
-            parent.verify_reach()
+            parent.verify_reach()  # it looks up, but may have failed just now
             self._defer(name, PARENT_GRACE)
         elif name not in self._cut_off and watch.route in self._find_suspect_routes():
+            # The controller is not blamed yet, but may be at one of the next heartbeats.
             self._defer(name, PARENT_GRACE)
         else:
             self._publish(name)
@@ -470,11 +482,12 @@ class Monitor:
         """
         event = VerdictChanged(time.time(), watch.node.name, before, watch.published)
         last_known = None
-        if before.known:
+        if before.known:  # the node has been checked in this process
             last_known = before
-        elif watch.remembered:
+        elif watch.remembered:  # from an earlier process
             last_known = watch.remembered.health.verdict
 
+        # `record` writes to the log, `record_status` only has the new status stored, and `deliver` tells the readers.
         if is_logged(last_known, event.after):
             self.bus.record(replace(event, before=last_known or before))
         else:
@@ -490,7 +503,7 @@ class Monitor:
                 continue
             if blamed is None and watch.state.verdict.layer is not None:
                 # The cause is gone, but the node is still down. Give it time to reconnect.
-                watch.wake()
+                watch.wake()  # ends the pause before its next attempt
                 self._defer(name, CHILD_GRACE)
             else:
                 self._publish(name)
@@ -511,7 +524,7 @@ class Monitor:
         if current == health.CONTROLLER:
             verdicts[current] = self.controller
 
-        if len(verdicts) <= 1:
+        if len(verdicts) <= 1:  # only the node itself
             return None
         return health.assign_blame(verdicts, parents)[name].blamed
 
@@ -522,6 +535,7 @@ class Monitor:
         remote = [watch for watch in self._watchers.values() if not watch.node.local]
         clock_offsets = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
         self.skew = health.estimate_skew([offset for offset in clock_offsets if offset is not None])
+        # The controller has no thresholds of its own, so its clock is judged by those of the first node.
         clock_rule = remote[0].rules.metrics.get("clock") if remote else None
         lost = self._find_lost_nodes(remote)
         outages = {watch.outage for watch in self._watchers.values() if watch.outage}
@@ -539,16 +553,22 @@ class Monitor:
         self._update_blame(changed)
 
     def _find_lost_nodes(self, remote: Sequence[MonitoredNode]) -> dict[str, list[str]]:
-        """Return the nodes that are down through the controller's fault, by the lost route or the shortage."""
+        """Return the nodes that are down through the controller's fault, grouped by the cause.
+
+        The cause is a route on which all nodes have stopped answering, or else a shortage on this machine, such as a
+        full disk. Nodes that are asleep or rebooting do not count.
+        """
         watchers = self._watchers
         down = [
             watch.node.name for watch in remote if watch.state.verdict.layer and not is_planned_outage(watch.published)
         ]
-        silent = frozenset(name for name in down if watchers[name].silent)
-        lost = health.find_lost_routes(silent, watchers, lambda name: watchers[name].route)
+        silent = frozenset(name for name in down if watchers[name].silent)  # they answer neither ping nor TCP
+        lost = health.find_lost_routes(silent, names=watchers, route=lambda name: watchers[name].route)
         if lost:
             return lost
-        return shortage.find_shortages(down, len(remote), lambda name: watchers[name].state.verdict.layer)
+        return shortage.find_shortages(
+            down, nodes=len(remote), get_layer=lambda name: watchers[name].state.verdict.layer
+        )
 
     def _find_suspect_routes(self) -> frozenset[str | None]:
         """Return the routes on which most nodes have just stopped answering.
@@ -593,6 +613,7 @@ class Monitor:
 
             muted = [self._watchers[name] for name in self.mutes.names if name in self._watchers]
             for watch in muted:
+                # An acknowledged problem that can no longer be measured would never end, so end it here.
                 dismissed = self.mutes.find_dismissed(watch.state.verdict)
                 if dismissed:
                     watch.drop_unmeasured(dismissed)
@@ -601,7 +622,7 @@ class Monitor:
             error = self.mutes.error
             if error:
                 self.mutes.error = None
-                self.emit(MessageLogged(time.time(), None, str(error)))
+                self.emit(MessageLogged(time.time(), node=None, text=str(error)))
             await wait_for_tick(HEARTBEAT)
 
     async def _update_stored_mutes(self, muted: Sequence[MonitoredNode]) -> None:
@@ -609,6 +630,7 @@ class Monitor:
 
         A storage error is left in `mutes.error`.
         """
+        # A watcher is complete once all its commands have run. Before that, a missing problem is no recovery.
         verdicts = [watch.state.verdict for watch in muted if watch.is_complete]
         samples = [watch.sample for watch in self._watchers.values() if watch.sample]
         try:
@@ -633,7 +655,8 @@ class Monitor:
     def _compare_clocks(self) -> None:
         """Notice whether this process has paused, or the wall clock has jumped, since the last heartbeat.
 
-        After a long pause or jump, everything is measured again. Only a real pause also holds back alerts.
+        After a long pause or jump, plots get a gap, and everything is measured again. Only a pause also sets the times
+        behind `is_behind` and `is_catching_up`.
         """
         previous_time = self._beat_time
         previous_beat_at = self._beat_at
@@ -651,7 +674,7 @@ class Monitor:
         if unseen_seconds <= SUSPEND_THRESHOLD:
             return
         text = f"this machine slept or its clock jumped by {duration(unseen_seconds)}"
-        self.emit(MessageLogged(self._beat_time, None, text))
+        self.emit(MessageLogged(self._beat_time, node=None, text=text))
         unseen_since = min(previous_time, self._beat_time)
         for watch in self._watchers.values():
             watch.history.set_presence(Presence.UNSEEN, unseen_since)

@@ -57,6 +57,10 @@ class FleetAlerts:
         allow_changes: Callable[[], None],
         on_change: Callable[[], None],
     ) -> None:
+        """`status` returns a node's current status. `allow_changes` raises UsageError in read-only mode.
+
+        `on_change` is called after each change, so that running monitors apply it at once.
+        """
         self.store = MuteStore(nodes)
         self._nodes = nodes
         self._status = status
@@ -82,7 +86,8 @@ class FleetAlerts:
     ) -> Sequence[Mute]:
         """Acknowledge, silence or start maintenance, and return the new mutes. A silence requires `seconds`.
 
-        An acknowledgement covers `verdicts`, by default those of the running fleet, and skips healthy and blamed nodes.
+        An acknowledgement covers the problems in `verdicts`, which is by node and defaults to the current ones. It
+        skips healthy nodes, and those that are down only because another one is.
         Raises UsageError (read-only mode, invalid duration), or StateError if the change applies only to this process.
         """
         self._allow_changes()
@@ -97,7 +102,7 @@ class FleetAlerts:
             try:
                 await asyncio.to_thread(self.store.add, mutes)
             finally:
-                self._on_change()
+                self._on_change()  # even after an error, the mutes apply in this process
         return mutes
 
     async def unmute(self, names: Iterable[str], *kinds: MuteKind) -> Sequence[Mute]:
@@ -151,6 +156,7 @@ class MuteStore:
         with self._lock:
             stamp = file.read_stamp()
             has_same_nodes = self._indexed_nodes is self.nodes
+            # With other nodes, other mutes of the file are ours. So it is read again, unless there is no file.
             if stamp == self._stamp and (stamp is None or has_same_nodes):
                 return False
 
@@ -164,7 +170,7 @@ class MuteStore:
             return True
 
     def ignore_acknowledgements(self) -> None:
-        """Let acknowledgements cover nothing in this process, until the file changes. Blocks."""
+        """Drop all acknowledgements in this process only, until the file is read again. Blocks."""
         self.refresh()
         self._index(mute for mute in self._list_known() if mute.kind is not MuteKind.ACKNOWLEDGED)
 
@@ -231,6 +237,7 @@ class MuteStore:
             chosen = [mute for mute in stored if (mute.node, mute.place) in targets and mute.kind in kinds]
             kept = [mute for mute in stored if mute not in chosen]
             removed = [mute for mute in chosen if rules.is_active(mute, now)]
+            # A silence or maintenance stays as a period in the past. It still covers a reboot that is noticed later.
             return kept + rules.expire(chosen, now)
 
         self._change(edit)
@@ -239,7 +246,7 @@ class MuteStore:
     def end(self, ended: Mapping[tuple[str, str], float]) -> None:
         """Store when acknowledged problems have ended. `ended` has the times, by node and key.
 
-        Raises like `add`, but not for a failing disk.
+        Raises like `add`, except if the file merely cannot be written.
         """
         end_times: dict[tuple[str, str], dict[str, float]] = {}  # by node and place, and then by key
         for (name, key), when in ended.items():
@@ -250,16 +257,18 @@ class MuteStore:
         def edit(stored: Sequence[Mute]) -> list[Mute]:
             edited = []
             for mute in stored:
+                # This splits an acknowledgement in two if only some of its problems have ended.
                 edited += rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
             return edited
 
-        self._change(edit, must_share=False)  # `spare.find_fault` reports the disk
+        self._change(edit, must_share=False)  # a failing disk is reported elsewhere, by `spare.find_fault`
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
         changed = []
         for sample in samples:
             mute = self._find_reboot_mute(sample.node, now)
+            # The seconds until the reboot that the node has scheduled; None if there is none, or it was not measured.
             due_in = getattr(sample.parts.get("reboot"), "due_in", None)
             if mute is None and due_in is None:
                 continue
@@ -338,7 +347,8 @@ class MuteStore:
     ) -> list[Mute]:
         """Read the locked file, `edit` its mutes, write it, and return the new mutes.
 
-        Raises StateError if it cannot be read. If it cannot be written, this only sets `write_error`.
+        Raises StateError if the file is from a newer release. After any other read error, this sets `error`, and with
+        `must_share` reads once more, which may raise. If the file cannot be written, this only sets `write_error`.
         """
         try:
             document = file.read()
@@ -346,8 +356,8 @@ class MuteStore:
             raise
         except StateError as error:
             self.error = error
-            # A damaged file has been set aside, so a second read works. If that fails too, the file is still there, and
-            # must not be hidden by a spare copy.
+            # If the file was damaged, the first read has moved it aside, so a second one works. If that fails too, the
+            # file is still there. Going on would then hide its mutes behind a spare copy.
             document = file.read() if must_share else None
 
         mutes = edit(rules.from_json(document))
@@ -376,7 +386,8 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
 
     `due_in` is the seconds from the measurement in `sample` to the reboot that is scheduled on the node, if any.
     """
-    measured_at = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
+    measured_at = sample.parts.get("taken", NOTHING).get("reboot", sample.time)  # it may be older than the sample
+    # A mute lasts until `REBOOT_TIMEOUT` after the reboot that it is for.
     muted_reboot_at = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
 
     if due_in is not None:
@@ -384,7 +395,8 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
         if 0 < reboot_at - now < REBOOT_LEAD:
             if reboot_at <= muted_reboot_at + _REBOOT_MARGIN:
                 return None  # the mute already covers it
-            created = rules.create_mute(node, MuteKind.REBOOTING, now, reboot_at + REBOOT_TIMEOUT, "", _SCHEDULED)
+            until = reboot_at + REBOOT_TIMEOUT
+            created = rules.create_mute(node, MuteKind.REBOOTING, now, until, user="", comment=_SCHEDULED)
             return replace(created, is_scheduled=True)
 
     # No reboot is coming soon.
@@ -392,8 +404,10 @@ def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: f
         return None
     booted_at = sample.time - sample.metrics.get("uptime", sample.time)
     has_booted = booted_at > mute.since
+    # The node was asked well before the planned time, and no longer had that reboot coming.
     was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - _REBOOT_MARGIN
     if has_booted or was_cancelled:
+        # If the clock was set back since the mute began, add that, so that all its times are by the same clock.
         return replace(mute, ended=now + rules.measure_setback(mute))
     return None
 

@@ -80,7 +80,7 @@ def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interf
     `interfaces` has those of each node, in the same order, and each node must have one. The mesh is preferred, then any
     network that all nodes share, and last the address that gridtui logs in to, which is a node's first.
     """
-    on_mesh = []
+    on_mesh = []  # like all lists here, it has one list of interfaces for each node
     for node, cards in zip(nodes, interfaces, strict=True):
         mesh_name = node.vars.get("mesh_interface", MESH_INTERFACE)
         on_mesh.append([card for card in cards if card.name == mesh_name])
@@ -90,6 +90,7 @@ def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interf
     shared = _find_shared_network(ipv4_first) or _find_shared_network(unique)
     if shared:
         return shared
+    # No network is common to all. The mesh is still best if every node is on it.
     candidates = on_mesh if all(on_mesh) else unique
     return [cards[0] for cards in candidates]
 
@@ -154,6 +155,7 @@ class MachineStore:
 
     def __init__(self) -> None:
         self._stamp: object = None
+        """The inode and mtime of the file when it was last read."""
         self._machines: dict[str, Machine] = {}
 
     def refresh(self) -> MachineStore:
@@ -189,7 +191,10 @@ class MachineStore:
         self.refresh()
 
     def remember(self, observed: Iterable[tuple[Node, Facts | None]]) -> None:
-        """Store the facts that have changed. Blocks."""
+        """Store the nodes' interfaces and hardware, if they have changed. Blocks.
+
+        A node is skipped if its facts are missing, or have no interfaces.
+        """
         self.refresh()
         changes = []
         for node, facts in observed:
@@ -230,7 +235,7 @@ def _hide_addresses(node: Node, lines: tuple[str, ...]) -> tuple[str, ...]:
     """Return the lines of `Facts.interfaces` that may be stored for a node.
 
     If the inventory has the node's address encrypted, no address of it is stored. The first address of each network
-    takes its place, which is enough to wake the node.
+    takes its place: `192.0.2.4/24` becomes `192.0.2.1/24`. With the MAC address, that is enough for Wake-on-LAN.
     """
     if "address" not in node.encrypted:
         return lines

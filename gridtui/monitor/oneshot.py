@@ -69,7 +69,10 @@ class Examination:
 
     @property
     def route(self) -> str | None:
-        """The route to the node, as defined by `health.find_lost_routes`."""
+        """The local address from which the node is reached. Nodes that share it fail together if the fault is here.
+
+        It is '' without a route, `NO_DNS` if the name server has failed, and None if the node is not pinged.
+        """
         if isinstance(self.setup_error, NameServerError):
             return health.NO_DNS
         return ping.find_source_address(self.address) if self.address else None
@@ -89,8 +92,9 @@ async def examine_nodes(
 ) -> dict[str, Examination | None]:
     """Examine all nodes at once, and return the results by name; None for a node that did not finish in time.
 
-    This implements `NodeSelector.examine`. `make_pool` takes the deadline. `counters`, `also` and `rules` have the
-    arguments of `examine` by node. `on_result` is called as soon as each node is done.
+    This implements `NodeSelector.examine`. `make_pool` takes the deadline. `sample`, `facts` and `timeout` are as in
+    `examine`, and so are `counters`, `also` and `rules`, but by node. `max_runtime` is in seconds, or None for no
+    limit. `on_result` is called as soon as each node is done.
     """
     results: dict[str, Examination | None] = {node.name: None for node in nodes}
     until = math.inf
@@ -123,7 +127,8 @@ async def examine_nodes(
                 pinger = ping.Pinger.open()
                 stack.callback(pinger.close)
         pool = await stack.enter_async_context(make_pool(until))
-        shuffled = random.sample(nodes, len(nodes))  # neighbours in an inventory tend to fail together
+        # Neighbours in an inventory tend to fail together, so do not let them all take their turns in a row.
+        shuffled = random.sample(nodes, len(nodes))
         tasks = [asyncio.create_task(collect(turn, node)) for turn, node in enumerate(shuffled)]
         await _finish_tasks(tasks, max_runtime)
     return results
@@ -157,11 +162,12 @@ async def examine(
     until: float = math.inf,
     rules: health.Rules | None = None,
 ) -> Examination:
-    """Ping `node`, log in and sample it.
+    """Ping `node`, log in and sample it. Without a `pinger`, the login alone shows whether it is up.
 
-    `counters` are those of the previous run. `timeout` is the seconds per ping. `turn` is the node's index, used to
-    pace pings. `until` is the deadline on the loop's clock. `also` runs last on the same connection; it must have its
-    own timeout and never raise. With `rules`, the sample includes the commands that they need.
+    `sample` and `facts` say what to read. `counters` are those of the previous run. `timeout` is the seconds per ping.
+    `turn` is the node's index, used to pace pings. `until` is the deadline on the loop's clock. `also` runs last on the
+    same connection; it must have its own timeout and never raise. With `rules`, the sample includes the commands that
+    they need.
     """
     started = time.monotonic()
     now = time.time()
@@ -169,7 +175,7 @@ async def examine(
     try:
         address, port = await _find_ping_target(node, pool)
     except SshError as error:
-        reach = Reach(now, Layer(error.layer), str(error))
+        reach = Reach(now, failed=Layer(error.layer), error=str(error))
         seconds = time.monotonic() - started
         return Examination(node, reach, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error))
 
@@ -260,7 +266,8 @@ async def _query_node(
 ) -> tuple[Examination, SshError | None]:
     """Log in, and read what is wanted: the facts, a sample, and the result of `also`.
 
-    Returns an examination that still lacks the pings, and the SSH error if there was one.
+    The arguments are those of `examine`. Returns an examination that still lacks the pings, and the SSH error if there
+    was one.
     """
     exam = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
     node_facts = None
@@ -279,12 +286,12 @@ async def _query_node(
         finally:
             await connection.close()
     except SshError as error:
-        reach = Reach(time.time(), Layer(error.layer), str(error), tcp_failure=get_tcp_failure(error))
+        reach = Reach(time.time(), failed=Layer(error.layer), error=str(error), tcp_failure=get_tcp_failure(error))
         return replace(exam, reach=reach), error
     except ProbeError as error:
-        return replace(exam, reach=Reach(time.time(), Layer.SHELL, str(error))), None
+        return replace(exam, reach=Reach(time.time(), failed=Layer.SHELL, error=str(error))), None
 
-    reach = Reach(time.time())
+    reach = Reach(time.time())  # no layer has failed, so the node is up
     exam = replace(exam, reach=reach, sample=node_sample, facts=node_facts, counters=new_counters, also=extra_result)
     return exam, None
 
@@ -301,7 +308,8 @@ async def _take_full_sample(
     sample, new_counters = await _take_sample(node, connection, counters, until)
     queries = sample.parts.get("queries")
     if isinstance(queries, Queries):
-        pool.note_home(node, queries.home.source, queries.home.address)  # to explain a later login that hangs
+        # If the home directory is on a network mount, its server may explain a later login that hangs.
+        pool.note_home(node, queries.home.source, queries.home.address)
     if not rules:
         return sample, new_counters
 
@@ -345,7 +353,8 @@ async def _run_commands(
 def _choose_timeout(longest: float, until: float) -> float:
     """Return the seconds to wait for a reply: at most `longest`, and normally not past the deadline.
 
-    If too few seconds are left, wait past the deadline, so that the node is reported as unknown instead of down.
+    A timeout counts as the node's failure, which is unfair if it had too few seconds. In that case, return `longest`.
+    The examination is then cancelled at the time limit, and the node is reported as unknown instead of down.
     """
     from ..ssh.login import MIN_TIMEOUT  # loads asyncssh, which a check through Prometheus does not need
 
@@ -372,7 +381,9 @@ async def _take_sample(
         channel = await connection.open(probes.COMMAND, receiver)
         try:
             receiver.channel = channel
+            # The findings are what an earlier probe loop has learned about this node.
             channel.write(probes.script(receiver.nonce, skip, receiver.sampler.findings))
+            # SLOW asks for all probes, and FAST only for the counters that change all the time.
             sample = await receiver.request(probes.Tier.SLOW, timeout, latest_deadline=until - SAMPLE_TIMEOUT / 2)
             if "cpu" not in sample.metrics:  # it has no rates
                 await asyncio.sleep(RATE_PAUSE)
@@ -412,10 +423,11 @@ class _SampleReceiver:
         loop = asyncio.get_running_loop()
         self._answer = loop.create_future()
         self._requested_at = time.time()
-        self.channel.write(self.decoder.tick(tier))
+        request_line = self.decoder.tick(tier)
+        self.channel.write(request_line)
 
         deadline = loop.time() + timeout
-        while True:
+        while True:  # `gpu_wait` grows while the node waits for nvidia-smi, so compute the deadline again
             extended_deadline = min(deadline + self.decoder.gpu_wait, latest_deadline)
             seconds_left = max(deadline, extended_deadline) - loop.time()
             if seconds_left <= 0:

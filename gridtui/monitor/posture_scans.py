@@ -50,13 +50,14 @@ async def query_posture(
 ) -> PostureReply:
     """Run the posture script on a node. Errors are part of the result.
 
-    `known` is the node's last answer. Its list of services, which is slow to get, is reused if it has not changed.
+    `known` is the node's last answer. Its list of services, which is slow to get, is reused if the node finds the same
+    checksum. `sudo` lets the script try `sudo -n`.
     """
     known_services = None
     if known and isinstance(known.services, Services):
         known_services = known.services
     checksum = known_services.checksum if known_services else ""
-    nonce = posture.new_nonce()
+    nonce = posture.new_nonce()  # a random text that marks the lines of the reply
     script = posture.script(nonce, sudo=sudo, services=checksum)
 
     started = time.monotonic()
@@ -173,7 +174,10 @@ class PostureStore:
         return posture.drift(name, entry.before, entry.answer, get_accepted(self._nodes[name]))
 
     def summarise(self, name: str, every: float) -> posture_schedule.PostureDigest:
-        """Summarise an answer that was just added. Raises KeyError."""
+        """Return the short form of an answer that was just added, with the time of the next query.
+
+        Checks and monitors read only this form. Raises KeyError if no answer was added for the node.
+        """
         entry = self._added[name]
         assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
         drift = self._find_drift(name, entry)
@@ -239,7 +243,11 @@ def _trim_services(answer: Scan) -> Scan:
 def open_store(
     nodes: Mapping[str, Node], sources: Iterable[Path], on_error: Callable[[StateError], None] | None
 ) -> PostureStore:
-    """Open an inventory's store. On a storage error, call `on_error` and return an empty store."""
+    """Open the store of the inventory with the files `sources`.
+
+    On a storage error, call `on_error` and return an empty store. That saves nothing if the unreadable file is still
+    there.
+    """
     file: Path | None = None
     try:
         file = posture_schedule.get_store_path(sources)
@@ -273,9 +281,12 @@ async def collect_reports(
 ) -> dict[str, PostureReport]:
     """Return a report for each node, and query those whose last answer is older than `max_age` seconds.
 
-    This implements `Queries.posture`. `gate` limits the queries that run at once. `as_root`, if given, replaces the
-    query: it goes through a sudo that needs a password, and returns the answer and the result of `exec`. `on_result`
-    gets each new report at once, and `on_error` gets storage errors.
+    This implements `Queries.posture`. New answers are saved in `answers`. `hold_pool` provides the SSH connections, and
+    `gate` limits the queries that run at once. `on_result` gets each new report at once, and `on_error` gets storage
+    errors.
+
+    `as_root`, if given, replaces the query: it goes through a sudo that needs a password. It returns the answer, and
+    the result of the command that it has run on the node.
     """
     reports = {
         node.name: answers.build_report(node.name) for node in nodes if answers.is_newer_than(node.name, max_age)
@@ -284,7 +295,7 @@ async def collect_reports(
     async def collect(node: Node, pool: Pool) -> None:
         if as_root:
             answer, result = await as_root(node, pool)
-            reply = PostureReply(answer, result.error, result.layer, result.seconds, len(result.stdout))
+            reply = PostureReply(answer, result.error, result.layer, result.seconds, bytes=len(result.stdout))
         else:
             reply = await _connect_and_query(node, pool, answers.answer(node.name), sudo=settings.sudo, gate=gate)
         reports[node.name] = _record_reply(answers, node.name, reply)
@@ -315,7 +326,7 @@ class PostureRound:
         self._until = until
 
     def build_queries(self) -> dict[str, Callable[[Node, Connection], Awaitable[PostureReply | None]]]:
-        """Return the `also` argument for `NodeSelector.examine`."""
+        """Return the query of each node, for the argument `also` of `NodeSelector.examine`."""
         return dict.fromkeys(self._names, self._query)
 
     async def _query(self, node: Node, connection: Connection) -> PostureReply | None:
