@@ -48,7 +48,18 @@ def _find_number(pattern: bytes, text: bytes) -> int | None:
 
 
 def parse(text: bytes) -> ContainerLimits | Unsupported:
-    """Parse the section `cgroup`, which is empty outside a container. Each pattern accepts cgroup v2 and v1."""
+    """Parse the section `cgroup`, which is empty outside a container. Each pattern accepts cgroup v2 and v1.
+
+    The section has these lines. In the patterns, `#` stands for the number that is wanted.
+
+        cpus 8                                  the CPUs that the container sees
+        io                                      only if the cgroup counts its I/O
+        /proc/1/stat:1 (init) S ...
+        /sys/fs/cgroup/memory.max:1073741824
+        /sys/fs/cgroup/cpu.max:50000 100000     a quota of CPU time, and the period that it is for
+        tasks 12
+        /proc/7/task/7/stat                     one such line for each busy task
+    """
     visible_cpus = _find_number(rb"cpus #", text)
     if not visible_cpus:
         return Unsupported("not a container")
@@ -75,10 +86,13 @@ def localise(files: list[bytes], limits: ContainerLimits) -> list[bytes]:
     """Rewrite the texts of `loop.FAST_FILES`, so that they describe the container and not the host.
 
     The loop appends the usage counters of the cgroup to the last of these texts.
+
+    The result has the same files in the same order.
     """
     boot_id, uptime, loadavg, stat, meminfo, arcstats, diskstats, *others = files
     usage = others[-1]
 
+    # /proc/uptime begins with the seconds since the boot, such as `350735.47`.
     if match := re.match(rb"\d{1,11}\.\d\d", uptime):
         host_uptime = float(match[0])
         uptime = b"%.2f 0.00\n" % max(0.0, host_uptime - limits.started)
@@ -90,7 +104,11 @@ def localise(files: list[bytes], limits: ContainerLimits) -> list[bytes]:
 
 
 def _build_stat(usage: bytes, uptime: float, cpus: float) -> bytes:
-    """Return a /proc/stat with the cgroup's CPU time. It is empty if the cgroup does not count that."""
+    """Return a /proc/stat with the cgroup's CPU time. It is empty if the cgroup does not count that.
+
+    `usage` has the cgroup's counters, such as `user_usec 5000`. `uptime` is in seconds, and `cpus` is the container's
+    limit. All CPU time that the container could have used, but has not, counts as idle.
+    """
     user = _find_number(rb"user(?:_usec)? #", usage)
     system = _find_number(rb"system(?:_usec)? #", usage)
     if user is None or system is None:
@@ -100,13 +118,15 @@ def _build_stat(usage: bytes, uptime: float, cpus: float) -> bytes:
     per_tick = _MICROSECONDS_PER_TICK if b"\nuser_usec " in usage else 1
     all_ticks = int(_TICKS_PER_SECOND * uptime * cpus)
     idle = max(0, all_ticks - (user + system) // per_tick)
+    # The columns are user, nice, system, idle, iowait, irq, softirq and steal.
     total_line = b"cpu  %d 0 %d %d 0 0 0 0\n" % (user // per_tick, system // per_tick, idle)
-    core_lines = b"cpu\n" * math.ceil(cpus)  # they are only counted
+    core_lines = b"cpu\n" * math.ceil(cpus)  # the parser only counts these lines, to get the number of CPUs
     return total_line + core_lines
 
 
 def _rewrite_loadavg(loadavg: bytes, limits: ContainerLimits) -> bytes:
     """Estimate the load averages from the busy tasks, because a cgroup has none. The host's are the upper limit."""
+    # Such as `0.20 0.18 0.12 1/80 11206`: three averages, the busy tasks and all tasks, and the latest PID.
     match = re.match(rb"(\d{1,7}\.\d\d) (\d{1,7}\.\d\d) (\d{1,7}\.\d\d) ", loadavg)
     if match is None:
         return loadavg
@@ -115,7 +135,7 @@ def _rewrite_loadavg(loadavg: bytes, limits: ContainerLimits) -> bytes:
 
 
 def _rewrite_diskstats(diskstats: bytes, usage: bytes) -> bytes:
-    """Replace the sectors that each disk has read and written by those of the cgroup."""
+    """Replace the sectors that each disk has read and written by those in `usage`, the counters of the cgroup."""
     sectors_by_disk = {}
     for major, minor, *byte_counts in _IO.findall(usage):
         # The two groups of the other cgroup version are empty.
@@ -129,7 +149,11 @@ def _rewrite_diskstats(diskstats: bytes, usage: bytes) -> bytes:
 
 
 def _rewrite_meminfo(meminfo: bytes, usage: bytes, limit: int | None) -> bytes:
-    """Replace the lines about memory by the cgroup's values, and keep those about swap. `limit` is in bytes."""
+    """Replace the lines about memory in /proc/meminfo by the cgroup's values, and keep those about swap.
+
+    `usage` has the cgroup's counters, and `limit` is its memory limit in bytes. The memory that is charged to a cgroup
+    includes its caches. These count as available, because the kernel frees them on demand.
+    """
     total_kib = _find_number(rb"MemTotal: +#", meminfo)
     charged_bytes = _find_number(rb"#$", usage)  # memory.current, which is only a number
     if total_kib is None or charged_bytes is None:

@@ -12,6 +12,9 @@ from dataclasses import dataclass
 from ...model import Unsupported
 from .frame import Block
 
+_MAX_ROUND_TRIP = 3600
+"""Seconds. A longer time between request and reply is taken for a jump of our own clock."""
+
 
 @dataclass(frozen=True, slots=True)
 class ClockOffset:
@@ -27,11 +30,13 @@ def measure(block: Block, sent: float) -> ClockOffset | Unsupported:
     """Return the offset that a block shows. `sent` is the time of its request, by the controller's wall clock."""
     if block.clock is None:
         return Unsupported("not read")
-    round_trip = block.began - sent
-    if not 0 <= round_trip <= 3600:
+    header_arrival = block.began
+    round_trip = header_arrival - sent
+    if not 0 <= round_trip <= _MAX_ROUND_TRIP:
         return Unsupported("the controller's clock changed during the measurement")
 
-    # A clock without fractions is rounded down, by half a second on average.
+    # `clock_step` is 1 if the node's clock has no fractions, and otherwise 0. Such a clock is rounded down, by half a
+    # second on average.
     node_time = block.clock + block.clock_step / 2
     our_time = sent + round_trip / 2
     return ClockOffset(offset=node_time - our_time, error=round_trip / 2 + block.clock_step / 2)

@@ -6,6 +6,8 @@ measured. A "blind spot" tells the user that something is not watched, why, and 
 previous result of the same query.
 
 Formats: `State` of `docker inspect` and `podman inspect`; the monitoring-plugins guidelines, "Plugin Output".
+
+A blind spot is written as `BlindSpot(rule, object, text, fix)`. Its object is "" if we cannot tell what is hidden.
 """
 
 from __future__ import annotations
@@ -34,10 +36,16 @@ LIMIT = 4 << 20
 """Output limit in bytes."""
 MAX_PERFORMANCE_DATA = 50
 """Values per check."""
+_MAX_PLUGIN_OUTPUT = 1 << 16
+"""Bytes of a custom check's output that are parsed."""
 RECENT = 3600.0
 """Seconds for which the exit of a container without a restart policy is news."""
 REMEMBERED = 86400.0
 """Seconds after which such an exit is no longer a problem."""
+_STOP_TOLERANCE = 5
+"""Seconds. An exit that is this close to a `docker stop` is its result."""
+_HARMLESS_RESTARTS = 2
+"""Up to this many restarts do not show that a running or exited container keeps crashing."""
 _START = b"@gridtui\n"
 _STOPPED = (0, 130, 137, 143)
 """Exit statuses after `docker stop`, `docker kill` or Ctrl-C."""
@@ -90,7 +98,7 @@ class Result:
     """Whether the rule has a value."""
 
     def hide(self, *spots: BlindSpot) -> Result:
-        """Return the same objects, none of them measured."""
+        """Return the result of a query that could not look: the same objects, all unmeasured, and these blind spots."""
         return Result(
             readings=dict.fromkeys(self.readings, UNMEASURED),
             values=self.values,
@@ -120,10 +128,10 @@ def strip_noise(stdout: bytes) -> bytes | None:
 
 
 def _suggest_access(output: bytes) -> str:
-    """Return the fix for a query that needs root."""
-    if b"@confined\n" in output:  # as in the unit of `watch`
+    """Return the fix for a query that needs root. `output` is that of the query."""
+    if b"@confined\n" in output:  # the login runs with NoNewPrivileges, as in the systemd unit of `gridtui watch`
         return "NoNewPrivileges forbids sudo here; if this is the controller, let the inventory reach it over SSH"
-    return PLAYBOOK
+    return PLAYBOOK  # the command that runs the playbook `visibility`, which lets the login see more
 
 
 # ---- Disks ----
@@ -134,6 +142,8 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
 
     The output has a line `@device PATH KIND` for each disk, whose kind is `fixed`, `usb` or `virtual`. Then each line
     `@disk NAME` is followed by smartctl's reply. A disk behind a RAID controller has a name like `/dev/sda megaraid,0`.
+
+    If smartctl cannot be run, a line `@denied ...` or `@missing ...` takes the place of the replies.
     """
     head, *pieces = re.split(rb"^@disk (.{1,100})\n", output, flags=re.M)
     devices = re.findall(rb"^@device (\S{1,100}) (\w{1,9})$", head, re.M)
@@ -142,16 +152,17 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
     if obstacle := re.search(rb"^@(denied|missing) ", head, re.M):
         has_real_disks = any(kind != "virtual" for kind in kinds.values())
         if not has_real_disks and not before.readings:
-            return before.hide()
+            return before.hide()  # virtual disks have no SMART data, so the user misses nothing
         why = "needs root" if obstacle[1] == b"denied" else "is not installed"
         text = f"disks are not watched: smartctl {why}"
         return before.hide(BlindSpot("smart.state", "", text, _suggest_access(output)))
 
+    # The pieces are a name and its reply, in turn. A disk that has no line `@device` counts as fixed.
     replies = {clean(name): reply for name, reply in zip(pieces[::2], pieces[1::2], strict=True)}
     kinds = dict.fromkeys(replies, "fixed") | kinds
     readings, errors = _read_disks(kinds, replies, before, counts, now)
     for name in _find_lost_disks(kinds, before.sources):
-        kinds[name] = "fixed"
+        kinds[name] = "fixed"  # it stays in `sources`, so that the next query misses it too
         errors[name] = "it has disappeared"
 
     spots = []
@@ -165,7 +176,12 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
 def _read_disks(
     kinds: Mapping[str, str], replies: Mapping[str, bytes], before: Result, counts: Counts, now: float
 ) -> tuple[dict[str, Reading], dict[str, str]]:
-    """Return the reading of each disk, and the error of each disk that should have answered but has not."""
+    """Return the reading of each disk, and the error of each disk that should have answered but has not.
+
+    All dictionaries are by the name of the disk. `kinds` has `fixed`, `usb` or `virtual`, and `replies` has smartctl's
+    output. `counts` is the history of the disks' defects, and is updated.
+    """
+    # A disk behind a RAID controller has a name like `/dev/sda megaraid,0`.
     has_raid_members = any("," in name for name in replies)
     readings = {}
     errors = {}
@@ -180,7 +196,7 @@ def _read_disks(
             # A sleeping disk keeps its previous reading.
             if name in before.readings:
                 readings[name] = before.readings[name]
-        elif name in before.readings:
+        elif name in before.readings:  # it used to answer
             readings[name] = UNMEASURED
             errors[name] = error
         elif kind != "virtual" and not may_be_raid_volume:
@@ -189,7 +205,10 @@ def _read_disks(
 
 
 def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Reading | None, str]:
-    """Turn smartctl's reply into either a reading or an error. If the disk sleeps, return neither: (None, "")."""
+    """Turn smartctl's reply into either a reading or an error. If the disk sleeps, return neither: (None, "").
+
+    `counts` is the history of the disks' defects, and is updated.
+    """
     try:
         disk = json.loads(reply)
         reading = evaluate_disk(name, disk, counts, now)
@@ -197,13 +216,14 @@ def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Rea
             return reading, ""
         message = "; ".join(entry["string"] for entry in disk.get("smartctl", {}).get("messages", ()))
     except _BAD_JSON:
+        # An old smartctl says this of the option for JSON.
         if b"UNRECOGNIZED" in reply:
             return None, "smartctl is older than version 7"
         return None, "no reply from smartctl"
 
-    if re.search("Device is in .{1,40} mode", message):
+    if re.search("Device is in .{1,40} mode", message):  # such as STANDBY
         return None, ""
-    return None, clean(message, 150) or "it reports no SMART data"
+    return None, clean(message, limit=150) or "it reports no SMART data"
 
 
 def _find_lost_disks(kinds: Mapping[str, str], earlier_kinds: Mapping[str, str]) -> list[str]:
@@ -221,8 +241,9 @@ def _find_lost_disks(kinds: Mapping[str, str], earlier_kinds: Mapping[str, str])
 def parse_containers(output: bytes, before: Result, now: float, uptime: float = math.inf) -> Result:
     """Parse the query `containers` into a reading for each container that has a problem, except those of jobs.
 
-    `now` is the node's time. A container that had a problem before and is not listed now stays, as not measured, unless
-    its list is complete.
+    `now` is the node's time, and `uptime` is the seconds since its boot. The containers come in several lists, or
+    "sources", such as that of root's Docker. A container that had a problem before and is not listed now stays, as not
+    measured, unless its list is complete.
     """
     stop_times = _parse_stop_times(output, before, now)
     report = _parse_container_report(output)
@@ -231,22 +252,24 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
     sources = dict(before.sources)
     for container in report.containers:
         name = container.name
+        # `recent` is the seconds for which an exit with an error counts, if the container has no restart policy.
         if name in before.readings:
             recent = REMEMBERED
         elif container.has_terminal:
             recent = 0  # a shell exits with the status of its last command
         else:
-            recent = min(RECENT, uptime)
+            recent = min(RECENT, uptime)  # an exit before the boot does not count
         try:
             problem = container.find_problem(now, recent, stop_times.get(name, 0.0))
         except _BAD_JSON:
             continue
 
-        if problem and not name.startswith("gridtui-"):
+        belongs_to_job = name.startswith("gridtui-")
+        if problem and not belongs_to_job:
             readings[name] = Reading(_WARNING, f"container {name} {problem}")
             sources[name] = container.source
         elif readings.get(name) is UNMEASURED and sources.get(name, container.source) == container.source:
-            del readings[name]  # it has recovered
+            del readings[name]  # it has recovered; one of the same name in another list would not prove that
 
     for name, reading in list(readings.items()):
         if reading is UNMEASURED and report.is_complete(sources.get(name, "")):
@@ -260,9 +283,10 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
 
 
 def _parse_stop_times(output: bytes, before: Result, now: float) -> dict[str, float]:
-    """Return when somebody has last stopped each container.
+    """Return when somebody has last stopped each container, from lines `@stopped NAME TIME`.
 
-    We also keep the earlier times for a while, because Docker soon forgets its events, and all of them at a reboot.
+    We also keep the earlier times in `before.values` for a while, because Docker soon forgets its events, and all of
+    them at a reboot.
     """
     stop_times = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
     events = re.findall(rb"^@stopped (\S{1,100}) (\d{1,11})$", output, re.M)
@@ -301,24 +325,30 @@ class _Container:
         if not has_exited or self.state.get("StoppedByUser") or exit_code == 0:
             return ""
         exit_time = self._read_time("FinishedAt")
-        if abs(exit_time - stop_time) < 5:
+        was_stopped_on_purpose = abs(exit_time - stop_time) < _STOP_TOLERANCE
+        if was_stopped_on_purpose:
             return ""
         return self._judge_exit(exit_code, now - exit_time, recent)
 
     def _judge_running(self, now: float) -> str:
         """Return the problem of a running container, or ""."""
-        if self.restarts > 2 and now - self._read_time("StartedAt") < WINDOW:
+        # It may run only for the moment between two crashes. `WINDOW` is the seconds for which a restart is recent.
+        if self.restarts > _HARMLESS_RESTARTS and now - self._read_time("StartedAt") < WINDOW:
             return self._describe_restarts()
         health = self.state.get("Health") or self.state.get("Healthcheck") or {}
         return "is unhealthy" if health.get("Status") == "unhealthy" else ""
 
     def _judge_exit(self, exit_code: int, age: float, recent: float) -> str:
-        """Return the problem of a container that exited with an error `age` seconds ago, or ""."""
+        """Return the problem of a container that exited with an error `age` seconds ago, or "".
+
+        Without a restart policy, only an exit within the last `recent` seconds is a problem.
+        """
         if self.policy in ("", "no"):
             if age >= recent:  # people leave failed experiments behind
                 return ""
         elif self._has_restarts_left():
-            if self.restarts > 2 and age < 5:  # podman has no status for the moment between two runs
+            # podman has no status for the moment between two runs, so a very recent exit may be such a moment.
+            if self.restarts > _HARMLESS_RESTARTS and age < 5:
                 return self._describe_restarts()
             cannot_start = self.state["Status"] == "dead" or exit_code in _NOT_STARTED or self.state.get("Error")
             if not cannot_start and not self.state.get("OOMKilled"):
@@ -360,13 +390,17 @@ class _ContainerReport:
 
 
 def _parse_container_report(output: bytes) -> _ContainerReport:
-    """Parse the lines of the query `containers`. That of a container is `NAME RESTARTS HAS_TERMINAL =POLICY JSON`."""
+    """Parse the lines of the query `containers`.
+
+    `@source NAME` begins a list, and `@complete` ends it if nothing is missing. The line of a container is
+    `NAME RESTARTS HAS_TERMINAL =POLICY JSON`. Lines that cannot be parsed are skipped.
+    """
     report = _ContainerReport()
     source = ""
     for line in output.decode(errors="replace").split("\n"):
         match line.split(" ", 4):
             case ["@source", name]:
-                source = clean(name, 20)
+                source = clean(name, limit=20)
             case ["@complete"]:
                 report.complete_sources.add(source)
             case ["@denied", "docker" | "podman" as engine]:
@@ -379,10 +413,15 @@ def _parse_container_report(output: bytes) -> _ContainerReport:
                 report.blind_spots.append(BlindSpot("containers.failed", "", text, fix))
             case [name, restarts, has_terminal, policy, state]:
                 with suppress(*_BAD_JSON):
-                    name = clean(name.removeprefix("/"), 100)
-                    report.containers.append(
-                        _Container(name, source, int(restarts), has_terminal == "true", policy[1:], json.loads(state))
+                    container = _Container(
+                        name=clean(name.removeprefix("/"), limit=100),
+                        source=source,
+                        restarts=int(restarts),
+                        has_terminal=has_terminal == "true",
+                        policy=policy[1:],  # without the `=`
+                        state=json.loads(state),
                     )
+                    report.containers.append(container)
     return report
 
 
@@ -394,8 +433,9 @@ def parse_space(output: bytes, points: Iterable[str]) -> Result:
 
     The text of each reading has the six numbers of `stat -f`. A mount point without them gets a blind spot.
     """
+    # Block size, blocks, free blocks, available blocks, inodes, free inodes, and the mount point.
     rows = re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)
-    numbers_by_point = {clean(point, 256): numbers.decode().strip() for numbers, point in rows}
+    numbers_by_point = {clean(point, limit=256): numbers.decode().strip() for numbers, point in rows}
     if b"@denied stat\n" in output:
         why = "the login cannot reach it"
         fix = _suggest_access(output)
@@ -419,8 +459,9 @@ def parse_mounts(output: bytes) -> Result:
     spots = []
     for kind, point, detail in re.findall(rb"^(missing|hung|failed) (/\S*) ?(.*)$", output, re.M):
         name = decode_point(point)
-        error = clean(detail, 80)
+        error = clean(detail, limit=80)
         if kind == b"missing":
+            # With the option `nofail`, fstab says that the node can do without this mount.
             value = _WARNING if detail == b"nofail" else _CRITICAL
             readings[name] = Reading(value, f"{name} is in /etc/fstab, but not mounted")
         elif kind == b"hung":
@@ -441,19 +482,21 @@ def parse_plugin(name: str, status: int, output: bytes, stderr: bytes) -> tuple[
     """Return a custom check's result, and its performance data in seconds, bytes or its own unit.
 
     The first line of a check's output is `TEXT | DATA`. After a second `|` in the later lines, more data may follow.
+
+    `status` is its exit status. Our script prints `@started` just before it runs the check.
     """
     _, started, output = output.partition(b"@started\n")
-    first_line, _, later_lines = output[: 1 << 16].decode(errors="replace").strip().partition("\n")
+    first_line, _, later_lines = output[:_MAX_PLUGIN_OUTPUT].decode(errors="replace").strip().partition("\n")
     summary, _, data = first_line.partition("|")
     _, _, more_data = later_lines.partition("|")
     first_error, _, _ = stderr.strip().partition(b"\n")
-    text = clean(summary.strip() or first_error, 300)
+    text = clean(summary.strip() or first_error, limit=300)
 
     if not started:
         reason = text or f"exit status {status}"
         return Reading(_UNKNOWN, f"check {name} cannot run: {reason}"), {}
 
-    is_valid_status = status in (0, 1, 2, 3)
+    is_valid_status = status in (0, 1, 2, 3)  # OK, warning, critical, unknown
     if not text:
         text = f"exit status {status}"
     elif not is_valid_status:
@@ -463,7 +506,10 @@ def parse_plugin(name: str, status: int, output: bytes, stderr: bytes) -> tuple[
 
 
 def _parse_performance_data(text: str) -> dict[str, float]:
-    """Return the values of a custom check by their labels, which are reduced to letters, digits and underscores."""
+    """Return the values of a custom check by their labels, which are reduced to letters, digits and underscores.
+
+    For example, `time=120ms` gives `{"time": 0.12}`.
+    """
     values = {}
     for quoted_label, bare_label, number, unit in _DATUM.findall(text)[:MAX_PERFORMANCE_DATA]:
         value = float(number.replace(",", ".")) * _FACTORS.get(unit.lower(), 1.0)

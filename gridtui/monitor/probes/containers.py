@@ -102,8 +102,12 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
 
 
 def parse_containers(nonce: str, stdout: bytes) -> Containers:
-    """Parse the command's output. Never raises; truncated output is reported in `errors`."""
+    """Parse the output of `containers_command`, which was given this `nonce`.
+
+    Never raises; truncated output is reported in `errors`.
+    """
     listings = _split_listings(nonce, stdout[:CONTAINERS_LIMIT])
+    # Leave out the marker of the end, and the lists that the script has not asked for.
     answers = [listing for listing in listings if listing.engine != "end" and listing.whose != "hidden"]
     successes = [listing for listing in answers if not listing.has_failed]
     engines = tuple(dict.fromkeys(listing.engine for listing in successes))
@@ -127,13 +131,16 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
 
 
 def _split_listings(nonce: str, stdout: bytes) -> list[_Listing]:
-    """Split the script's output at the markers that have our nonce."""
+    """Split the script's output into one listing for each line that matches `_MARKER` and has our nonce.
+
+    The nonce is a random text, so an engine's output cannot imitate such a line.
+    """
     listings: list[_Listing] = []
     for line in stdout.split(b"\n"):
         marker = _MARKER.fullmatch(line)
         if marker and marker["nonce"].decode() == nonce:
             whose = marker["whose"] or b""
-            has_failed = marker["status"] not in (b"0", None)
+            has_failed = marker["status"] not in (b"0", None)  # the engine's exit status; None if it was not run
             listings.append(_Listing(marker["engine"].decode(), whose.decode(), has_failed, lines=[]))
         elif listings:
             listings[-1].lines.append(line)
@@ -150,7 +157,10 @@ def _find_hidden_engines(listings: list[_Listing]) -> set[str]:
 
 
 def _explain_failures(failures: list[_Listing]) -> tuple[dict[str, str], set[str]]:
-    """Return one error for each engine, and the engines whose error only says that permission was denied."""
+    """Return one error for each engine, and the engines whose error only says that permission was denied.
+
+    An engine can fail twice: first for the login, and then for root. An error that is not about permission wins.
+    """
     errors = {}
     denied: set[str] = set()
     for listing in failures:
@@ -158,7 +168,7 @@ def _explain_failures(failures: list[_Listing]) -> tuple[dict[str, str], set[str
         if not listing.is_denied:
             errors[engine] = f"{engine}: " + _find_cause(listing.lines)
             denied.discard(engine)
-        elif engine not in errors:  # prefer the engine's error to sudo's
+        elif engine not in errors:
             errors[engine] = f"{engine}: permission denied"
             denied.add(engine)
     return errors, denied
@@ -169,12 +179,16 @@ def _find_cause(output: list[bytes]) -> str:
     if _ABSENT.search(b"\n".join(output)):
         return "the daemon is not running"
     errors = [line for line in output if line.strip() and b"level=warning" not in line]
-    message = clean(errors[0], 200) if errors else ""
+    message = clean(errors[0], limit=200) if errors else ""
     return message or "timed out after 10 s"
 
 
 def _collect_containers(listings: list[_Listing], stdout: bytes) -> tuple[Container, ...]:
-    """Return each container of these lists once, running ones first, with the settings that `stdout` has for it."""
+    """Return each container of these lists once, running ones first.
+
+    `stdout` is the script's whole output. Its lines of `_SETTINGS` add the restart policy, and whether a container is
+    temporary.
+    """
     unique: dict[tuple[str, str], Container] = {}
     for listing in listings:
         for line in listing.lines:
@@ -198,6 +212,7 @@ def _parse_container(engine: str, line: bytes, needs_root: bool) -> Container | 
     fields = line.split(b"\t")
     if len(fields) < 4 or not re.fullmatch(rb"[0-9a-f]{6,64}", fields[0]):
         return None
-    container_id, name, image, status = (clean(text, 200) for text in fields[:4])
-    ports = clean(fields[4], 200) if len(fields) > 4 else ""
-    return Container(engine, container_id[:12], name, image, status, ports, needs_root)
+    container_id, name, image, status = (clean(text, limit=200) for text in fields[:4])
+    ports = clean(fields[4], limit=200) if len(fields) > 4 else ""
+    short_id = container_id[:12]  # as `docker ps` shows it
+    return Container(engine, short_id, name, image, status, ports, needs_root)

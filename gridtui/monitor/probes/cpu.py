@@ -1,4 +1,7 @@
-"""CPU usage since the previous sample, in total and per core. Format: proc(5), /proc/stat, in clock ticks."""
+"""CPU usage since the previous sample, in total and per core. Format: proc(5), /proc/stat, in clock ticks.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
+"""
 
 from __future__ import annotations
 
@@ -64,12 +67,15 @@ def cores(text: bytes) -> dict[int, tuple[int, int]]:
 
 
 def count(text: bytes) -> int:
-    """Count the logical CPUs that are online."""
+    """Count the logical CPUs that are online. Each has a line `cpuN ...` in /proc/stat, after that of the total."""
     return min(text.count(b"\ncpu"), CORES)
 
 
 def measure(out: MutableMapping[str, float], before: Times, after: Times) -> None:
-    """Write the usage between two samples into `out`. A time that has decreased, as iowait can, counts as 0."""
+    """Write the percentages of CPU usage between two samples into `out`, by the name of the metric.
+
+    A time that has decreased, as iowait can, counts as 0. If no time has passed, nothing is written.
+    """
     user, nice, system, idle, iowait, irq, softirq, steal = [
         ticks if ticks > 0 else 0 for ticks in map(sub, after, before)
     ]
@@ -83,7 +89,10 @@ def measure(out: MutableMapping[str, float], before: Times, after: Times) -> Non
 
 
 def shares(before: Mapping[int, tuple[int, int]], after: Mapping[int, tuple[int, int]]) -> dict[int, float]:
-    """Return percent in use by core number, omitting cores whose counters did not advance."""
+    """Return percent in use by core number, omitting cores whose counters did not advance.
+
+    `before` and `after` are the results of `cores` for two samples: (ticks in use, all ticks) by core number.
+    """
     percentages: dict[int, float] = {}
     for number, (busy, total) in after.items():
         if number not in before:

@@ -51,9 +51,10 @@ class Devices:
 def parse(text: bytes) -> Devices:
     """Parse the lines `net NAME` and `disk NAME`."""
     names: dict[bytes, set[bytes]] = {b"net": set(), b"disk": set()}
-    for line in lines(text, 2 * MAX_DEVICES):
+    for line in lines(text, limit=2 * MAX_DEVICES):
         if match := _LINE.fullmatch(line):
-            names[match[1]].add(match[2])
+            kind, name = match.groups()
+            names[kind].add(name)
     return Devices(frozenset(names[b"net"]), frozenset(names[b"disk"]))
 
 

@@ -1,6 +1,8 @@
 """Disk I/O. Format: /proc/diskstats, in the kernel's Documentation/admin-guide/iostats.rst.
 
 Only whole, physical disks count (see `devices`): no partitions, and no loop, RAM, device-mapper or md devices.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class Disk:
 
 
 def counters(text: bytes, devices: Devices) -> Counters:
-    """Parse the counters of physical disks."""
+    """Parse /proc/diskstats into the counters of those disks that `devices` knows as whole and physical."""
     rows = _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
     by_disk = {name: (int(read), int(written), int(busy)) for name, read, written, busy in rows if devices.disk(name)}
     if b"nvme" in text:
@@ -59,7 +61,8 @@ def _drop_nvme_duplicates(by_disk: Counters, text: bytes) -> None:
         if path not in by_disk:
             continue
         namespace = subsystem + number
-        if any(by_disk.get(namespace, ())):
+        does_namespace_count = any(by_disk.get(namespace, ()))  # one of its counters is not 0
+        if does_namespace_count:
             del by_disk[path]
         else:
             by_disk.pop(namespace, None)
@@ -92,10 +95,14 @@ def measure(out: MutableMapping[str, float], before: Counters, after: Counters, 
 def parse(
     text: bytes, devices: Devices | None = None, before: Counters | None = None, seconds: float = 0.0
 ) -> tuple[Disk, ...] | Unsupported:
-    """Parse /proc/diskstats. The disks have rates if `before` has their counters from `seconds` ago."""
+    """Parse /proc/diskstats. The disks have rates if `before` has their counters from `seconds` ago.
+
+    `devices` says which disks are physical. Without it, their names decide.
+    """
     if not text:
         return Unsupported("no /proc/diskstats")
     after = counters(text, devices or Devices())
+    # Valid lines without a physical disk are no error, and give an empty result.
     if not after and _LINE.search(b"\n" + text) is None:
         return malformed(text) if text.strip() else Unsupported("no disks")
 
@@ -104,7 +111,9 @@ def parse(
         rates: dict[str, float] = {}
         if before is not None and seconds > 0:
             measure(rates, before, {name: after[name]}, seconds)
-        disks.append(Disk(clean(name, 64), rates.get("disk.read"), rates.get("disk.write"), rates.get("disk.busy")))
+        disks.append(
+            Disk(clean(name, limit=64), rates.get("disk.read"), rates.get("disk.write"), rates.get("disk.busy"))
+        )
     return tuple(disks)
 
 

@@ -3,6 +3,9 @@
 That script uses only files that everybody can read, and commands that change nothing. It works in containers, on boards
 without a DMI table, and with a restricted /proc. Unknown values are '' or 0. Each section of its output starts with
 `@gridtui-facts NAME`. Formats: os-release(5), proc(5), sysfs, systemd-detect-virt(1).
+
+The DMI table is the firmware's description of the machine, with its vendor and product. A capability is a word for
+something that a node has, such as `docker` or `kvm`.
 """
 
 from __future__ import annotations
@@ -94,8 +97,8 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
     dmi = _parse_assignments(read("dmi"))
     cpu = _parse_cpu(read("cpu"), read("topology"), _first_line(read("online")))
     ram = memory.parse(read("memory").strip(b"\n"))
-    boot = uptime.parse(read("boot"), b"0.00 ")  # we only want it to check the boot id
-    container = _first_line(read("container"), 32)
+    boot = uptime.parse(read("boot"), uptime=b"0.00 ")  # a dummy uptime: we only need the validated boot id
+    container = _first_line(read("container"), limit=32)
     capabilities = _find_capabilities(sections)
     extra = {
         "container": container,
@@ -112,7 +115,7 @@ def parse_facts(node: str, text: bytes, now: float) -> Facts:
         os_name=release.get("PRETTY_NAME", ""),
         kernel=kernel,
         arch=arch,
-        virt=_identify_virtualisation(_first_line(read("virt"), 32), container, dmi, read("flags")),
+        virt=_identify_virtualisation(_first_line(read("virt"), limit=32), container, dmi, read("flags")),
         vendor=drop_placeholder(dmi.get("sys_vendor", "")),
         product=drop_placeholder(dmi.get("product_name", "")) or _first_line(read("board")),
         cpu_model=cpu.model,
@@ -133,6 +136,7 @@ def _split_sections(text: bytes) -> dict[str, bytes]:
     """Return the text of each section by its name. If a name is repeated, the first section counts."""
     _, *pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
     sections: dict[str, bytes] = {}
+    # The pieces are a section's name and its text, in turn.
     for name, body in zip(pieces[::2], pieces[1::2], strict=True):
         sections.setdefault(name.decode("ascii"), body)
     return sections
@@ -140,20 +144,23 @@ def _split_sections(text: bytes) -> dict[str, bytes]:
 
 def _first_line(text: bytes, limit: int = 128) -> str:
     """Return the first line that is not blank, sanitised and cut to `limit` characters, or "" if there is none."""
-    for line in lines(text, 64):
+    for line in lines(text, limit=64):
         if line.strip():
             return clean(line.strip(), limit)
     return ""
 
 
 def _parse_uname(text: bytes) -> list[str]:
-    """Return the host name, the kernel's release and the architecture. Those that are missing are empty."""
-    values = [clean(line.strip(), 128) for line in lines(text.strip(b"\n"), 3)]
+    """Return the host name, the kernel's release and the architecture, from one line each. Missing ones are ""."""
+    values = [clean(line.strip(), limit=128) for line in lines(text.strip(b"\n"), limit=3)]
     return [*values, "", "", ""][:3]
 
 
 def _describe_confidentiality(capabilities: frozenset[str]) -> str:
-    """Name the kind of confidential virtual machine that the node claims to be, or return "" if it is none."""
+    """Name the kind of confidential virtual machine that the node claims to be, or return "" if it is none.
+
+    Such a machine's memory is encrypted against its host, by SEV-SNP of AMD or TDX of Intel.
+    """
     for kind in ("sev-snp", "tdx"):
         if kind in capabilities:
             return f"{kind} (unverified)"
@@ -177,6 +184,7 @@ def parse_interfaces(text: bytes) -> tuple[str, ...]:
     The address of our login comes first. Unknown values are `-`.
     """
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
+    # Such as `/sys/class/net/eth0/address:02:00:00:00:00:01`.
     macs = dict(re.findall(rf"^/sys/class/net/([^/]+)/address:{_MAC}$", listing, re.M))
     login = _LOGIN.search(listing)
     login_address = login[1] if login else ""
@@ -185,6 +193,7 @@ def parse_interfaces(text: bytes) -> tuple[str, ...]:
     other_entries = []
     for name, address, prefix in _ADDRESS.findall(listing):
         mac = macs.get(name, "-")
+        # A point-to-point address is followed by ` peer` in place of a prefix such as `/24`.
         entry = f"{name} {mac} {address}" + prefix.removesuffix(" peer")
         if address == login_address:
             login_entries.append(entry)
@@ -192,15 +201,20 @@ def parse_interfaces(text: bytes) -> tuple[str, ...]:
             other_entries.append(entry)
 
     entries = login_entries + other_entries
+    # Without the output of `ip`, we still know the address of our login.
     if not entries and login_address:
         return (f"- - {login_address}",)
     return tuple(entries[:32])
 
 
 def parse_cards(text: bytes) -> str:
-    """Find the cards below each bridge, bond or VLAN in the output of `INTERFACES`, as words `INTERFACE,CARD,MAC`.
+    """Find the network cards below each bridge, bond or VLAN in the output of `INTERFACES`.
 
-    A card in a bond has two addresses: the bond's, and its own, to which it returns when the node is off.
+    Return words `INTERFACE,CARD,MAC`, separated by spaces. A card in a bond gets two words, because it has two
+    addresses: the bond's, and its own, to which it returns when the node is off.
+
+    The output lists paths in /sys/class/net. `eth0/device` shows that eth0 is a card, and `br0/lower_eth0` shows that
+    br0 lies on top of it. A line that ends in `eth0/address:MAC` has a hardware address.
     """
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
     cards = set(re.findall(_INTERFACE_FOLDER + "device", listing))
@@ -211,8 +225,8 @@ def parse_cards(text: bytes) -> str:
     macs = sorted(set(re.findall(_INTERFACE_FOLDER + r"[\w/]{1,32}:" + _MAC + "$", listing, re.M)))
 
     words = []
-    names = dict.fromkeys(entry.split()[0] for entry in parse_interfaces(text))
-    for name in names:
+    names_with_address = dict.fromkeys(entry.split()[0] for entry in parse_interfaces(text))
+    for name in names_with_address:
         own_cards = _find_interfaces_below(name, links) & cards
         words += [f"{name},{card},{mac}" for card, mac in macs if card in own_cards][:16]
     return " ".join(words)
@@ -234,14 +248,15 @@ _ASSIGNMENT = re.compile(rb"([A-Za-z_]{1,32})=(.*)")
 def _parse_assignments(text: bytes) -> dict[str, str]:
     """Parse `NAME=value` lines, with the shell quoting of os-release(5)."""
     values: dict[str, str] = {}
-    for line in lines(text, 128):
+    for line in lines(text, limit=128):
         if match := _ASSIGNMENT.fullmatch(line.strip()):
-            value = match[2].strip()
+            name, value = match.groups()
+            value = value.strip()
             is_quoted = len(value) >= 2 and value[:1] == value[-1:] and value[:1] in b"\"'"
             if is_quoted:
                 # Drop the quotes, and each backslash that protects a special character.
                 value = re.sub(rb"\\([$\"`\\])", rb"\1", value[1:-1])
-            values[match[1].decode("ascii")] = clean(value, 128)
+            values[name.decode("ascii")] = clean(value, limit=128)
     return values
 
 
@@ -285,6 +300,7 @@ def _identify_virtualisation(detected: str, container: str, dmi: Mapping[str, st
             return virt
     if re.search(rb"\bhypervisor\b", flags):
         return "vm-other"
+    # Finding no sign of a virtual machine only means something if both sources could be read.
     return "none" if flags and product.strip() else ""
 
 
@@ -301,9 +317,11 @@ def _parse_cpu(cpuinfo: bytes, topology: bytes, online: str) -> _Cpu:
     """Combine /proc/cpuinfo with the counts from /sys and getconf, because each of them can be incomplete.
 
     `topology` has three numbers: the cores, counted by a new and by an old file in /sys, and the sockets.
+
+    `online` is the number of logical CPUs that getconf has printed.
     """
     info = _parse_cpuinfo(cpuinfo)
-    counts = [int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), 3)]
+    counts = [int(line) if re.fullmatch(rb"\d{1,5}", line.strip()) else 0 for line in lines(topology.strip(), limit=3)]
     cores, cores_by_old_file, sockets = [*counts, 0, 0, 0][:3]
     online_count = int(online) if re.fullmatch(r"[0-9]{1,5}", online) else 0
     return _Cpu(
@@ -321,19 +339,19 @@ def _parse_cpuinfo(text: bytes) -> _Cpu:
     cores: set[bytes] = set()
     sockets: set[bytes] = set()
     socket = b""
-    for line in lines(text, 65536):
+    for line in lines(text, limit=65536):
         key, _, value = line.partition(b":")
         key = key.strip()
         value = value.strip()
         if key == b"processor":
             logical += 1
         elif key in (b"model name", b"cpu model", b"Model", b"Hardware", b"uarch") and not model:
-            model = clean(value, 128)
+            model = clean(value, limit=128)
         elif key == b"physical id":
             socket = value[:16]
             sockets.add(socket)
         elif key == b"core id":
-            cores.add(socket + b"/" + value[:16])
+            cores.add(socket + b"/" + value[:16])  # the id of a core is unique only within its socket
     return _Cpu(model, logical, len(cores), len(sockets))
 
 
@@ -345,14 +363,17 @@ _NVIDIA_ERROR = re.compile(rb"NVIDIA-SMI|No devices|NVML|^\[|:|\.\s*$")
 
 def _list_nvidia_gpus(text: bytes) -> list[str]:
     """Return the names of the cards that nvidia-smi has listed."""
-    names = [line for line in lines(text, _MAX_GPUS) if not _NVIDIA_ERROR.search(line)]
-    return [clean(name.strip(), 64) for name in names if name.strip()]
+    names = [line for line in lines(text, limit=_MAX_GPUS) if not _NVIDIA_ERROR.search(line)]
+    return [clean(name.strip(), limit=64) for name in names if name.strip()]
 
 
 def _list_other_gpus(text: bytes) -> list[str]:
-    """Return the names of the cards of AMD and Intel, from lines `PATH:VALUE`."""
+    """Return the names of the cards of AMD and Intel, from lines like `/sys/class/drm/card0/device/vendor:0x1002`.
+
+    A card without a product name is named after its vendor and its device id.
+    """
     cards: dict[bytes, dict[bytes, bytes]] = {}
-    for line in lines(text, _MAX_GPUS):
+    for line in lines(text, limit=_MAX_GPUS):
         if match := _DRM.fullmatch(line):
             card, file, value = match.groups()
             cards.setdefault(card, {})[file] = value.strip()
@@ -361,8 +382,8 @@ def _list_other_gpus(text: bytes) -> list[str]:
     for files in cards.values():
         vendor = _VENDORS.get(files.get(b"vendor", b""))
         if vendor:
-            product = clean(files.get(b"product_name", b""), 64)
-            device_id = clean(files.get(b"device", b""), 16)
+            product = clean(files.get(b"product_name", b""), limit=64)
+            device_id = clean(files.get(b"device", b""), limit=16)
             names.append(product or f"{vendor} GPU {device_id}")
     return names
 
@@ -374,13 +395,14 @@ def _find_capabilities(sections: Mapping[str, bytes]) -> frozenset[str]:
     """Return the words for what a node has: programs, devices, security modules and features of its CPU."""
     capabilities: set[str] = set()
     known_programs = {name.encode() for name in PROGRAMS}
-    for line in lines(sections.get("programs", b""), 256):
+    for line in lines(sections.get("programs", b""), limit=256):
         if line in known_programs:
             program = line.decode("ascii")
             capabilities.add(_CAPABILITY_NAMES.get(program, program))
-    capabilities.discard("")
+    capabilities.discard("")  # the name of the programs that `_CAPABILITY_NAMES` drops
 
-    for line in lines(sections.get("has", b""), 256):
+    # This section has one finished capability per line, such as `kvm`.
+    for line in lines(sections.get("has", b""), limit=256):
         if _WORD.fullmatch(line):
             capabilities.add(line.decode("ascii"))
 
@@ -390,10 +412,11 @@ def _find_capabilities(sections: Mapping[str, bytes]) -> frozenset[str]:
     cpu_flags = set(sections.get("flags", b"").split())
     if b"tdx_guest" in cpu_flags:
         capabilities.add("tdx")
-    if b"vmx" in cpu_flags or b"svm" in cpu_flags:
+    if b"vmx" in cpu_flags or b"svm" in cpu_flags:  # the flags of Intel and of AMD
         capabilities.add("hardware-virtualisation")
 
-    # Confidential guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
+    # Some confidential virtual machines have no device that shows this, because a further layer (a paravisor) hides it,
+    # as on Azure. systemd 254 and later detect them, and the section `cvm` has its answer.
     confidential_kind = sections.get("cvm", b"").strip()
     if confidential_kind in (b"sev-snp", b"tdx"):
         capabilities.add(confidential_kind.decode())

@@ -39,6 +39,8 @@ def parse(mounts: bytes, sysfs: bytes) -> RuleReadings | Unsupported:
 
     `mounts` has the list of the probe `filesystems`, a line `ro DEVICE...`, and lines `fstab MODE POINT`.
     `sysfs` has lines `PATH:VALUE`.
+
+    The result has the readings by rule, and then by object.
     """
     files = _parse_files(sysfs)
     findings = [
@@ -57,10 +59,10 @@ def parse(mounts: bytes, sysfs: bytes) -> RuleReadings | Unsupported:
 
 
 def _parse_files(text: bytes) -> Files:
-    """Parse lines `PATH:VALUE`. Several lines of one file are joined by spaces."""
+    """Parse lines `PATH:VALUE`. Several lines of one file are joined by spaces, and their length is limited."""
     files: Files = {}
-    for line in lines(text, 20_000):
-        path, _, value = clean(line, 300).partition(":")
+    for line in lines(text, limit=20_000):
+        path, _, value = clean(line, limit=300).partition(":")
         if path in files:
             value = files[path][:300] + " " + value
         files[path] = value
@@ -82,14 +84,16 @@ def _sum_numbers(text: str) -> int:
 
 
 def _find_first_points(mounts: bytes) -> dict[str, str]:
-    """Return the first mount point of each device, by its number such as `8:1`."""
+    """Return the first mount point of each device, by its number such as `8:1`. `mounts` is as in `parse`."""
+    # In reverse, so that an earlier mount overwrites a later one.
     return {device: point for device, point, _ in reversed(list_mounts(mounts))}
 
 
 def _find_read_only(mounts: bytes) -> Findings:
-    """Find the file systems that are read-only although they should be writable.
+    """Find the file systems that are read-only although they should be writable. `mounts` is as in `parse`.
 
-    A reading of 0 with a text means that it is read-only, but may be meant to be. Only its history can tell.
+    Each file system gets a reading. 1 means that it has turned read-only. 0 with a text means that it is read-only, but
+    may be meant to be: only its history can tell.
     """
     read_only_devices = _list_read_only_devices(mounts)
     mounted_writable = {device for device, _, is_writable in list_mounts(mounts) if is_writable}
@@ -104,15 +108,18 @@ def _find_read_only(mounts: bytes) -> Findings:
         # After an error, the kernel makes the file system read-only, but leaves its mounts `rw`.
         elif device in mounted_writable or fstab_modes.get(point) == b"rw":
             reading = Reading(1.0, problem)
-        elif point not in fstab_modes:
+        elif point not in fstab_modes:  # nothing says how it should be mounted
             reading = Reading(0.0, problem)
-        else:
+        else:  # fstab says that it is meant to be read-only
             reading = Reading(0.0)
         yield "fs.readonly", point, reading
 
 
 def _list_read_only_devices(mounts: bytes) -> set[str]:
-    """Return the devices whose file system is read-only, and may have become so after an error."""
+    """Return the devices whose file system is read-only, and may have become so after an error.
+
+    `mounts` lists read-only devices in a line like `ro 8:1 0:42`. The line of a mount begins like `8:1 ext4`.
+    """
     listed = b" ".join(re.findall(rb"^ro (.*)", mounts, re.M)).decode(errors="replace").split()
     # These two types never turn read-only after an error, and would give false alarms. ZFS mounts its snapshots `rw`,
     # and the fstab of Fedora Atomic says `rw` of its image.
@@ -156,6 +163,7 @@ def _find_btrfs_faults(files: Files) -> Findings:
 def _find_degraded_arrays(files: Files) -> Findings:
     """Report the state of each software RAID (md) that is in use."""
     for array, state in _match_files(files, "/sys/block/([^/]+)/md/array_state"):
+        # `clear` is the state of an array that has no disks.
         if state != "clear":
             yield "raid.state", f"/dev/{array}", _judge_array(files, array, state)
 
@@ -194,7 +202,7 @@ def _find_degraded_pools(files: Files) -> Findings:
 
 
 def _find_undervoltage(files: Files) -> Findings:
-    """Report whether a Raspberry Pi gets too little voltage."""
+    """Report whether a Raspberry Pi gets too little voltage. Its sensor chip `rpi_volt` then has the alarm 1."""
     for chip, alarm in _match_files(files, "/sys/class/hwmon/([^/]+)/in0_lcrit_alarm"):
         if files.get(f"/sys/class/hwmon/{chip}/name") == "rpi_volt":
             yield "power.undervoltage", "", Reading(float(alarm == "1"), "under-voltage: the power supply is too weak")

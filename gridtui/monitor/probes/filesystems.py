@@ -3,6 +3,8 @@
 filesystems.sh lists mounts in lines `DEVICE TYPE MODE POINT`, such as `8:1 ext4 rw /home`, and runs `stat -f` on them.
 A hung network mount must not block it. So it only asks about known local types, and only if their path crosses no mount
 that can hang. Bind mounts of one device count once, and a writable one is preferred.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -68,12 +70,12 @@ def unescape(point: bytes) -> bytes:
 
 def decode_point(point: bytes) -> str:
     """Return the sanitised name of a mount point from fstab, which may have escapes and a slash at its end."""
-    return clean(unescape(point), 256).rstrip("/") or "/"
+    return clean(unescape(point), limit=256).rstrip("/") or "/"
 
 
 def _match_mounts(text: bytes) -> list[re.Match[bytes]]:
     """Match each line with `_MOUNT`. Other lines, such as those of risky mounts, are left out."""
-    matches = map(_MOUNT.fullmatch, lines(text, MAX_MOUNTS))
+    matches = map(_MOUNT.fullmatch, lines(text, limit=MAX_MOUNTS))
     return [match for match in matches if match]
 
 
@@ -82,13 +84,16 @@ def list_mounts(text: bytes) -> list[tuple[str, str, bool]]:
     mounts = []
     for mount in _match_mounts(text):
         if mount["type"] != b"tmpfs":
-            point = clean(unescape(mount["point"]), 256)
+            point = clean(unescape(mount["point"]), limit=256)
             mounts.append((mount["device"].decode(), point, mount["mode"] == b"rw"))
     return mounts
 
 
 def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported:
-    """Combine the list of mounts with their `figures`, the lines of `stat -f`."""
+    """Combine the list of mounts with their `figures`, the lines of `stat -f`.
+
+    A read-only mount is left out if the same device is also mounted writable.
+    """
     listed = _match_mounts(mounts)
     if not listed:
         return Unsupported("no local file system")
@@ -101,10 +106,13 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
 
 
 def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list[FileSystem]:
-    """Return the mounts that have a size. The lines of `stat -f` are in the same order, but some may be missing."""
+    """Return a file system for each mount that has a size in `figures`, the output of `stat -f`.
+
+    The mounts are matches of `_MOUNT`. The lines of `figures` are in the same order, but some may be missing.
+    """
     systems = []
     figures += b"\n"
-    position = 0
+    position = 0  # where the next unused line of `figures` begins
     for mount in mounts:
         path = unescape(mount["point"])
         numbers = _STAT.match(figures, position)
@@ -119,8 +127,8 @@ def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list
         if free_blocks > blocks:  # the number underflows when root uses its reserve
             free_blocks = 0
         system = FileSystem(
-            mount=clean(path, 256),
-            type=clean(mount["type"], 32),
+            mount=clean(path, limit=256),
+            type=clean(mount["type"], limit=32),
             device=mount["device"].decode("ascii"),
             read_only=mount["mode"] == b"ro",
             size=blocks * block_size,
@@ -134,13 +142,14 @@ def _combine_with_figures(mounts: list[re.Match[bytes]], figures: bytes) -> list
 
 
 def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, bytes]:
-    """Return the lines of the writable mounts that lack figures, by mount point.
+    """Return the lines of `mounts` about writable mounts whose device is not among the `measured`, by mount point.
 
     A line begins with `RISKY` if the node has not even tried to measure it.
     """
     measured_devices = {system.device for system in measured}
     unmeasured = {}
-    for line in lines(mounts, MAX_MOUNTS):
+    for line in lines(mounts, limit=MAX_MOUNTS):
+        # One line gives one mount, or none.
         for device, point, is_writable in list_mounts(line.removeprefix(RISKY)):
             if is_writable and device not in measured_devices:
                 unmeasured[point] = line
@@ -148,8 +157,11 @@ def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, 
 
 
 def parse_one(line: bytes, numbers: str) -> tuple[FileSystem, ...]:
-    """Combine a line of `find_unmeasured` with the numbers that root has read. The result is empty if that fails."""
-    path = unescape(line.split(b" ")[-1])
+    """Combine a line of `find_unmeasured` with the numbers that root has read. The result is empty if that fails.
+
+    `numbers` are the six that `stat -f` prints before the path: see `_STAT`.
+    """
+    path = unescape(line.split(b" ")[-1])  # the line ends with the mount point
     systems = parse(line, numbers.encode() + b" " + path)
     return () if isinstance(systems, Unsupported) else systems
 

@@ -128,9 +128,13 @@ class Decoder:
         self._header: _Header | None = None
         """That of the block which is being received."""
         self._began = 0.0
+        """The wall-clock time at which `_header` has arrived."""
         self._requested = 0
+        """The number of the latest request. They count from 1."""
         self._answered = 0
+        """The number of the latest complete block."""
         self._error: str | None = None
+        """The message of the first ProbeError, which all later calls of `feed` repeat."""
         self._gpu_wait_began = 0.0
         """Monotonic time; 0 if the latest request has not waited for nvidia-smi."""
         self._gpu_wait_ended: float | None = 0.0
@@ -159,6 +163,7 @@ class Decoder:
         Add them to a timeout, because nvidia-smi has a time limit of its own.
         """
         ended = time.monotonic() if self._gpu_wait_ended is None else self._gpu_wait_ended
+        # The limit leaves room for two calls of nvidia-smi. A longer wait is a hang, and must lead to a timeout.
         return min(ended - self._gpu_wait_began, 2 * NVIDIA_TIMEOUT + 5)
 
     def tick(self, tier: Tier) -> bytes:
@@ -184,7 +189,8 @@ class Decoder:
     def _read_single_fast_block(self, data: bytes, now: float) -> list[Block] | None:
         """Take a short cut if `data` is exactly the expected FAST block, as it usually is. Otherwise return None."""
         number = self._answered + 1
-        if self._buffer or self._header or number > self._requested or len(data) > self._limit:
+        has_unfinished_input = self._buffer or self._header
+        if has_unfinished_input or number > self._requested or len(data) > self._limit:
             return None
         header = b"%s%d fast -\n" % (self._begin, number)
         trailer = b"%s%d\n" % (self._end, number)
@@ -214,7 +220,11 @@ class Decoder:
         return blocks
 
     def _track_gpu_wait(self) -> None:
-        """Note when the output stops at the start of the section for nvidia-smi, and when it goes on."""
+        """Update the times behind `gpu_wait`, after output has arrived.
+
+        The node prints the marker of the section `gpus.nvidia`, and then runs nvidia-smi. So the wait begins when the
+        output ends with that marker, and it ends with the next output.
+        """
         if self._buffer.endswith(self._mark + b"gpus.nvidia\n") and not self._gpu_wait_began:
             self._gpu_wait_began = time.monotonic()
             self._gpu_wait_ended = None
@@ -255,7 +265,10 @@ class Decoder:
         del self._buffer[:count]
 
     def _find_line_end(self, start: int, line_name: str) -> int | None:
-        """Return the position of the newline that ends a header or trailer, or None if it has not arrived yet."""
+        """Return the position of the first newline from `start` on, or None if it has not arrived yet.
+
+        Raises ProbeError if the line is too long. `line_name` is `header` or `trailer`, for its message.
+        """
         line_end = self._buffer.find(b"\n", start, start + _MAX_LINE)
         if line_end >= 0:
             return line_end
@@ -276,7 +289,7 @@ class Decoder:
         clock_step = 0.0
         if match["clock"] != b"-":
             clock = float(match["clock"])
-            clock_step = 0.0 if b"." in match["clock"] else 1.0
+            clock_step = 0.0 if b"." in match["clock"] else 1.0  # its resolution in seconds
         return _Header(number, _TIERS[match["tier"]], clock, clock_step, size=line_end)
 
     def _take_block(self, now: float) -> Block | None:
@@ -289,7 +302,7 @@ class Decoder:
         number_start = body_end + len(self._end)
         line_end = self._find_line_end(number_start, "trailer")
         if line_end is None:
-            self._scanned = body_end
+            self._scanned = body_end  # the next search finds this trailer again at once
             return None
         number = _NUMBER.match(self._buffer, number_start, line_end)
         if number is None or int(number[0]) != header.number:
@@ -302,7 +315,16 @@ class Decoder:
         self._answered = header.number
         self._scanned = 0
         size = header.size + line_end + 1
-        return Block(header.number, header.tier, sections, header.clock, header.clock_step, self._began, now, size)
+        return Block(
+            header.number,
+            header.tier,
+            sections,
+            header.clock,
+            header.clock_step,
+            began=self._began,
+            ended=now,
+            size=size,
+        )
 
     def _find_trailer(self) -> int | None:
         """Return the position in the buffer at which the trailer begins, or None if it has not arrived yet."""

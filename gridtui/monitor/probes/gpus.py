@@ -109,7 +109,7 @@ class Gpu:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether the load shows a program, which may be hidden."""
+        """Whether the load is so high that a program must be using the card, even if we see no process."""
         is_empty = not self.unified and self.memory_used is not None and self.memory_used < MIN_WORKING_MEMORY
         return (self.share or 0) > BUSY_PERCENT and not is_empty
 
@@ -142,10 +142,13 @@ class Gpu:
 
 
 def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> bool:
-    """Whether more of a card's memory is in use than a desktop needs. `is_shared` means that it is the main memory.
+    """Whether more of a card's memory is in use than a desktop needs.
 
-    In a container, that is the only sign of the host's processes. A card is free if it has no `processes`, and neither
-    `is_loaded` nor is filled. playbooks/roles/reboot/files/gpus.sh decides the same on a node.
+    `memory` and `free` are its total and free bytes. `is_shared` means that the card uses the node's main memory, whose
+    usage says nothing about the card.
+
+    In a container, filled memory is the only sign of the host's processes. A card is free if it has no `processes`, is
+    not loaded (`Gpu.is_loaded`) and is not filled. playbooks/roles/reboot/files/gpus.sh decides the same on a node.
     """
     if is_shared or memory is None or free is None:
         return False
@@ -155,7 +158,12 @@ def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> 
 def parse(
     nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b"", types: bytes = b""
 ) -> tuple[Gpu, ...] | Unsupported:
-    """Parse the sections that gpus.sh prints. Each may be empty."""
+    """Parse the sections that gpus.sh prints. Each may be empty.
+
+    `nvidia` and `amd` describe the cards. `pci` has NVIDIA's devices on the PCI bus, and the node's main memory. `apps`
+    has the processes on NVIDIA's cards: as XML if a card has MIG on, and otherwise as CSV. `owners` has the users and
+    jobs of the processes, and the claims. `types` is XML that says which processes also draw.
+    """
     gpus: list[Gpu] = []
     why_none = "no GPU"
     if nvidia.strip():
@@ -178,24 +186,25 @@ def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
 
     `text` is the output of nvidia-smi, followed by `status N`. `pci` lists NVIDIA's devices on the PCI bus.
     """
-    *output, last_line = lines(text.rstrip(b"\n"), 2 * MAX_GPUS)
+    *output, last_line = lines(text.rstrip(b"\n"), limit=2 * MAX_GPUS)
     status = _STATUS.fullmatch(last_line)
-    if status is None or status[1] in _TIMED_OUT:
-        return [_build_broken("", _HUNG)], ""
+    if status is None or status[1] in _TIMED_OUT:  # the line is also missing if the time has run out
+        return [_build_broken(bus="", problem=_HUNG)], ""
     gpus = _parse_cards(output)
     started_by_bus = _parse_pci(pci)
     # The reason is on standard output: `NVIDIA-SMI has failed because ...`, `No devices were found`.
-    message = clean(b" ".join(output).strip(), 200) or "nvidia-smi exited with status " + status[1].decode()
+    message = clean(b" ".join(output).strip(), limit=200) or "nvidia-smi exited with status " + status[1].decode()
 
     # A card that the driver has started, but does not list, is only hidden from this login, as by Slurm.
     if not gpus:
         should_have_cards = bool(started_by_bus) or b"version mismatch" in text
         are_all_hidden = b"No devices" in text and all(started_by_bus.values())
         if should_have_cards and not are_all_hidden:
-            return [_build_broken("", _explain_driver_fault(text, message))], ""
+            return [_build_broken(bus="", problem=_explain_driver_fault(text, message))], ""
 
     # One lost card can fail the query for all. So a card only counts as missing if another one works.
-    if all(gpu.bus for gpu in gpus) and any(not gpu.problem for gpu in gpus):
+    are_addresses_known = all(gpu.bus for gpu in gpus)
+    if are_addresses_known and any(not gpu.problem for gpu in gpus):
         listed = {gpu.bus for gpu in gpus}
         for bus, is_started in started_by_bus.items():
             if not is_started and bus not in listed:
@@ -215,7 +224,7 @@ def _parse_cards(output: list[bytes]) -> list[Gpu]:
             gpus = [gpu for gpu in gpus if gpu.bus != bus]
             gpus.append(_build_broken(bus, _LOST))
         else:
-            gpus.append(_build_broken("", f"a GPU {_LOST}"))
+            gpus.append(_build_broken(bus="", problem=f"a GPU {_LOST}"))
     return gpus
 
 
@@ -224,6 +233,7 @@ def _parse_pci(text: bytes) -> dict[str, bool]:
 
     Cards that have another driver, such as nouveau or that for virtual machines, are left out.
     """
+    # Such as `0000:01:00.0 0x030000 nvidia started`: address, class, and the driver or `-` for none.
     rows = re.findall(rb"^([0-9a-f:.]{12}) 0x03\w+ (?:nvidia|-)( started)?$", text, re.M)
     return {bus.decode(): bool(started) for bus, started in rows[:MAX_GPUS]}
 
@@ -262,14 +272,15 @@ def _parse_card(line: bytes) -> Gpu | None:
         newer_fields = fields[-5:]
         fields = fields[:-5]
     index, uuid, *name_parts, share, total, used, free, celsius, watts = fields
+    # The two slowdowns, by hardware and by software, are `Active` if the card is throttled because of heat.
     bus, ecc_errors, *slowdowns, mig_mode = newer_fields
 
     is_lost = bool(re.search(rb"GPU is lost|requires reset", line)) or total == b"[Unknown Error]"
     has_mig = mig_mode == b"Enabled"
-    state, problem = _judge_card(is_lost, _parse_number(ecc_errors), b"Active" in slowdowns, has_mig)
+    state, problem = _judge_card(is_lost, _parse_number(ecc_errors), is_too_hot=b"Active" in slowdowns, has_mig=has_mig)
     return Gpu(
-        name=clean(b",".join(name_parts), 64),
-        uuid="" if b"N/A" in uuid else clean(uuid, 64),
+        name=clean(b",".join(name_parts), limit=64),
+        uuid="" if b"N/A" in uuid else clean(uuid, limit=64),
         share=_parse_percent(share),
         memory=_parse_mebibytes(total),
         memory_used=_parse_mebibytes(used),
@@ -280,7 +291,7 @@ def _parse_card(line: bytes) -> Gpu | None:
         bus=_find_bus(bus),
         state=state,
         problem=problem,
-        unified=total in (b"[N/A]", b"[Not Supported]") and not has_mig,
+        unified=total in (b"[N/A]", b"[Not Supported]") and not has_mig,  # it has no memory of its own
         lacks_instances=problem == _NO_INSTANCES,
     )
 
@@ -296,7 +307,7 @@ def _judge_card(is_lost: bool, ecc_errors: float | None, is_too_hot: bool, has_m
     if is_too_hot:
         return State.WARNING, "slows down because it is too hot; fix: check its fans and the airflow"
     if has_mig:
-        return State.WARNING, _NO_INSTANCES  # until `_add_xml` finds some
+        return State.WARNING, _NO_INSTANCES  # `_split_into_instances` clears this problem if it finds instances
     return State.OK, ""
 
 
@@ -317,9 +328,11 @@ def _drop_desktop(gpus: list[Gpu], xml: bytes) -> list[Gpu]:
     """
     types = re.findall(rb"<pid>(\d{1,9})</pid>\s*<type>([A-Z+]+)<", xml)
     drawing = {int(pid) for pid, kind in types if kind == b"C+G"}
-    drawing -= {int(pid) for pid, kind in types if b"G" not in kind}  # it only computes on another card
+    # A process is listed once for each card. If it only computes on one of them, it is no part of the desktop.
+    drawing -= {int(pid) for pid, kind in types if b"G" not in kind}
 
     def computes(process: GpuProcess) -> bool:
+        """Whether a process does real work: it belongs to a job, or is neither of the desktop nor the MPS server."""
         if process.job:
             return True
         is_desktop = process.pid in drawing and (process.memory or 0) <= DESKTOP_PROCESS_MEMORY
@@ -333,13 +346,13 @@ def _add_apps(cards: list[Gpu], text: bytes) -> list[Gpu]:
     rows = re.findall(rb"^([^,\n]+), *(\d{1,9}), *([^,\n]*),? *(.*)", text, re.M)
     by_uuid: dict[str, list[GpuProcess]] = {}
     for uuid, pid, memory, name in rows[:MAX_PROCESSES]:
-        by_uuid.setdefault(clean(uuid, 64), []).append(_build_process(pid, memory, name))
+        by_uuid.setdefault(clean(uuid, limit=64), []).append(_build_process(pid, memory, name))
     return [replace(gpu, processes=tuple(by_uuid.get(gpu.uuid, ()))) for gpu in cards]
 
 
 def _build_process(pid: bytes, mebibytes: bytes, name: bytes) -> GpuProcess:
     """Return a process from the values of nvidia-smi. It puts a note such as `[Not Found]` in place of a name."""
-    command = "" if name.startswith(b"[") else clean(name, 200)
+    command = "" if name.startswith(b"[") else clean(name, limit=200)
     return GpuProcess(int(pid), _parse_mebibytes(mebibytes), command=command)
 
 
@@ -367,9 +380,10 @@ def _split_into_instances(card: Gpu, xml: bytes) -> list[Gpu]:
             pid, memory, name = _read_tags(element, b"pid", b"used_memory", b"process_name")
             processes.append((_read_instance_id(element), _build_process(pid, memory, name)))
 
-    instance_elements = devices_xml.split(b"<mig_device>")[1:100]
+    instance_elements = devices_xml.split(b"<mig_device>")[1:100]  # `Gpu.number` has room for 100 instances of a card
     if not instance_elements:
         return [replace(card, processes=tuple(process for _, process in processes))]
+    # `_judge_card` had to assume that there are none.
     if card.lacks_instances:
         card = replace(card, state=State.OK, problem="", lacks_instances=False)
 
@@ -438,16 +452,22 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
     for card in sorted(files_by_card, key=int)[:MAX_GPUS]:
         files = files_by_card[card]
         if files.get(b"vendor") == _AMD_VENDOR:
+            # The file `dev` has the number of the render device, such as `226:128`.
             processes = processes_by_device.get(files.get(b"dev", b""), ())
-            gpus.append(_build_amd_card(files, len(gpus), secondary, processes))
+            gpus.append(_build_amd_card(files, index=len(gpus), secondary=secondary, processes=processes))
     return gpus
 
 
 def _parse_amd_processes(text: bytes) -> dict[bytes, tuple[GpuProcess, ...]]:
     """Return the processes that have memory on each card, by the number of its render device, such as `226:128`.
 
-    The compute driver (kfd) names a card by an id. Each node of its topology has such an id and the minor number of the
-    render device.
+    The compute driver (kfd) names a card by an id. Three kinds of lines lead from a process to the render device:
+
+        .../kfd/proc/PID/vram_CARD_ID:BYTES
+        .../nodes/NODE/gpu_id:CARD_ID
+        .../nodes/NODE/properties:drm_render_minor MINOR
+
+    A NODE is an entry in the driver's list of devices. All render devices have the major number 226.
     """
     usages = re.findall(rb"/kfd/proc/(\d{1,9})/vram_(\d+):([1-9]\d{0,14})$", text, re.M)
     by_card_id: dict[bytes, list[GpuProcess]] = {}
@@ -463,7 +483,10 @@ def _parse_amd_processes(text: bytes) -> dict[bytes, tuple[GpuProcess, ...]]:
 
 
 def _build_amd_card(files: dict[bytes, bytes], index: int, secondary: bool, processes: tuple[GpuProcess, ...]) -> Gpu:
-    """Return a card from the content of its files in /sys, by their names."""
+    """Return a card from the content of its files in /sys, by their names.
+
+    The other arguments become the fields of `Gpu` with the same names.
+    """
     name = files.get(b"product_name") or b"AMD GPU " + files.get(b"device", b"")
     total = _parse_number(files.get(b"mem_info_vram_total", b""))
     used = _parse_number(files.get(b"mem_info_vram_used", b""))
@@ -473,11 +496,12 @@ def _build_amd_card(files: dict[bytes, bytes], index: int, secondary: bool, proc
     millidegrees = decimal(files.get(b"temp1_input", b""))
     microwatts = _parse_number(files.get(b"power1_average", files.get(b"power1_input", b"")))
 
-    # Only a GPU inside a processor has the voltage of the northbridge (amdgpu_pm.c), but not each of them has.
+    # There are two signs of a GPU inside a processor. Only such a GPU reports the voltage of the northbridge
+    # (amdgpu_pm.c). Not each of them does, so at most 1 GiB of memory counts as a sign too.
     has_northbridge = b"in1_input" in files
     has_little_memory = total is not None and total <= 1 << 30
     return Gpu(
-        name=clean(name, 64).strip(),
+        name=clean(name, limit=64).strip(),
         share=_parse_percent(files.get(b"gpu_busy_percent", b"")),
         memory=None if total is None else int(total),
         memory_used=None if used is None else int(used),
@@ -505,23 +529,27 @@ _CLAIM = re.compile(rb"^claim \d+," + _JOB_KEY + rb",([^,\n]+)(?:,\d+){4},([\d+]
 
 
 def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
-    """Add the user, age, command and job to each process, and the claims of jobs to each card."""
+    """Add the user, age, command and job to each process, and the claims of jobs to each card.
+
+    `text` is the section `gpus.owners`, with lines of `_PS_LINE`, `_JOB_OF_PROCESS` and `_CLAIM`.
+    """
     ps_rows = {int(pid): (user, age, command) for pid, user, age, command in _PS_LINE.findall(text)}
     jobs_by_pid = {int(pid): job.decode() for pid, job in _JOB_OF_PROCESS.findall(text)}
 
     users_by_job = {}
     claims = []
     for job, user, numbers in _CLAIM.findall(text)[:MAX_PROCESSES]:
-        users_by_job[job.decode()] = clean(user, 32)
-        claims.append((job.decode(), clean(user, 32), numbers.decode().split("+")))
+        users_by_job[job.decode()] = clean(user, limit=32)
+        claims.append((job.decode(), clean(user, limit=32), numbers.decode().split("+")))
 
     def describe(process: GpuProcess) -> GpuProcess:
+        """Return the process with its user, age, job and command, or unchanged if ps has not listed it."""
         if process.pid not in ps_rows:
             return process
         account, age, command = ps_rows[process.pid]
         job = jobs_by_pid.get(process.pid, "")
         # Root's jobs run under temporary accounts, so we prefer the user in the job's claim.
-        user = users_by_job.get(job) or clean(account, 32)
+        user = users_by_job.get(job) or clean(account, limit=32)
         return replace(process, user=user, age=float(age), job=job, command=clean(command.strip()))
 
     gpus = []
@@ -532,7 +560,10 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
 
 
 def read_faults(gpus: Iterable[Gpu]) -> dict[str, Reading]:
-    """Return the readings of the rule `gpu.state`, by the key of each card."""
+    """Return the state and the problem of each card, by its key. These are the readings of the rule `gpu.state`.
+
+    A fault of the whole driver has an empty key, and its text names no card.
+    """
     readings = {}
     for gpu in gpus:
         text = f"{gpu.title} {gpu.problem}" if gpu.key else gpu.problem
@@ -548,10 +579,12 @@ def metrics(value: tuple[Gpu, ...]) -> Mapping[str, float]:
         "gpu.mem.free": [float(gpu.memory_free) for gpu in value if gpu.memory_free is not None],
         "gpu.mem.used": _list_memory_shares(value),
         "gpu.temp": [gpu.celsius for gpu in value if gpu.celsius is not None],
-        # The cards that Prometheus gets from NVIDIA's exporter (DCGM) have neither, and their state is unknown.
+        # The cards that Prometheus gets from NVIDIA's exporter (DCGM) have no bus and no problem.
+        # Their state is unknown, so they are left out.
         "gpu.state": [float(gpu.state) for gpu in value if gpu.bus or gpu.problem],
     }
-    out = {"gpu.count": float(sum(gpu.index >= 0 for gpu in value))}
+    listed_count = sum(gpu.index >= 0 for gpu in value)  # a card that the driver does not list has the index -1
+    out = {"gpu.count": float(listed_count)}
     for name, values in values_by_metric.items():
         if values:
             out[name] = max(values)

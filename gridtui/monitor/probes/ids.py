@@ -14,6 +14,8 @@ own, in seconds since the epoch:
     end=1                             the last line
 
 Unknown values are omitted, never written as zero. Unknown keys are ignored, for forward compatibility.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -53,10 +55,14 @@ class Ids:
 
 
 def parse(text: bytes) -> Ids | Unsupported:
-    """Parse `now SECONDS` followed by the status file."""
+    """Parse a line `now SECONDS` with the node's time, followed by the status file.
+
+    The text is malformed if a line is invalid, a key is repeated, or the first or last line of the file is wrong.
+    An invalid value raises ValueError.
+    """
     if not text.strip():
         return Unsupported("no intrusion detection: the playbook `ids` sets it up")
-    first, *rest = lines(text.rstrip(b"\n"), _MAX_LINES + 1)
+    first, *rest = lines(text.rstrip(b"\n"), limit=_MAX_LINES + 1)
     now = _NOW.fullmatch(first)
     if now is None:
         return malformed(first)

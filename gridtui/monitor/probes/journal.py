@@ -53,10 +53,11 @@ def journal_command(unit: str, count: int = LINES, *, sudo: bool = False) -> str
     With `sudo`, the journal is read through `sudo -n`. Raises ProbeError for an invalid unit name.
     """
     if not _UNIT.fullmatch(unit) or unit.startswith("-"):
-        raise ProbeError(f"invalid unit name `{clean(unit, 80)}`")
+        raise ProbeError(f"invalid unit name `{clean(unit, limit=80)}`")
 
     variables = {"LINE_COUNT": min(_MAX_LINES, max(1, count)), "AS_ROOT": "sudo -n" if sudo else ""}
     command = build_command("journal.sh", variables=variables)
+    # After `sh -c SCRIPT`, the word `sh` becomes $0 and the unit becomes $1.
     # Valid unit names are safe within single quotes in every shell.
     return f"{command} sh '{unit}'"
 
@@ -78,9 +79,9 @@ def parse_journal(unit: str, status: int | None, stdout: bytes, stderr: bytes) -
     state = {}
     for line in properties.split(b"\n"):
         if match := _FIELD.fullmatch(line):
-            state[match[1].decode("ascii")] = clean(match[2], 200)
+            state[match[1].decode("ascii")] = clean(match[2], limit=200)
 
-    lines = tuple(clean(line, 2000) for line in entries.split(b"\n") if line.strip() not in (b"", _EMPTY))
+    lines = tuple(clean(line, limit=2000) for line in entries.split(b"\n") if line.strip() not in (b"", _EMPTY))
     if lines:
         return Journal(unit, state, lines[-_MAX_LINES:])
     if _DENIED.search(stderr):
@@ -95,5 +96,5 @@ def _explain_empty_journal(status: int | None, stderr: bytes) -> str:
     if status == _TIMED_OUT:
         return "journalctl timed out after 10 s"
     errors = [line for line in stderr.split(b"\n") if line.strip()]
-    message = clean(errors[0], 300) if errors else ""
+    message = clean(errors[0], limit=300) if errors else ""
     return message or f"journalctl exited with status {status}"

@@ -1,4 +1,7 @@
-"""Load averages and processes. Format: proc(5), /proc/loadavg."""
+"""Load averages and processes. Format: proc(5), /proc/loadavg.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
+"""
 
 from __future__ import annotations
 

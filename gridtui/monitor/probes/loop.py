@@ -1,6 +1,9 @@
 """Put together the probe loop, the shell script that runs on a node and answers each request with measurements.
 
 loop.sh is the loop itself, and explains how it works. This module adds its variables and the scripts of the probes.
+
+A probe measures one thing. Its tier (fast, GPU or slow) says which requests run it. The reply to a request is a block,
+which has the contents of some files and then the probes' named sections.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset(), findings: str = "")
     `nonce` marks the lines of the protocol. `skip` names probes to leave out, such as one that hung. `findings` is the
     section of that name from an earlier loop on this node.
     """
+    # A probe without sections only reads files, and has no script.
     probes = [probe for probe in PROBES if probe.sections and probe.name not in skip]
 
     parts = [format_variables(_choose_variables(nonce, probes)), format_variables(_parse_findings(findings))]
@@ -51,6 +55,7 @@ def script(nonce: str, skip: AbstractSet[str] = frozenset(), findings: str = "")
     parts.append(END_MARK)
     loop = "".join(parts)
 
+    # bootstrap.sh reads `size` bytes of the loop with dd, and the rest with `read`.
     bootstrap = format_variables({"size": len(loop) - _UNREAD}) + read_as_line("bootstrap.sh")
     return f"{bootstrap}\n{loop}\n".encode("ascii")
 
@@ -74,6 +79,9 @@ def _choose_variables(nonce: str, probes: list[Probe]) -> dict[str, str]:
 
 
 def _parse_findings(findings: str) -> dict[str, str]:
-    """Return the shell variables for stored findings. They came from the node, so an invalid text counts as none."""
+    """Turn a text that matches `FINDINGS` into the shell variables of three probes, such as `oom_finding`.
+
+    The text came from the node. If it is invalid, all variables are empty.
+    """
     match = FINDINGS.fullmatch(findings)
     return {f"{probe}_finding": match[probe] if match else "" for probe in ("oom", "packages", "restarts")}

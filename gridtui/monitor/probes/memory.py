@@ -1,6 +1,8 @@
 """Memory and swap. Format: proc(5), /proc/meminfo; `kB` there is 1024 bytes.
 
 `used` is total minus available, as `free` of procps 4 counts it.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ _TOP = re.compile(
 _SWAP = re.compile(rb"\nSwapTotal: ++([0-9]{1,15}+) kB\nSwapFree: ++([0-9]{1,15}+) kB\n")
 _SLAB = re.compile(rb"\nSReclaimable: +(\d{1,15}) kB\n")
 _SHARED = re.compile(rb"\nShmem: +(\d{1,15}) kB\n")
+# A line of ZFS's arcstats, such as `size 4 1048576`: the name, the type of the value, and bytes.
 _ARC = re.compile(rb"^(size|c_min) +4 +(\d{1,18})$", re.M)
 
 
@@ -49,7 +52,10 @@ def parse(text: bytes, arcstats: bytes = b"") -> MemoryUsage | Unsupported:
 
 
 def _read_fields(text: bytes, arcstats: bytes) -> tuple[int, int, int, int, int, int, int, bool] | Unsupported:
-    """Return the fields of `MemoryUsage`, in its order. For each sample, a tuple is faster to build."""
+    """Parse /proc/meminfo and ZFS's arcstats into the fields of `MemoryUsage`, in its order.
+
+    This runs for every sample, and a tuple is faster to build than that class. `arcstats` is empty without ZFS.
+    """
     top = _TOP.match(text)
     if top is None:
         return malformed(text) if text else Unsupported("no /proc/meminfo")
@@ -91,6 +97,8 @@ def _find_reclaimable_arc(arcstats: bytes, used: int) -> int:
     """Return the bytes that ZFS's cache (ARC) would give back, but at most `used`.
 
     The kernel counts the whole cache as used, although it shrinks to `c_min` on demand.
+
+    Both its `size` and that minimum are in `arcstats`, in bytes.
     """
     arc = dict(_ARC.findall(arcstats))
     if b"size" not in arc or b"c_min" not in arc:

@@ -1,6 +1,8 @@
 """Network I/O. Format: proc(5), /proc/net/dev.
 
 Counts physical interfaces only (see `devices`), and never `lo`.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class Interface:
 
 
 def counters(text: bytes, devices: Devices) -> Counters:
-    """Parse the counters of physical interfaces."""
+    """Parse /proc/net/dev into the counters of those interfaces that `devices` knows as physical."""
     by_interface = {}
     rows = _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
     for name, received, receive_errors, receive_drops, sent, send_errors, send_drops in rows:
@@ -78,10 +80,13 @@ def measure(out: MutableMapping[str, float], before: Counters, after: Counters, 
 def parse(
     text: bytes, devices: Devices | None = None, before: Counters | None = None, seconds: float = 0.0
 ) -> tuple[Interface, ...] | Unsupported:
-    """Parse /proc/net/dev. The interfaces have rates if `before` has their counters from `seconds` ago."""
+    """Parse /proc/net/dev. The interfaces have rates if `before` has their counters from `seconds` ago.
+
+    `devices` says which interfaces are physical. Without it, their names decide.
+    """
     if not text:
         return Unsupported("no /proc/net/dev")
-    if not text.startswith(b"Inter-|"):
+    if not text.startswith(b"Inter-|"):  # the start of the file's heading
         return malformed(text)
     after = counters(text, devices or Devices())
 
@@ -90,7 +95,9 @@ def parse(
         rates: dict[str, float] = {}
         if before is not None and seconds > 0:
             measure(rates, before, {name: after[name]}, seconds)
-        interfaces.append(Interface(clean(name, 64), rates.get("net.rx"), rates.get("net.tx"), rates.get("net.errors")))
+        interfaces.append(
+            Interface(clean(name, limit=64), rates.get("net.rx"), rates.get("net.tx"), rates.get("net.errors"))
+        )
     return tuple(interfaces)
 
 

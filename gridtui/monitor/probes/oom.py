@@ -35,7 +35,11 @@ class OomKills:
 
 
 def parse(text: bytes) -> OomKills | Unsupported:
-    """Parse the kernel's total, followed by the counters of cgroups and the records of jobs that have ended."""
+    """Parse the kernel's total, followed by the counters of cgroups and the records of jobs that have ended.
+
+    The first line is `oom_kill COUNT`. In a container it ends in ` container`, and the count is that of the host.
+    A cgroup has two counters: `oom_kill` for its killed processes, and `oom` for how often it has hit its own limit.
+    """
     head = _TOTAL.match(text)
     if head is None:
         return Unsupported("the kernel does not count them")
@@ -44,6 +48,7 @@ def parse(text: bytes) -> OomKills | Unsupported:
     reached_limit = set()
     is_cgroup_v2 = False
     for path, file, counter, count in _COUNTER.findall(text):
+        # Only counters above 0 are listed. cgroup v1 has no counter `oom`, so its kills all count as at the limit.
         if counter == b"oom" or file == b"oom_control":
             reached_limit.add(path)
         if counter == b"oom_kill":
@@ -64,7 +69,10 @@ def parse(text: bytes) -> OomKills | Unsupported:
 
 
 def _count_job_kills(kills_at_limit: list[tuple[bytes, int]], text: bytes) -> int:
-    """Add up the kills in the cgroups of running jobs and in the records in `text`. A job may be in both."""
+    """Add up the kills in the cgroups of running jobs and in the records in `text`. A job may be in both.
+
+    `kills_at_limit` has the path and the kills of each cgroup that has reached its own limit.
+    """
     by_job = {}
     for path, count in kills_at_limit:
         if job := _JOB.fullmatch(path):

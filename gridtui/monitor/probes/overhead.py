@@ -1,6 +1,8 @@
 """CPU time used by the probe loop and its children. Format: proc(5), /proc/PID/stat.
 
 The resolution is 10 ms, but the total does not drift, so the mean over many samples is much more precise.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The lists carry the times of their server, so a failed refresh does not make them look new. But a mirror that rarely
 changes would look old. So `gridtui updates --refresh` leaves a file among them, which apt removes with its next update.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -48,23 +50,35 @@ def parse(text: bytes) -> Packages | Unsupported:
     if not head:
         return malformed(text)
 
+    # A line has the time of a modification. For apt, the file's ctime follows, which we ignore.
     times = [int(time) for time in re.findall(rb"^(\d{1,11})(?: \d+)?$", text, re.M)]
     age = None
-    if len(times) > 2:
+    if len(times) > 2:  # there is at least one list
         _, refreshed, *list_times = times
+        # The lists are as old as the newest of them, and at least as old as the last refresh.
         age = max(0, int(head["now"]) - min(refreshed, max(list_times)))
 
     failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
-    last_change = times[0] if times else 0
+    last_change = times[0] if times else 0  # of the package database
     has_failed_upgrade = failure is not None and int(failure[1]) >= last_change
-    return Packages(head["manager"].decode(), age, _parse_broken(text), str(times), has_failed_upgrade)
+    return Packages(
+        manager=head["manager"].decode(),
+        age=age,
+        broken=_parse_broken(text),
+        stamp=str(times),
+        has_failed_upgrade=has_failed_upgrade,
+    )
 
 
 def _parse_broken(text: bytes) -> tuple[str, ...] | None:
-    """Return the unconfigured packages, or None while dpkg runs."""
+    """Return the unconfigured packages, or None while dpkg runs.
+
+    packages.sh prints `Package: NAME` for each of them, `busy` while dpkg runs, and `interrupted` if it has not
+    finished its last run.
+    """
     if b"\nbusy" in text:
         return None
-    names = tuple(clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M))
+    names = tuple(clean(name, limit=100) for name in re.findall(rb"^Package: (\S+)", text, re.M))
     if not names and b"\ninterrupted" in text:
         return ("an interrupted installation",)
     return names

@@ -2,6 +2,8 @@
 
 A supply is `Mains`, `USB`, `Wireless`, `UPS` or `Battery`. The batteries of peripherals have the scope `Device`, and
 are ignored. Servers, virtual machines and most desktops list no supply.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -41,11 +43,11 @@ class Power:
 
 
 def parse(text: bytes) -> Power | Unsupported:
-    """Parse `PATH:VALUE` lines."""
+    """Parse lines like `/sys/class/power_supply/BAT0/capacity:87`, one for each file of each supply."""
     if not text.strip():
         return Unsupported("no battery")
     supplies: dict[bytes, Supply] = {}
-    for line in lines(text.rstrip(b"\n"), 6 * MAX_SUPPLIES):  # each has up to six files
+    for line in lines(text.rstrip(b"\n"), limit=6 * MAX_SUPPLIES):  # each has up to six files
         match = _LINE.fullmatch(line)
         if match is None:
             return malformed(line)
@@ -70,7 +72,10 @@ def parse(text: bytes) -> Power | Unsupported:
 
 
 def _is_on_battery(chargers: list[Supply], battery_statuses: list[bytes]) -> bool | None:
-    """Return whether the node runs on its batteries, or None if nothing tells."""
+    """Return whether the node runs on its batteries, or None if nothing tells.
+
+    A charger whose file `online` has 0 is unplugged.
+    """
     # A battery can discharge on a weak charger. Like the kernel (power_supply_is_system_supplied), count that as mains.
     if any(charger[b"online"] != b"0" for charger in chargers):
         return False

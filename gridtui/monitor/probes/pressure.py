@@ -1,6 +1,8 @@
 """Pressure stall information: how long tasks have waited for CPU, memory or I/O.
 
 Format: the kernel's Documentation/accounting/psi.rst. It is absent before Linux 4.20, and where it is disabled.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -40,11 +42,15 @@ def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
 
 
 def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
-    """Write the metrics of the three files into `out`."""
+    """Write the metrics of the three files in /proc/pressure into `out`.
+
+    A file has a line `some avg10=1.25 ...` for the time in which some tasks were stalled, and may have a line
+    `full ...` for that in which all were. If no file has the former, nothing is written.
+    """
     some_matches = (_SOME.match(cpu), _SOME.match(memory), _SOME.match(io))
     if not any(some_matches):
         return
-    matches = (*some_matches, _FULL.search(memory), _FULL.search(io))
+    matches = (*some_matches, _FULL.search(memory), _FULL.search(io))  # in the order of `_NAMES`
     for index, match in enumerate(matches):
         if match:
             share = float(match[1])

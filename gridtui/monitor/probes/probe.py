@@ -72,7 +72,7 @@ def find_maxima(readings: RuleReadings) -> dict[str, float]:
 
 def malformed(text: str | bytes) -> Unsupported:
     """Return the result of a probe whose output cannot be parsed. It quotes the start of `text`."""
-    excerpt = clean(text.strip(), 60)
+    excerpt = clean(text.strip(), limit=60)
     return Unsupported(f"malformed: {excerpt}", obstacle=Obstacle.MALFORMED)
 
 

@@ -45,7 +45,11 @@ class Queries:
 
 
 def parse(text: bytes, mounts: bytes) -> Queries:
-    """Parse the two sections that queries.sh prints."""
+    """Parse the two sections that queries.sh prints.
+
+    `text` begins with single words: the probes that have failed, and the queries that are needed. Lines `stamp ...` and
+    `home ...` may follow. The checksum of the former becomes `Queries.stamp`. `mounts` is passed on unchanged.
+    """
     words = frozenset(text[:200].decode(errors="replace").split())
     stamp_lines = re.findall(rb"^stamp .*", text, re.M)
     return Queries(
@@ -65,7 +69,7 @@ def _parse_home(text: bytes) -> Home:
         return Home()
     mount_type, point, source, address, hangs = match.groups()
     nfs_address = address.decode() if mount_type.startswith(b"nfs") else ""
-    return Home(clean(point, 256), clean(source, 200), nfs_address, bool(hangs))
+    return Home(clean(point, limit=256), clean(source, limit=200), nfs_address, bool(hangs))
 
 
 PROBE = Probe("queries", Tier.SLOW, parse, sections=("queries", "queries.mounts"))

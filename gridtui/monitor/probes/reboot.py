@@ -3,6 +3,8 @@
 Debian and Ubuntu create /run/reboot-required. Elsewhere, outside containers, the sign is that an upgrade has removed
 the running kernel's modules. Arch does that at once, and Fedora after three kernels. A newer installed kernel alone is
 not detected.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
 """
 
 from __future__ import annotations
@@ -32,8 +34,11 @@ class Reboot:
 
 
 def parse(text: bytes) -> Reboot | Unsupported:
-    """Parse one keyword per line, ending with `ok`."""
-    words = lines(text.rstrip(b"\n"), 8)
+    """Parse the output of reboot.sh, whose last line is `ok`.
+
+    Before that come a line for each key of `_REASONS` that applies, and `due TIME NOW` if a reboot is scheduled.
+    """
+    words = lines(text.rstrip(b"\n"), limit=8)
     if words[-1] != b"ok":
         return malformed(text) if text.strip() else Unsupported("not reported")
     reasons = tuple(reason for word, reason in _REASONS.items() if word in words)

@@ -17,7 +17,11 @@ WINDOW = 300.0
 
 
 def parse(text: bytes) -> RuleReadings | Unsupported:
-    """Parse a paragraph of properties for each service, followed by `status N` with the exit status of systemctl."""
+    """Parse a paragraph of properties for each service, followed by `status N` with the exit status of systemctl.
+
+    Return a reading of the rule `units.restarts` for each service that has restarted, and that has not stopped or
+    failed for good. Its value is the number of restarts. The text is empty on a node without systemd.
+    """
     if not text:
         return Unsupported("no systemd")
     if not text.endswith(b"status 0"):

@@ -55,13 +55,17 @@ class Counters:
             "uptime": self.uptime,
             "cpu": list(self.times or ()),
             "cores": {str(number): list(pair) for number, pair in self.cores().items()},
+            # The names are bytes. latin-1 turns any bytes into text and back without loss.
             "disks": {name.decode("latin-1"): list(value) for name, value in self.disks.items()},
             "nets": {name.decode("latin-1"): list(value) for name, value in self.nets.items()},
         }
 
 
 def from_json(data: object) -> Counters | None:
-    """Restore counters, or return None for invalid data: a damaged state file must cost only one run's rates."""
+    """Undo `Counters.to_json`, or return None for invalid data.
+
+    It does not raise, because a damaged state file must cost only the rates of one run.
+    """
     if not isinstance(data, dict):
         return None
     boot_id = data.get("boot_id")
@@ -74,7 +78,7 @@ def from_json(data: object) -> Counters | None:
     return Counters(
         boot_id=boot_id,
         uptime=float(uptime),
-        times=_restore_numbers(data.get("cpu"), 8),
+        times=_restore_numbers(data.get("cpu"), count=8),
         stat=b"",
         disks=_restore_devices(data.get("disks")),
         nets=_restore_devices(data.get("nets")),
@@ -85,9 +89,9 @@ def from_json(data: object) -> Counters | None:
 def _restore_cores(data: object) -> dict[int, tuple[int, int]]:
     """Restore the ticks of each core from JSON. Invalid entries are left out."""
     by_core = {}
-    for key, value in _list_items(data, CORES):
+    for key, value in _list_items(data, limit=CORES):
         is_core_number = key.isascii() and key.isdigit() and len(key) < 6
-        ticks = _restore_numbers(value, 2)
+        ticks = _restore_numbers(value, count=2)
         if is_core_number and ticks is not None:
             busy, total = ticks
             by_core[int(key)] = (busy, total)
@@ -98,7 +102,7 @@ def _restore_devices(data: object) -> DeviceCounters:
     """Restore the three counters of each disk or interface from JSON. Invalid entries are left out."""
     by_device: DeviceCounters = {}
     for name, value in _list_items(data, MAX_DEVICES):
-        numbers = _restore_numbers(value, 3)
+        numbers = _restore_numbers(value, count=3)
         if numbers is not None:
             by_device[name.encode("latin-1", "replace")] = (numbers[0], numbers[1], numbers[2])
     return by_device
@@ -133,7 +137,10 @@ _FAST_PARTS = ("uptime", "load", "memory", "pressure", "cpu", "disks", "network"
 
 
 def _split_files(text: bytes) -> list[bytes]:
-    """Split the fast section into the texts of the `FAST_FILES`. If that fails, each is a text that no probe parses."""
+    """Split the fast section into the texts of the `FAST_FILES`, between which the node puts `SEPARATOR`.
+
+    If their number is wrong, every text is a placeholder, which the parsers reject as malformed.
+    """
     pieces = (text + b"\n").split(SEPARATOR)
     return pieces if len(pieces) == _FILE_COUNT else [b"wrong number of files"] * _FILE_COUNT
 
@@ -214,6 +221,7 @@ class SampleMetrics(Mapping[str, float]):
         self._parts = parts
 
     def get(self, name: str, default: Any = None) -> Any:
+        """Return a metric, or `default`. If single cores cannot be measured, `cpu.core` is the usage of all CPUs."""
         if name != "cpu.core" or "cpu" not in self.eager:
             return self.eager.get(name, default)
         return max(self._parts.measure_cores().values(), default=self.eager["cpu"])
@@ -254,12 +262,15 @@ class Sampler:
         self._before: Counters | None = from_json(counters)
         """The baseline for the next rates."""
         self.findings = str((counters or {}).get("findings", ""))
-        """The node's latest section `findings`, for the next `loop.script`."""
+        """The node's note of the searches that have found nothing. The next loop gets it, and does not repeat them."""
         self._devices = devices.Devices()
         self._container: cgroup.ContainerLimits | Unsupported = Unsupported()
+        """The limits of the node, if it is a container whose /proc describes the host."""
         self._slow_parts: dict[str, Any] = {"taken": NOTHING}
+        """The latest value of each GPU and slow probe. The entry `taken` has the time of each, by the same names."""
         self._slow_metrics_by_probe: dict[str, Mapping[str, float]] = {}
         self._slow_metrics: dict[str, float] = {}
+        """The metrics of all these probes together."""
         self._last_overhead: tuple[Tier, float] | None = None
         """The tier of the last block, and the CPU seconds that the node's loop had used before it."""
         self._mean_costs: dict[Tier, tuple[int, float]] = {}
@@ -282,12 +293,14 @@ class Sampler:
         Invalid output never raises: it is `Unsupported` in `parts` and missing from `metrics`. `parts["taken"]` holds
         the time of each slow part.
         """
+        # Only some blocks describe the devices and the container. The others use the last description.
         if "devices" in block.sections:
             self._devices = devices.parse(block.sections["devices"])
             self._container = cgroup.parse(block.sections.get("cgroup", b""))
 
         text = block.sections.get(FAST_SECTION, b"")
         files = _split_files(text)
+        # In a container, these files describe the host. They are rewritten with the container's own values.
         host_meminfo = None
         if isinstance(self._container, cgroup.ContainerLimits):
             host_meminfo = files[_MEMINFO_POSITION]
@@ -297,6 +310,7 @@ class Sampler:
 
         metrics: dict[str, float] = {}
         memory.measure(metrics, meminfo, arcstats)
+        # Whatever its limit, a container cannot get more than the host has left.
         if host_meminfo is not None and "mem.free" in metrics:
             metrics["mem.free"] = min(metrics["mem.free"], cgroup.read_host_available(host_meminfo))
         pressure.measure(metrics, *pressures)
@@ -317,12 +331,14 @@ class Sampler:
             if before is not None:
                 _measure_rates(metrics, before, after, seconds)
 
-        if block.tier is not Tier.FAST or len(block.sections) > 1:
+        has_named_sections = len(block.sections) > 1  # besides the fast section
+        if block.tier is not Tier.FAST or has_named_sections:
             self._update_slow_values(block, now, sent)
         metrics.update(self._slow_metrics)
 
         parts = SampleParts(text, before, seconds, self._devices, self._slow_parts)
-        cost = Cost(self._update_mean_cost(block.tier, loop_stat), block.size, max(0.0, block.ended - sent))
+        node_cpu = self._update_mean_cost(block.tier, loop_stat)
+        cost = Cost(node_cpu, bytes=block.size, seconds=max(0.0, block.ended - sent))
         return Sample(self.node, now, boot_id, parts, SampleMetrics(metrics, parts), cost)
 
     def _advance_baseline(self, after: Counters) -> tuple[Counters | None, float]:
@@ -353,7 +369,10 @@ class Sampler:
         self._last_overhead = None
 
     def _update_slow_values(self, block: Block, now: float, sent: float) -> None:
-        """Parse the sections of the GPU and slow probes in this block. Later samples repeat their parts and metrics."""
+        """Parse the sections of the GPU and slow probes in this block. Later samples repeat their parts and metrics.
+
+        `now` is the time of the sample. `sent` is that of the request, which the offset of the node's clock needs.
+        """
         # These are new dictionaries, so that earlier samples do not change.
         values = self._parse_slow_probes(block)
         parts = {**self._slow_parts, **values}
@@ -373,11 +392,15 @@ class Sampler:
         for metrics in self._slow_metrics_by_probe.values():
             self._slow_metrics.update(metrics)
 
+        # Only slow blocks have this section. Otherwise the old text stays.
         findings = block.sections.get("findings", self.findings.encode())
         self.findings = findings[:200].decode("ascii", "ignore")
 
     def _parse_slow_probes(self, block: Block) -> dict[str, Any]:
-        """Return the value of each GPU or slow probe that this block should have, and note its metrics."""
+        """Return the value of each GPU or slow probe that this block should have, and store its metrics.
+
+        A slow block should have all probes. One that is missing from it was left out of the loop, and gets `SKIPPED`.
+        """
         values = {}
         for probe in _SLOW_PROBES:
             if probe.sections[0] in block.sections:
@@ -399,11 +422,13 @@ class Sampler:
         if isinstance(spent, Unsupported):
             return None
 
-        # The value excludes the process that has read it, so the difference belongs to the previous block.
+        # `spent` counts only child processes that have ended, and so not the one that reads the files of this block.
+        # Its growth is therefore the cost of the previous block.
         if self._last_overhead is not None:
             last_tier, spent_before = self._last_overhead
             if spent >= spent_before:
                 count, mean = self._mean_costs.get(last_tier, (0, 0.0))
+                # A running mean. Once the count stays at its limit, older blocks fade out.
                 count = min(count + 1, _COST_WINDOW)
                 mean += (spent - spent_before - mean) / count
                 self._mean_costs[last_tier] = (count, mean)

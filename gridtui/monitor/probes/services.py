@@ -79,26 +79,29 @@ class Service:
 
 
 def unit_name(text: str) -> str:
-    """Complete `nginx` to `nginx.service`. Raises UsageError for patterns, templates and other invalid names."""
+    """Complete `nginx` to `nginx.service`. Raises UsageError for patterns, templates and other invalid names.
+
+    The name of a container, such as `container:web`, is returned unchanged.
+    """
     if re.fullmatch(rf"{CONTAINER}[A-Za-z0-9][\w.-]{{0,199}}", text, re.ASCII):
         return text
     stem, _, kind = text.rpartition(".")
-    if not stem or kind not in _TYPES:
+    if not stem or kind not in _TYPES:  # it has no type, and any dot is part of the name
         stem = text
         kind = "service"
     name = f"{stem}.{kind}"
 
     has_valid_start = bool(stem) and not stem.startswith(("-", "@", "."))
-    is_template = stem.endswith("@")
+    is_template = stem.endswith("@")  # such as `getty@`, which is no unit without an instance
     if not has_valid_start or is_template or not re.fullmatch(_NAME, name):
-        shown = clean(text, 60)
+        shown = clean(text, limit=60)
         raise UsageError(f"invalid unit name `{shown}`", hint="try `nginx`, `getty@tty1` or `fstrim.timer`")
     return name
 
 
 def parse_list(output: bytes) -> tuple[Service, ...]:
-    """Parse the reply to `list`. Raises ProbeError."""
-    loaded_units, unit_files = _split_reply(output, 2)
+    """Parse the reply of services.sh to `list` into all units of a node. Raises ProbeError."""
+    loaded_units, unit_files = _split_reply(output, count=2)
     boot_states = dict(_FILE.findall(unit_files))
 
     services = {}
@@ -115,7 +118,7 @@ def parse_list(output: bytes) -> tuple[Service, ...]:
     for name, boot in boot_states.items():
         is_template = "@." in name
         if name not in services and boot == "disabled" and not is_template:
-            services[name] = _build_listed(name, "inactive", "dead", boot, "")
+            services[name] = _build_listed(name, state="inactive", detail="dead", boot=boot, description="")
     return tuple(services.values())
 
 
@@ -129,34 +132,38 @@ def _build_listed(name: str, state: str, detail: str, boot: str, description: st
     """Return a unit of a listing, with sanitised text. A description that only repeats the name is dropped."""
     if description == name:
         description = ""
-    return Service(name, state, clean(detail), boot, clean(description.strip(), 256))
+    return Service(name, state, clean(detail), boot, clean(description.strip(), limit=256))
 
 
 def parse_show(output: bytes) -> Service:
     """Parse the reply to `show`. Raises ProbeError."""
-    (properties,) = _split_reply(output, 1)
+    (properties,) = _split_reply(output, count=1)
     return _parse_properties(properties)
 
 
 def parse_change(output: bytes) -> tuple[Service, Service, str]:
     """Parse the reply to a verb: the unit before and after, and systemctl's error or ''. Raises ProbeError."""
-    before, reply, after = _split_reply(output, 3)
-    *lines, status = reply.strip().split("\n")
+    before, reply, after = _split_reply(output, count=3)
+    *lines, status = reply.strip().split("\n")  # systemctl's output, and its exit status
 
     error = ""
     if status != "0":
+        # Drop the hints and progress messages of systemctl, which do not say why it has failed.
         causes = [line for line in lines if not line.startswith(("See ", "Warning:", "Synchronizing", "Executing"))]
-        error = clean(" ".join(causes) or f"systemctl exited with status {status}", 300)
+        error = clean(" ".join(causes) or f"systemctl exited with status {status}", limit=300)
     return _parse_properties(before), _parse_properties(after), error
 
 
 def _split_reply(output: bytes, count: int) -> list[str]:
-    """Split the output of services.sh into its `count` parts. Raises ProbeError if it has failed or is incomplete."""
+    """Split the output of services.sh into its `count` parts. Raises ProbeError if it has failed or is incomplete.
+
+    A line `@` separates the parts. The last line is `@end`, or else an error.
+    """
     if len(output) >= LIMIT:
         raise ProbeError(f"too many units: the list exceeds {LIMIT >> 20} MiB")
     body, _, last_line = output.decode("utf-8", "replace").strip().rpartition("\n")
     if last_line != "@end":
-        raise ProbeError(clean(last_line, 200) or "no reply from the node")
+        raise ProbeError(clean(last_line, limit=200) or "no reply from the node")
     parts = re.split(r"^@$", body, flags=re.M)
     if len(parts) != count:
         raise ProbeError("unexpected reply from the node")
@@ -175,7 +182,7 @@ class _Properties:
 
     def get(self, name: str) -> str:
         """Return a property as sanitised text, or "" if it is missing."""
-        return clean(self._values.get(name, ""), 1024)
+        return clean(self._values.get(name, ""), limit=1024)
 
     def get_number(self, name: str) -> int | None:
         """Return a property as a number, or None. For "not set", systemd prints 2**64 - 1, which has 20 digits."""
@@ -188,7 +195,11 @@ class _Properties:
 
 
 def _parse_properties(text: str) -> Service:
-    """Parse what services.sh prints about one unit. Raises ProbeError."""
+    """Parse what services.sh prints about one unit. Raises ProbeError.
+
+    Most properties are those of `systemctl show`. The script adds `Now` (the node's time), `Uid` (that of the login),
+    and `Link` (the unit's name, if its file is a symbolic link).
+    """
     properties = _Properties(text)
     name = properties.get("Id")
     state = properties.get("ActiveState")
@@ -198,6 +209,7 @@ def _parse_properties(text: str) -> Service:
         return Service(name, MISSING)
 
     dependants: set[str] = set()
+    # These properties list the units that stop and restart with this one.
     for relation in ("RequiredBy", "BoundBy", "ConsistsOf"):
         dependants.update(properties.get(relation).split())
     affects_access = any(_ACCESS.fullmatch(unit) or properties.is_carrier(unit) for unit in (name, *dependants))
@@ -209,7 +221,7 @@ def _parse_properties(text: str) -> Service:
         boot=properties.get("UnitFileState"),
         description=properties.get("Description"),
         age=_compute_age(properties),
-        pid=properties.get_number("MainPID") or None,
+        pid=properties.get_number("MainPID") or None,  # 0 means that it has no process
         memory=properties.get_number("MemoryCurrent"),
         restarts=properties.get_number("NRestarts"),
         dependants=tuple(sorted(dependants)),

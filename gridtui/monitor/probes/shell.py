@@ -31,14 +31,14 @@ def read_compact(name: str) -> str:
     text = read_stripped_script(_FOLDER / name).replace("\\\n", "")
 
     pieces = []
-    expects_pattern = False
+    expects_pattern = False  # whether this line is at a place where a pattern of `case` can begin
     for line in text.splitlines():
         opens_case = line.startswith("case ") and line.endswith(" in")
         is_bare_pattern = expects_pattern and line.endswith(")")  # such as `slow)`, with its commands on further lines
         is_open = line.endswith(_OPEN_OPERATORS) or line.split()[-1] in _OPEN_KEYWORDS
         if opens_case or is_bare_pattern or is_open:
-            pieces.append(f"{line} ")
-        elif line == "}":
+            pieces.append(f"{line} ")  # a semicolon would be a syntax error here
+        elif line == "}":  # the end of a function
             pieces.append("};\n")
         else:
             pieces.append(f"{line}; ")

@@ -2,6 +2,9 @@
 
 ATA attributes are read by the names in smartmontools' drivedb.h, because vendors use one number for different things.
 A count of defects is only a problem for a day after it has grown, so the caller keeps its history in `Counts`.
+
+`disk` is always smartctl's reply, parsed from JSON. An ATA disk has a table of attributes there. Each has a raw value,
+such as a count of sectors, and a normalised `value`, which usually falls from 100 as the disk gets worse.
 """
 
 from __future__ import annotations
@@ -69,22 +72,23 @@ We need the number because Western Digital's `230 Media_Wearout_Indicator` count
 
 
 def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float) -> Reading | None:
-    """Return the reading of the rule `smart.state`, or None if smartctl's reply `disk` has no SMART data.
+    """Return the health of a disk as a reading of the rule `smart.state`, or None if `disk` has no SMART data.
 
-    Updates `counts`.
+    `device` is the disk's path. The reading is critical if the disk says that it is failing, or if its defects grow
+    fast. Other defects and wear are warnings. Updates `counts`.
     """
     nvme_log = disk.get("nvme_smart_health_information_log", {})
     attributes = disk.get("ata_smart_attributes", {}).get("table", ())
     passed = disk.get("smart_status", {}).get("passed")
     name = _name_disk(device, disk)
-    news = _find_new_defects(name, disk, counts, now)
+    new_defects = _find_new_defects(name, disk, counts, now)
 
     warning_bits = nvme_log.get("critical_warning")
     if warning_bits:
         causes = [cause for bit, cause in enumerate(_NVME_WARNINGS) if warning_bits & (1 << bit)]
         explanation = ", ".join(causes) or "critical warning"
         return Reading(_CRITICAL, f"{name} is failing: {explanation}")
-    if passed is False:
+    if passed is False:  # None means that the disk reports no result
         return Reading(_CRITICAL, f"{name} is failing: its SMART health check failed")
 
     problems = []
@@ -92,13 +96,13 @@ def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float)
     if pending:
         sectors = "sectors" if pending > 1 else "sector"
         problems.append(f"has {pending} pending or unreadable {sectors}")
-    problems += [count.describe(kind) for kind, count in news.items()]
+    problems += [count.describe(kind) for kind, count in new_defects.items()]
     wear = _read_wear(disk, attributes)
     if wear >= WORN:
         problems.append(f"is worn: {wear:.0f} % of its rated life is used")
 
     if problems:
-        is_racing = any(count.is_racing for count in news.values())
+        is_racing = any(count.is_racing for count in new_defects.values())
         return Reading(_CRITICAL if is_racing else _WARNING, f"{name} " + ", and ".join(problems))
     has_smart_data = passed or nvme_log or attributes
     return Reading(_HEALTHY) if has_smart_data else None
@@ -109,7 +113,7 @@ def _name_disk(device: str, disk: dict[str, Any]) -> str:
     model = disk.get("model_name", disk.get("scsi_model_name"))
     if not model:
         return device
-    model_text = clean(str(model), 40)
+    model_text = clean(str(model), limit=40)
     return f"{device} ({model_text})"
 
 
@@ -122,8 +126,8 @@ def _find_new_defects(name: str, disk: dict[str, Any], counts: Counts, now: floa
         "media error": disk.get("nvme_smart_health_information_log", {}).get("media_errors"),
         "uncorrectable error": _read_count(attributes, _UNCORRECTABLE),
     }
-    # Device names change at a boot, and pass to a replacement.
-    identity = clean(str(disk.get("serial_number") or name), 100)
+    # Prefer the serial number, because a path can change at a boot, and a replacement gets the same path.
+    identity = clean(str(disk.get("serial_number") or name), limit=100)
 
     news = {}
     for kind, number in defects.items():
@@ -156,7 +160,8 @@ def _read_wear(disk: dict[str, Any], attributes: Any) -> float:
     """Return the percent of the rated life that is used; 0 if unknown."""
     life_rows = [row for row in attributes if re.fullmatch(_LIFE_LEFT, f"{row['id']} {row['name']}")]
 
-    # These count the life that is left in the raw value. Their normalised value is constant, or counts upwards.
+    # The SSDs of these two makers have the percent of life that is left in the raw value, where we take 0 as unknown.
+    # Their normalised value is constant, or counts upwards.
     if re.match("Phison|Silicon Motion", disk.get("model_family", "")):
         left = [row["raw"]["value"] for row in life_rows if re.match("SSD_Life_Left|Remaining_Life", row["name"])]
         known = [percent for percent in left if percent]
@@ -166,10 +171,11 @@ def _read_wear(disk: dict[str, Any], attributes: Any) -> float:
         disk.get("nvme_smart_health_information_log", {}).get("percentage_used", 0),
         disk.get("scsi_percentage_used_endurance_indicator", 0),
     ]
-    # For an unknown model, smartctl guesses the names of the attributes. There, 0 only means that one is unused.
+    # For an unknown model, smartctl guesses the names of the attributes. A value of 0 then means that the attribute is
+    # unused, and not that no life is left.
     is_known_model = disk.get("in_smartctl_database")
     estimates += [100 - row["value"] for row in life_rows if row["value"] or is_known_model]
-    # With such a 0, we do not trust smartctl's own estimate either.
+    # If any of these attributes is 0, we do not trust smartctl's own estimate, `endurance_used`.
     if all(row["value"] for row in life_rows):
         estimates.append(disk.get("endurance_used", {}).get("current_percent", 0))
     else:
@@ -178,9 +184,13 @@ def _read_wear(disk: dict[str, Any], attributes: Any) -> float:
 
 
 def _update_count(counts: Counts, key: str, number: int, now: float) -> Count:
-    """Note in `counts` that a disk now has this number of defects of one kind, and return the new history."""
-    count = counts.pop(key, None)
+    """Note in `counts` that a disk now has this number of defects of one kind, and return the new history.
+
+    `key` names the disk and the kind. A warning lasts until the number has not grown for `NEWS` seconds.
+    """
+    count = counts.pop(key, None)  # it is inserted again below, as the most recently seen
     if count is None:
+        # At first sight, only a high number counts as a growth.
         count = Count(highest=number, earlier=-1, announced=number, grown=now if number >= HIGH else 0.0)
     elif number > count.highest and now - count.grown >= NEWS:
         # A new warning begins.

@@ -52,22 +52,27 @@ def is_connected(item: Temperature) -> bool:
 
 
 def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
-    """Parse the lines `PATH:VALUE` that temperatures.sh prints."""
+    """Parse the lines `PATH:VALUE` that temperatures.sh prints: see `_LINE`.
+
+    A sensor is named after its chip and its label, such as `coretemp Core 0`. A chip without a name is named after its
+    folder, and a sensor without a label after its file, such as `hwmon3 temp1`.
+    """
     chip_names: dict[bytes, str] = {}
     # These are by chip, such as `hwmon/hwmon3`, and by the index of the sensor. A thermal zone has an empty index.
     labels: dict[tuple[bytes, bytes], str] = {}
     readings: dict[tuple[bytes, bytes], float] = {}
     limits: dict[tuple[bytes, bytes], float] = {}
-    for line in lines(text, 4 * MAX_SENSORS):
+    for line in lines(text, limit=4 * MAX_SENSORS):
         match = _LINE.fullmatch(line)
         if match is None:
             continue
         chip, file, index, role, value = match.groups(b"")
         if file in (b"name", b"type"):
-            chip_names[chip] = clean(value, 32)
+            chip_names[chip] = clean(value, limit=32)
         elif role == b"label":
-            labels[chip, index] = clean(value, 32)
+            labels[chip, index] = clean(value, limit=32)
         elif _is_plausible(value):
+            # `tempN_crit` is the critical limit of a sensor. `tempN_input`, or `temp` of a zone, is its temperature.
             table = limits if role == b"crit" else readings
             table[chip, index] = int(value) / 1000
 

@@ -33,7 +33,9 @@ _STAT = re.compile(
     re.M,
 )
 _MARKER = re.compile(rb"^(@uptime|@stat|@login|@page|@owners|@self|@commands|@end)\n", re.M)
+# Such as `ann /proc/1234`.
 _OWNER = re.compile(rb"^(\S{1,64}) /proc/(\d{1,10})$", re.M)
+# Such as `1234/cmdline:python train.py`. One process can have several such lines.
 _COMMAND = re.compile(rb"^(\d{1,10})/cmdline:(.*)$", re.M)
 _UPTIME = re.compile(rb"(\d{1,11}\.\d\d) ")
 _PAGE = re.compile(rb"\s*(\d{4,7})\s*")
@@ -99,7 +101,7 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
     """Return the top `count` processes by CPU, then memory. Raises ProbeError for incomplete output."""
     sections = _split_sections(text[:TOP_LIMIT])
     usages = _measure_usage(sections)
-    usages.sort(key=lambda usage: usage[:2], reverse=True)
+    usages.sort(key=lambda usage: usage[:2], reverse=True)  # by CPU, then memory
 
     login = _parse_login(sections)
     owners = {pid: user for user, pid in _find_rows(_OWNER, sections.get(b"@owners", []))}
@@ -112,8 +114,8 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
         pid, name, state, parent, user_time, system_time, nice, threads, started, _ = stat.groups()
         process = Process(
             pid=int(pid),
-            name=clean(name, 64),
-            user=clean(owners.get(pid, b""), 64),
+            name=clean(name, limit=64),
+            user=clean(owners.get(pid, b""), limit=64),
             state=state.decode("ascii"),
             cpu=cpu,
             memory=memory,
@@ -136,7 +138,8 @@ def _split_sections(text: bytes) -> Sections:
     marker = b""
     # The pieces are markers and the texts between them, in turn.
     for piece in _MARKER.split(text):
-        if piece.startswith(b"@") and b"\n" not in piece:
+        is_marker = piece.startswith(b"@") and b"\n" not in piece
+        if is_marker:
             marker = piece
             sections.setdefault(marker, [])
         elif marker:
@@ -166,7 +169,9 @@ def _measure_usage(sections: Sections) -> list[Usage]:
     usages = []
     for stat in _STAT.finditer(second_reading):
         pid, _, _, parent, user_time, system_time, _, _, started, pages = stat.groups()
-        if own_pid in (pid, parent):  # the text of our own script would match many searches
+        # Leave out top.sh and its children. Its command line has the whole script, which would match many of the
+        # user's searches.
+        if own_pid in (pid, parent):
             continue
         # A new process has used all its time since the first reading.
         ticks = max(0, int(user_time) + int(system_time) - ticks_before.get((pid, started), 0))

@@ -1,4 +1,7 @@
-"""Failed systemd units. Format: systemctl(1), `list-units --plain --no-legend`."""
+"""Failed systemd units. Format: systemctl(1), `list-units --plain --no-legend`.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
     """Parse `systemctl` output followed by `status N`. The text is empty without systemd."""
     if not text.strip():
         return Unsupported("no systemd")
-    *listed, last = lines(text.rstrip(b"\n"), 4 * MAX_UNITS)
+    *listed, last = lines(text.rstrip(b"\n"), limit=4 * MAX_UNITS)
     status = _STATUS.fullmatch(last)
     if status is None:
         return malformed(last)
@@ -44,7 +47,7 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
     for line in listed:
         if match := _UNIT.fullmatch(line.rstrip()):
             name, description = match.groups(b"")
-            units.append(Unit(clean(name, 256), clean(description, 256)))
+            units.append(Unit(clean(name, limit=256), clean(description, limit=256)))
     return tuple(units[:MAX_UNITS])
 
 

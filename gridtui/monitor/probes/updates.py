@@ -53,7 +53,11 @@ class PendingUpdates:
     warning: str = ""
 
     def count(self) -> dict[str, float]:
-        """Return the metrics. A count of 0 is left out if the lists are old or incomplete, because it may be wrong."""
+        """Return the numbers of updates as metrics. Updates that are not released to this node yet do not count.
+
+        A count of 0 is left out if the package lists are old, or if a `warning` says that they are incomplete, because
+        it may be wrong. A warning also sets `updates.unknown`.
+        """
         due = [package for package in self.packages if package.state != "phased"]
         counts = {"updates": len(due)}
         if self.knows_security:
@@ -106,42 +110,54 @@ def parse_updates(sections: Mapping[str, str]) -> PendingUpdates:
     warnings = sections.get("warnings", "")
     warning = find_error(warnings) if warnings.strip() else ""
     if system.manager == "dnf":
-        return PendingUpdates(system, tuple(_read_dnf(sections)), "advisories" in sections, warning)
+        dnf_updates = tuple(_read_dnf(sections))
+        return PendingUpdates(system, dnf_updates, knows_security="advisories" in sections, warning=warning)
     security_sources = _find_security_sources(sections.get("sources", ""))
-    return PendingUpdates(system, tuple(_read_apt(sections, security_sources)), bool(security_sources), warning)
+    apt_updates = tuple(_read_apt(sections, security_sources))
+    return PendingUpdates(system, apt_updates, knows_security=bool(security_sources), warning=warning)
 
 
 def find_error(output: str) -> str:
     """Return the line of a package manager's output that says what is wrong: its first error, or else its last line."""
+    # apt begins an error with `E: ` and a warning with `W: `. dnf begins an error with `Error: `.
     errors = re.findall(r"^(?:E|Error): (.+)", output, re.M)
     if errors:
-        return clean(errors[0], 300)
+        return clean(errors[0], limit=300)
     lines = re.findall(r"^(?:W: )?(.*\S)", output, re.M)
     if lines:
-        return clean(lines[-1], 300)
+        return clean(lines[-1], limit=300)
     return "no reason given"
 
 
 def _find_security_sources(policy: str) -> set[str]:
-    """Return apt's sources that provide security updates. Each is a line `PRIORITY SOURCE` and a line `release ...`."""
+    """Return apt's sources that provide security updates, from the output of `apt-cache policy`.
+
+    There, each source is a line `PRIORITY SOURCE`, followed by a line like `release o=Debian,a=stable-security`.
+    """
     sources = re.findall(r"^ *-?\d+ (.+)\n +release (.*)", policy, re.M)
     return {source for source, release in sources if _SECURITY.search(f",{release}")}
 
 
 def _read_apt(sections: Mapping[str, str], security_sources: set[str]) -> Iterator[PackageUpdate]:
-    """Yield apt's updates, each with the reason why it would not be installed, if there is one."""
+    """Yield apt's updates, each with the reason why it would not be installed, if there is one.
+
+    The section `held` names the packages that are on hold. The section `possible` has a line `Inst NAME ...` for each
+    upgrade that needs no removal. Both are absent from a brief listing.
+    """
     held = sections.get("held", "").split()
     possible = set(re.findall(r"^Inst (\S+)", sections.get("possible", ""), re.M))
     for name, old, new, table in _POLICY.findall(sections.get("versions", "")):
         # The table lists the versions from new to old. Each is indented by five spaces, and its sources by more.
+        # The candidate is the line of the version that apt would install.
         candidate = re.search(r"^ {5}" + re.escape(new) + " .*", table, re.M)
         from_candidate = table[candidate.start() :] if candidate else table
-        # `***` marks the installed version. A later version from another suite contains the security fixes before it.
+        # `***` marks the installed version. A version contains the security fixes of the older ones, so we look at the
+        # sources of all versions from the candidate down to the installed one.
         newer_versions, _, _ = from_candidate.partition("\n *** ")
         sources = re.findall(r"^ {6,}-?\d+ (.+)", newer_versions, re.M)
         is_security = not security_sources.isdisjoint(sources)
 
-        update = PackageUpdate(name, clean(old, 100), clean(new, 100), is_security)
+        update = PackageUpdate(name, clean(old, limit=100), clean(new, limit=100), is_security)
         if name in held:
             yield replace(update, state="held")
         elif name in possible:
@@ -150,7 +166,7 @@ def _read_apt(sections: Mapping[str, str], security_sources: set[str]) -> Iterat
             yield replace(update, state="phased")
         elif "possible" in sections:
             yield replace(update, state="kept-back")
-        else:
+        else:  # without that section, we cannot tell whether it is kept back
             yield update
 
 
@@ -159,13 +175,14 @@ def _read_dnf(sections: Mapping[str, str]) -> Iterator[PackageUpdate]:
     installed = dict(re.findall(r"^(\S+) (\S+)$", sections.get("installed", ""), re.M))
     with_advisory = set(_ADVISORY.findall(sections.get("advisories", "")))
     available = _parse_check_update(sections.get("available", ""))
+    # A brief listing has no section `allowed`. No update then counts as held.
     allowed = _parse_check_update(sections["allowed"]) if "allowed" in sections else available
 
     for name, new in (available | allowed).items():
         yield PackageUpdate(
             name,
-            old=clean(installed.get(name, ""), 100),
-            new=clean(new, 100),
+            old=clean(installed.get(name, ""), limit=100),
+            new=clean(new, limit=100),
             security=name in with_advisory,
             state="pending" if name in allowed else "held",
         )
@@ -173,5 +190,6 @@ def _read_dnf(sections: Mapping[str, str]) -> Iterator[PackageUpdate]:
 
 def _parse_check_update(output: str) -> dict[str, str]:
     """Return the new version of each package in the output of `dnf check-update`."""
+    # That heading begins a second list, of packages that replace others.
     updates, _, _ = output.partition("Obsoleting")
     return dict(_AVAILABLE.findall(updates))

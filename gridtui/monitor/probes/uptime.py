@@ -1,4 +1,7 @@
-"""Uptime and boot id. Formats: proc(5), /proc/uptime; random(4), /proc/sys/kernel/random/boot_id."""
+"""Uptime and boot id. Formats: proc(5), /proc/uptime; random(4), /proc/sys/kernel/random/boot_id.
+
+If there is nothing to measure, `parse` returns `Unsupported` with the reason. `malformed` builds one for invalid text.
+"""
 
 from __future__ import annotations
 

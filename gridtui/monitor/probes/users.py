@@ -66,20 +66,23 @@ def parse(who: bytes, sessions: bytes, terminals: bytes) -> tuple[LoginSession, 
     logins = list(by_terminal.values())[:MAX_SESSIONS]
 
     has_records = head == b"utmp yes" or bool(sessions.strip())
-    if not logins and not has_records:
+    if not logins and not has_records:  # neither utmp nor logind can tell whether somebody is logged in
         logins = _guess_logins(owners)
     return tuple(
-        LoginSession(clean(user, 64), clean(terminal, 32), clean(host, 128), idle_times.get(terminal))
+        LoginSession(clean(user, limit=64), clean(terminal, limit=32), clean(host, limit=128), idle_times.get(terminal))
         for user, terminal, host in logins
     )
 
 
 def _parse_terminals(text: bytes) -> tuple[dict[bytes, float], dict[bytes, bytes]]:
-    """Return the idle seconds, and the uid of the owner, both by the name of the terminal."""
+    """Return the idle seconds, and the uid of the owner, both by the name of the terminal.
+
+    `text` is a line `now SECONDS`, and lines of `_TTY`. Without the first line, there are no idle times.
+    """
     now = _NOW.match(text)
     idle_times = {}
     owners = {}
-    for line in lines(text, 4 * MAX_SESSIONS):
+    for line in lines(text, limit=4 * MAX_SESSIONS):
         if match := _TTY.fullmatch(line):
             last_read, uid, terminal = match.groups()
             owners[terminal] = uid
@@ -91,7 +94,7 @@ def _parse_terminals(text: bytes) -> tuple[dict[bytes, float], dict[bytes, bytes
 def _parse_who(text: bytes) -> list[_Login]:
     """Return the logins with a terminal or a display in the output of who(1)."""
     logins = []
-    for line in lines(text, MAX_SESSIONS):
+    for line in lines(text, limit=MAX_SESSIONS):
         if match := _WHO.match(line):
             user, terminal, rest = match.groups()
             host = _HOST.search(rest)
@@ -102,13 +105,14 @@ def _parse_who(text: bytes) -> list[_Login]:
 def _parse_logind(text: bytes) -> list[_Login]:
     """Return the open sessions of people that have a terminal or a display, from lines `PATH:NAME=VALUE`."""
     sessions: dict[bytes, dict[bytes, bytes]] = {}
-    for line in lines(text, 8 * MAX_SESSIONS):
+    for line in lines(text, limit=8 * MAX_SESSIONS):
         if match := _FIELD.fullmatch(line):
             session_id, name, value = match.groups()
             sessions.setdefault(session_id, {})[name] = value
 
     logins = []
     for session in list(sessions.values())[:MAX_SESSIONS]:
+        # Other classes are, for example, the `greeter` of a login screen.
         is_person = b"USER" in session and session.get(b"CLASS", b"user").startswith(b"user")
         is_open = session.get(b"STATE") != b"closing"
         has_display = session.get(b"TYPE") in (b"x11", b"wayland", b"mir")
@@ -122,7 +126,7 @@ def _guess_logins(owners: dict[bytes, bytes]) -> list[_Login]:
     """Count each pseudo-terminal as a login of its owner. `owners` has the uid for each terminal."""
     logins = []
     for terminal, uid in list(owners.items())[:MAX_SESSIONS]:
-        if terminal.startswith(b"pts/") and terminal != b"pts/ptmx":
+        if terminal.startswith(b"pts/") and terminal != b"pts/ptmx":  # that device only creates terminals
             logins.append(_Login(b"uid " + uid, terminal, b""))
     return logins
 
