@@ -51,6 +51,7 @@ def parse_source(source: str, secure: bool = False) -> str:
     """Return the base URL in a source `prometheus=URL`. Raises UsageError.
 
     A URL without a scheme gets HTTP, or HTTPS if `secure` is true or its port is 443. Its default port is 9090.
+    For example, `prometheus=mon/graph` gives `http://mon:9090`.
     """
     kind, _, url = source.partition("=")
     url = re.split(r"[?#]", url.strip())[0]  # without its query and fragment
@@ -60,17 +61,18 @@ def parse_source(source: str, secure: bool = False) -> str:
 
     is_printable_ascii = re.fullmatch("[!-~]+", host + parts.path)
     is_valid = kind.strip() == "prometheus" and host and scheme in ("http", "https") and is_printable_ascii
-    # The message about an invalid source shows it, so then no part of it may look like a password.
+    # `USER:PASSWORD@HOST` must never be shown. The error for an invalid source quotes all of it, so in that case we
+    # look for an `@` in the whole source, and not only in its URL.
     checked_text = url if is_valid else source
     if "@" in checked_text:
         raise UsageError("invalid source: the URL contains credentials", hint="use prometheus.credentials_file")
     if not is_valid:
-        shown = clean(source, 80)
+        shown = clean(source, limit=80)
         raise UsageError(f"invalid source `{shown}`", hint="use `ssh` or `prometheus=http://HOST:9090`")
 
     if not port and not parts.scheme:
         port = _DEFAULT_PORT
-    address = f"[{host}]" if ":" in host else host
+    address = f"[{host}]" if ":" in host else host  # an IPv6 address needs brackets
     if port:
         address += f":{port}"
     path_prefix = _PAGE.sub("", parts.path.rstrip("/"))
@@ -145,10 +147,11 @@ class PrometheusClient:
             add(labels, values)
 
         form = {"query": text, "start": f"{start:.3f}", "end": f"{end:.3f}", "step": f"{step:g}"}
-        self._request("query_range", form, on_series, TIMEOUT / 6)
+        self._request("query_range", form, on_series, timeout=TIMEOUT / 6)
 
     def build_error(self, reason: str, hint: str = "") -> PrometheusError:
-        shown = clean(reason, 200)
+        """Return the error for a failed query. It names the server, and `hint` tells the user what to do."""
+        shown = clean(reason, limit=200)
         return PrometheusError(f"cannot query Prometheus: {shown} ({self.url})", hint=hint)
 
     def _request(
@@ -158,7 +161,10 @@ class PrometheusClient:
         on_series: Callable[[Labels, Mapping[str, Any]], None],
         timeout: float,
     ) -> None:
-        """Post a query to a path of the API. Call `on_series` with the labels and the JSON object of each series."""
+        """Post a query to a path of the API. Call `on_series` with the labels and the JSON object of each series.
+
+        Raises PrometheusError if the server redirects, reports an error, or gives an invalid or partial reply.
+        """
         response, body = self._post(path, urlencode({**form, "timeout": f"{timeout:g}"}), timeout)
         location = response.getheader("Location")
         if location:
@@ -171,7 +177,7 @@ class PrometheusClient:
             reply = _parse_reply(body, on_series)
             if response.status != 200 or reply["status"] != "success":
                 raise self.build_error(str(reply.get("error") or status), hint)
-            if any(reply["data"]["result"]):  # each real series has been replaced by None
+            if any(reply["data"]["result"]):  # `_parse_reply` has replaced each valid series by None
                 raise ValueError("not a list of series")
             # Warnings that are not about PromQL mean that a remote store did not answer.
             all_warnings = reply.get("warnings") or ()
@@ -199,6 +205,7 @@ class PrometheusClient:
         expired = threading.Event()
 
         def abort() -> None:
+            # The timer starts only after `connected_socket` is set below.
             expired.set()
             with suppress(OSError):
                 socket.socket.shutdown(connected_socket, socket.SHUT_RDWR)  # the plain socket's method, also for TLS
@@ -212,7 +219,7 @@ class PrometheusClient:
                 timer.start()
                 connection.request("POST", f"{self._parts.path}/api/v1/{path}", form, headers)
                 with connection.getresponse() as response:
-                    body = response.read(MAX_REPLY + 1)
+                    body = response.read(MAX_REPLY + 1)  # the extra byte reveals a reply that is too long
             if expired.is_set():
                 raise TimeoutError
             if response.getheader("Content-Encoding") == "gzip":
@@ -253,7 +260,7 @@ class PrometheusClient:
         is_one_line = not re.search(rb"[\0\r\n]", secret)
         if b":" in secret and is_one_line and not secret.startswith(b"Bearer "):
             return "Basic " + base64.b64encode(secret).decode()
-        if match := re.fullmatch(rb"(?:Bearer )?(?P<token>[!-~]+)", secret):
+        if match := re.fullmatch(rb"(?:Bearer )?(?P<token>[!-~]+)", secret):  # printable ASCII without spaces
             return "Bearer " + match["token"].decode()
         raise self.build_error(f"invalid {self._credentials_file}", "write one line with a token or USER:PASSWORD")
 

@@ -1,6 +1,8 @@
 """Feed a monitor from Prometheus, in place of SSH.
 
 A scrape is one reading of a node by Prometheus. An `Examination` is what one of our polls has found for one node.
+
+A target is a machine as Prometheus knows it. `run_detached` runs a blocking call of the reader in a thread.
 """
 
 from __future__ import annotations
@@ -48,15 +50,16 @@ class ScrapedNode(MonitoredNode):
         A scrape that was already applied is skipped, so that the rules see each one once.
         """
         previous_scrape = self._last_scrape
-        self._last_scrape = (exam.counters or {})["scrape"]
+        self._last_scrape = (exam.counters or {})["scrape"]  # its time, or 0 if the node has none
         is_repeated = previous_scrape and previous_scrape == self._last_scrape
+        # `outage` is set after a poll has failed. The node then shows no values, so it needs even an old scrape again.
         if is_repeated and not self.outage:
             return
 
-        if exam.reach.failed:
+        if exam.reach.failed:  # Prometheus cannot scrape the node
             self.mark_down(exam.reach.failed, exam.reach.error)
             return
-        if exam.sample is None or exam.facts is None:
+        if exam.sample is None or exam.facts is None:  # Prometheus tells nothing about the node
             self.mark_unknown(exam.reach.error)
             return
 
@@ -78,6 +81,7 @@ class ScrapedNode(MonitoredNode):
         return new_uptime < old_uptime - UPTIME_TOLERANCE
 
     def update(self, node: Node, rules: health.Rules) -> None:
+        """Adopt a changed node and its rules, but keep the interval that `observe` has set."""
         super().update(replace(node, interval=self.node.interval), rules)
 
     def retry(self) -> None:
@@ -100,6 +104,7 @@ class PrometheusSource:
         self._task = asyncio.create_task(self._run(monitor))
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
+        """Return a new state for the node, and poll at once to fill it. `host` receives its events."""
         self._nodes[node.name] = ScrapedNode(node, rules, host, self._wake)
         self._wake.set()
         return self._nodes[node.name]
@@ -137,6 +142,7 @@ class PrometheusSource:
         """Read all nodes from Prometheus once. If its targets serve as the inventory, first adopt their changes."""
         reader = self._reader
         listing = await run_detached(reader.list_targets)
+        # `inventory` is set only if the targets serve as the inventory. `reload` makes the monitor adopt it.
         if reader.inventory and reader.reload:
             inventory = await run_detached(lambda: reader.build_inventory(listing))
             if inventory != reader.inventory:
@@ -150,6 +156,7 @@ class PrometheusSource:
             exam = exams[scraped.node.name]
             scraped.observe(exam, reader.choose_interval(listing, exam))
 
+        # Fill the charts with past values, once. They are optional, so an error is ignored.
         if self._is_first_poll:
             self._is_first_poll = False
             with suppress(PrometheusError):

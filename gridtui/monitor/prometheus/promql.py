@@ -4,6 +4,10 @@ Each query joins many expressions, the fields, and writes the name of each into 
 Results are aggregated by node and device, so a node that two jobs or replicas scrape counts once.
 Rates use the last two scrapes, which are searched for in a `window` of seconds. A matcher is a condition on a label,
 like `job="node"`.
+
+Two operators of PromQL are used throughout. `A or B` has the results of A, and those of B whose labels A lacks.
+`A and B` has only those results of A for which B has one with the same labels. A comparison such as `A > 0` drops the
+results that fail it.
 """
 
 from __future__ import annotations
@@ -49,6 +53,7 @@ _MATCHER = re.compile(rf"\s*(({_LABEL_NAME})\s*(?:=~|!~|!=|=)\s*{_QUOTED_TEXT})\
 
 def _join_fields(fields: Mapping[str, str]) -> str:
     """Join expressions into one query. The results of each get its name in the label `FIELD`."""
+    # With an empty source label and an empty pattern, label_replace simply sets a label.
     labelled = [f'label_replace({expression}, "{FIELD}", "{name}", "", "")' for name, expression in fields.items()]
     return " or ".join(labelled)
 
@@ -63,13 +68,13 @@ class QueryBuilder:
         """Raises SettingsError if the label or the selector is invalid."""
         self.label = settings.label
         if not re.fullmatch(_LABEL_NAME, self.label):
-            shown = clean(self.label, 80)
+            shown = clean(self.label, limit=80)
             raise SettingsError(f"invalid prometheus.label `{shown}`", hint="try `instance`")
 
         selector = settings.selector.strip().removeprefix("{").removesuffix("}").strip()
         text_besides_matchers = _MATCHER.sub("", selector)
         if text_besides_matchers:
-            shown = clean(selector, 80)
+            shown = clean(selector, limit=80)
             raise SettingsError(f"invalid prometheus.selector `{shown}`", hint="""try 'job="node"'""")
         self._matchers: list[tuple[str, str]] = _MATCHER.findall(selector)
         """Each matcher of the selector, with the name of its label."""
@@ -99,6 +104,7 @@ class QueryBuilder:
         return f"irate({counter}[{window}s])"
 
     def _idle_share_of_each_core(self, window: int) -> str:
+        """Return the share of the time, from 0 to 1, in which each core is idle or waits for I/O."""
         idle_time = self._rate(window, "cpu_seconds", _IDLE)
         return f"sum without (mode) ({idle_time})"
 
@@ -127,11 +133,13 @@ class QueryBuilder:
         without_host_name = self._gauge("load1", "job", "instance")
         return _join_fields(
             {
+                # The metric `up` is 1 if the last scrape has worked, and 0 if it has failed.
                 "up": f"timestamp({up}) and {up} == 1",
                 "down": f"timestamp({up}) and {up} == 0",
                 "gone": f"count_over_time({up}[1h]) unless {up}",
                 "name": f"{with_host_name} or on ({self.label},job,instance) {without_host_name}",
-                # The quotient is the time between the last two scrapes.
+                # idelta is the clock's increase between the last two scrapes, and irate is that increase per second.
+                # So their quotient is the time between these scrapes.
                 "interval": self._max(f"idelta({clock}[{MAX_WINDOW}s]) / irate({clock}[{MAX_WINDOW}s]) > 0"),
             }
         )
@@ -181,6 +189,8 @@ class QueryBuilder:
         fields["clock"] = self._max(f"{clock} - timestamp({clock})")  # how far it is ahead of the server's clock
         fields["duration"] = self._max(f"{scrape_duration} and {clock}")  # only of node_exporter's scrapes
 
+        # The field `failed` is the number of failed units. If the exporter has no such count, it is 1 if any unit has
+        # failed. The field `unit` has their names.
         failed_count = self._max(self._select("node_systemd_units", 'state="failed"'))
         is_unit_failed = self._select("node_systemd_unit_state", 'state="failed"')
         is_any_unit_failed = self._max(is_unit_failed)
@@ -203,7 +213,7 @@ class QueryBuilder:
             metric = f"node_filesystem_{name}"
             on_disks = self._select(metric, f'fstype=~"{filesystems.LOCAL_TYPES}"')
             virtual_root_or_tmp = self._select(metric, 'fstype=~"tmpfs|overlay",mountpoint=~"/|/tmp"')
-            # It is enough that one field has the type and the device.
+            # Only the field `size_bytes` keeps the type and the device. The others are matched to it by mount point.
             labels = ["mountpoint", "fstype", "device"] if name == "size_bytes" else ["mountpoint"]
             fields[name] = self._max(f"{on_disks} or {virtual_root_or_tmp}", *labels)
         return fields
@@ -211,10 +221,12 @@ class QueryBuilder:
     def _build_hardware_fields(self) -> dict[str, str]:
         """Return the expressions for temperatures, power supplies, and the facts that are in labels."""
         temperatures = self._plausible_temperatures()
+        # topk takes two arguments: how many of the highest results to keep, and the expression.
         hottest = self._aggregate("topk", f"{MAX_SENSORS}, {temperatures}")
         critical_limits = self._gauge("hwmon_temp_crit_celsius", "chip", "sensor")
         return {
             "temp": hottest,
+            # The plausible limits, and only those of the sensors in `temp`.
             "critical": f"{critical_limits} < 150 and {hottest}",
             "supply": self._gauge("power_supply_info", "power_supply", "type", "scope", "status"),
             "online": self._gauge("power_supply_online", "power_supply"),
@@ -247,6 +259,7 @@ class QueryBuilder:
         total_memory = self._gauge("memory_MemTotal_bytes")
         fields = {
             "cpu": f"clamp_min(100 - 100 * {idle_share}, 0)",
+            # ZFS's cache counts as available. The `or` covers the nodes that have no such cache.
             "mem": f"100 - 100 * ({available} + ({zfs_cache} > 0) or {available}) / {total_memory}",
             "load": self._gauge("load1"),
             "temp": self._max(self._plausible_temperatures()),
@@ -255,7 +268,8 @@ class QueryBuilder:
         for name in _TRAFFIC:
             fields[name] = self._aggregate("sum", rates[name])
 
-        # A rate still has a value for a while after its target went down. A gauge like the load has none.
+        # A rate still has a value for a while after its target went down, but the load has none. So keep only the
+        # results at times at which the node has a load.
         all_fields = _join_fields(fields)
         load = self._select("node_load1")
         return f"({all_fields}) and on ({self.label}) {load}"

@@ -2,6 +2,9 @@
 
 A target is one machine as Prometheus knows it, and its key is its value of the identifying label (see `targets`).
 A scrape is one reading of a target by Prometheus. Each result of a query names its expression in the label `FIELD`.
+
+A node's result is an `Examination`, which has its reachability (`reach`), its sample and its facts. A target's state is
+`up`, `down` (its last scrape has failed) or `gone` (it is no longer scraped).
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ _NO_TRIPS = RoundTrips(PingMethod.NONE)
 def _start_thread(work: Callable[[], T]) -> Future[T]:
     """Run a function in a daemon thread, and return the future of its result."""
     future: Future[T] = Future()
-    future.set_running_or_notify_cancel()
+    future.set_running_or_notify_cancel()  # from now on it cannot be cancelled, so setting its result cannot fail
 
     def run() -> None:
         try:
@@ -91,12 +94,17 @@ class PrometheusReader:
     """Reads nodes from one Prometheus server. All methods except `examine` block; they raise PrometheusError."""
 
     def __init__(self, settings: Settings, reload: Callable[[], Awaitable[object]] | None = None) -> None:
-        """Raises UsageError or SettingsError."""
+        """`reload` is an async function that makes the monitor adopt a changed `inventory`.
+
+        Raises UsageError or SettingsError.
+        """
         self._client = PrometheusClient(settings.monitor.source, settings.prometheus)
         self._queries = QueryBuilder(settings.prometheus)
         self._label = settings.prometheus.label
         self._past_names: dict[ScrapeKey, set[str]] = {}
+        """The host names that the exporters which are not up had reported earlier: see `_recall_names`."""
         self._intervals: dict[str, float] = {}
+        """The seconds between the scrapes of each target, as the last `list_targets` has measured them."""
         self.url = self._client.url
         self.identity = [self.url, settings.prometheus.selector, self._label]
         """Tells the stored state of this source apart from that of others."""
@@ -104,6 +112,7 @@ class PrometheusReader:
         self.inventory: Inventory | None = None
         """The targets as nodes, if they replace an inventory."""
         self.discovery_error: PrometheusError | None = None
+        """Why `discover` has failed."""
         self.reload = reload
         """Called to make the monitor adopt a changed `inventory`."""
         self.charts: Mapping[tuple[str, str], Sequence[float]] = {}
@@ -139,9 +148,10 @@ class PrometheusReader:
     def build_inventory(self, listing: TargetListing) -> Inventory:
         """Return an inventory with one node for each target, and warnings about the first targets that were skipped."""
         nodes, skipped_keys = build_nodes(listing.targets.values(), self._label)
-        shown_keys = [clean(key, 80) for key in skipped_keys[:10]]
+        shown_keys = [clean(key, limit=80) for key in skipped_keys[:10]]
         warnings = tuple(f"{self.url}: skipped target `{key}`: invalid node name" for key in shown_keys)
         inventory = from_nodes(nodes)
+        # Targets come and go. ReloadedNodes gives a clear error for the name of a node that was removed.
         return replace(inventory, nodes=MappingProxyType(ReloadedNodes(inventory.nodes)), warnings=warnings)
 
     def list_targets(self) -> TargetListing:
@@ -149,6 +159,7 @@ class PrometheusReader:
         now, clock = self._read_clock()
         scrapes, nodenames, intervals = self._read_scrapes(now)
         not_up = {scrape.key for scrape in scrapes if scrape.state != "up"}
+        # An exporter that is not up reports no host name, so look for the one that it had before.
         nodenames |= self._recall_names(not_up - nodenames.keys(), now)
 
         targets = find_targets(scrapes, nodenames, self._client.host)
@@ -165,7 +176,12 @@ class PrometheusReader:
         return TargetListing(now, clock, targets, steady_intervals)
 
     def _read_scrapes(self, now: float) -> tuple[list[Scrape], dict[ScrapeKey, set[str]], dict[str, float]]:
-        """Return the scrapes of all exporters, the host names that node_exporters report, and the scrape intervals."""
+        """Query all exporters as they are at `now`, on the server's clock. Return three things:
+
+        - the latest scrape of each exporter;
+        - the host names that each node_exporter reports;
+        - the seconds between the scrapes of each target, by its key.
+        """
         scrapes: list[Scrape] = []
         nodenames: dict[ScrapeKey, set[str]] = {}
         intervals: dict[str, float] = {}
@@ -173,6 +189,7 @@ class PrometheusReader:
         def on_result(labels: Labels, value: float) -> None:
             field = labels.pop(FIELD, "")
             scrape_key = self._identify(labels)
+            # The value is the seconds for the field `interval`, and the time of the scrape for `up` and `down`.
             if field == "name":
                 nodenames.setdefault(scrape_key, set()).add(labels.get("nodename", ""))
             elif field == "interval":
@@ -187,23 +204,26 @@ class PrometheusReader:
         return scrapes, nodenames, intervals
 
     def _identify(self, labels: Labels) -> ScrapeKey:
+        """Return what identifies the exporter with these labels: its target's key, its job and its instance."""
         return labels.get(self._label, ""), labels.get("job", ""), labels.get("instance", "")
 
     def _read_clock(self) -> tuple[float, ClockOffset]:
         """Return the server's time, and how far its clock is from ours."""
         results: list[float] = []
         sent_at = time.time()
-        self._client.query("vector(time())", None, lambda _, value: results.append(value), CONTACT_TIMEOUT)
+        self._client.query(
+            "vector(time())", at=None, add=lambda _, value: results.append(value), timeout=CONTACT_TIMEOUT
+        )
         if not results:
             raise self._client.build_error("the reply is empty")
 
         # Assume that the server has read its clock in the middle of the round trip.
         half_trip = (time.time() - sent_at) / 2
         server_time = results[0]
-        return server_time, ClockOffset(server_time - sent_at - half_trip, half_trip)
+        return server_time, ClockOffset(offset=server_time - sent_at - half_trip, error=half_trip)
 
     def _recall_names(self, silent: set[ScrapeKey], now: float) -> dict[ScrapeKey, set[str]]:
-        """Find the host names that these targets reported before they went down.
+        """Find the host names that the `silent` exporters reported before they went down.
 
         The query reads a whole day, so its answer is remembered for as long as a target stays down.
         """
@@ -250,7 +270,8 @@ class PrometheusReader:
 
         matches = match_targets(nodes, listing.targets.values(), self._label)
         exams = {node.name: self._examine_node(node, matches.get(node.name, ()), listing, series) for node in nodes}
-        while series:  # freeing all at once would hold the interpreter lock
+        # Free the results one by one. Freeing all at once would hold the interpreter lock, and block the event loop.
+        while series:
             series.popitem()
         return exams
 
@@ -271,7 +292,7 @@ class PrometheusReader:
             scraped_host, _ = split_instance(gpu_key)
             reported_host = labels.get("Hostname") or labels.get("hostname", "")
             for host in (scraped_host, reported_host.lower()):
-                if len(keys_by_host[host]) == 1:
+                if len(keys_by_host[host]) == 1:  # a name that several targets share tells nothing
                     (target_key,) = keys_by_host[host]
                     series[target_key].add("gpu", labels, value)
                     return
@@ -281,7 +302,10 @@ class PrometheusReader:
     def _examine_node(
         self, node: Node, keys: Sequence[str], listing: TargetListing, series: defaultdict[str, NodeSeries]
     ) -> Examination:
-        """Build the result of one node. `keys` are its targets from `match_targets`; it needs exactly one."""
+        """Build the result of one node.
+
+        `keys` are its targets from `match_targets`; it needs exactly one. `series` has the query results by target key.
+        """
         shown_target = _describe_target(node, keys)
         obstacle = self._find_obstacle(keys, shown_target, listing)
         if obstacle:
@@ -298,11 +322,15 @@ class PrometheusReader:
         parts, metrics = convert_series(series[target.key], listing.clock)
         if not metrics:
             return _build_unobserved(node, "no metrics in Prometheus")
-        sample = Sample(node.name, scraped_at, "", parts | {"target": shown_target}, metrics)
+        sample = Sample(node.name, scraped_at, boot_id="", parts=parts | {"target": shown_target}, metrics=metrics)
         return replace(exam, sample=sample, facts=build_facts(node.name, series[target.key], scraped_at))
 
     def _find_obstacle(self, keys: Sequence[str], shown_target: str, listing: TargetListing) -> str:
-        """Return why Prometheus tells nothing about a node with these targets, or '' if it has a recent scrape."""
+        """Return why Prometheus tells nothing about a node with these targets, or '' if it has a recent scrape.
+
+        `keys` has no entry if no target matches the node, and several if the match is ambiguous. `shown_target` names
+        them in messages.
+        """
         if not keys:
             return "not scraped by Prometheus"
         if len(keys) > 1:
@@ -326,7 +354,8 @@ class PrometheusReader:
     def load_charts(self, listing: TargetListing, exams: Collection[Examination]) -> None:
         """Fill `charts` with past values, for the nodes that have the most common interval.
 
-        With too many targets, nothing is loaded.
+        One query has only one step between its values, so the other nodes get none. With too many targets, nothing is
+        loaded. `exams` are the results of `read`.
         """
         exams = [exam for exam in exams if exam.sample]
         if not exams:
@@ -348,6 +377,7 @@ class PrometheusReader:
             node = nodes_by_target.get(labels.get(self._label))
             if node and values:
                 metric = labels.get(FIELD, "")
+                # `values` is by position in time. A chart begins with its first value, and has NaN for later gaps.
                 first_position = max(0, min(values))
                 points = [values.get(position, math.nan) for position in range(first_position, count)]
                 charts[node, metric] = array("f", points)
@@ -359,7 +389,10 @@ class PrometheusReader:
         self.charts = charts
 
     def extend_history(self, node: str, history: LiveHistory) -> LiveHistory:
-        """Return a node's history with its `charts` in front. A series whose buffer is full gets none."""
+        """Return a node's history with its past values from `charts` in front.
+
+        A series that already fills the monitor's buffer of `BUFFER_LENGTH` values is left as it is.
+        """
         series = dict(history.series)
         for metric, (times, values, interval) in history.series.items():
             earlier_values = self.charts.get((node, metric))
@@ -372,13 +405,14 @@ class PrometheusReader:
 
 def _describe_target(node: Node, keys: Sequence[str]) -> str:
     """Name a node's target, or its first candidates, unless that could reveal what the inventory encrypts."""
-    if node.encrypted & {"address", "labels"}:
+    if node.encrypted & {"address", "labels"}:  # these fields of the node were encrypted with ansible-vault
         return "<vault>"
-    first_keys = [key for key in keys[:3] if key]
-    return clean(", ".join(first_keys), 150)
+    first_keys = [key for key in keys[:3] if key]  # the candidates of an ambiguous node end with ""
+    return clean(", ".join(first_keys), limit=150)
 
 
 def _build_unobserved(node: Node, reason: str) -> Examination:
     """Return the result of a node about which Prometheus tells nothing. It is neither up nor down."""
-    reach = Reach(time.time(), failed=None, error=clean(reason, 300), method=PingMethod.NONE, pending=True)
+    # `pending` with an error means that the node cannot be observed.
+    reach = Reach(time.time(), failed=None, error=clean(reason, limit=300), method=PingMethod.NONE, pending=True)
     return Examination(node, reach, _NO_TRIPS, counters={"scrape": 0})

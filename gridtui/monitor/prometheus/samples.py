@@ -65,7 +65,7 @@ class NodeSeries:
         if name not in self.rows:
             return ""
         labels, _ = self.rows[name][0]
-        return clean(labels.get(label, ""), 128)
+        return clean(labels.get(label, ""), limit=128)
 
     def get_count(self, name: str) -> int:
         """Return the number of a field as a whole number. It is 0 if it is missing or negative."""
@@ -80,7 +80,7 @@ def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[
         "cpu": _read_cpu(series, metrics),
         "disks": _read_devices(series, metrics, disks.Disk, {"disk.read": sum, "disk.write": sum, "disk.busy": max}),
         "network": _read_devices(series, metrics, network.Interface, {"net.rx": sum, "net.tx": sum, "net.errors": sum}),
-        "users": None,
+        "users": None,  # Prometheus does not know the logins
     }
 
     def add_part(name: str, part: Any, measure: Callable[[Any], Mapping[str, float]]) -> None:
@@ -100,6 +100,7 @@ def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[
     if "clock" in values:
         add_part("clock", _read_clock(series, server), clock.metrics)
 
+    # A part that is None or empty was not reported.
     parts = {name: part or _MISSING for name, part in parts.items()}
     # This comes afterwards, because an empty list of failed units does not mean that it is missing.
     parts["units"] = _read_failed_units(series, metrics)
@@ -147,7 +148,7 @@ def _read_cpu(series: NodeSeries, metrics: dict[str, float]) -> cpu.Cpu | None:
     if "load" in metrics:
         metrics["load.cpu"] = metrics["load"] / count
 
-    time_by_mode = series.index("mode", "mode")
+    time_by_mode = series.index("mode", label="mode")  # such as `user` or `idle`
     total_time = sum(time_by_mode.values())
     if total_time:
         for metric, modes in _CPU_MODES.items():
@@ -189,7 +190,7 @@ def _read_devices(
     devices = []
     for name in sorted(device_names):
         values = [column.get(name) for column in columns]
-        devices.append(build(clean(name, 64), *values))
+        devices.append(build(clean(name, limit=64), *values))
     return tuple(devices)
 
 
@@ -203,18 +204,22 @@ def _read_pressure(series: NodeSeries) -> pressure.Pressure | None:
 
 
 def _read_clock(series: NodeSeries, server: clock.ClockOffset) -> clock.ClockOffset:
-    """Return how far the node's clock is from ours. The field `clock` compares it with the clock of Prometheus."""
+    """Return how far the node's clock is from ours. The field `clock` compares it with the clock of Prometheus.
+
+    `server` is how far the clock of Prometheus is from ours. The field `duration` is the seconds of the scrape.
+    """
     # The node has read its clock at some point of the scrape. Assume the middle.
     half_scrape = series.values.get("duration", 0.0) / 2
     offset = series.values["clock"] - half_scrape + server.offset
-    return clock.ClockOffset(offset, half_scrape + server.error)
+    return clock.ClockOffset(offset, error=half_scrape + server.error)
 
 
 def _read_failed_units(series: NodeSeries, metrics: dict[str, float]) -> tuple[units.Unit, ...] | Unsupported:
     """Return the systemd units that have failed, and add their number to `metrics`."""
     if "failed" not in series.values:
         return _MISSING
-    failed = tuple(units.Unit(clean(name, 256), "") for name in sorted(series.index("unit", "name")))
+    failed_names = sorted(series.index("unit", label="name"))  # the field `unit` lists only those that have failed
+    failed = tuple(units.Unit(clean(name, limit=256), text="") for name in failed_names)
     # The exporter's own count also includes units whose names it omits, such as mounts.
     metrics["units.failed"] = max(series.values["failed"], float(len(failed)))
     return failed
@@ -254,19 +259,19 @@ def _read_filesystems(series: NodeSeries) -> tuple[filesystems.FileSystem, ...]:
         available = available_bytes[mount]
         unused = unused_bytes.get(mount, available)
         system = filesystems.FileSystem(
-            mount=clean(mount, 256),
-            type=clean(labels.get("fstype", ""), 32),
-            device=clean(labels.get("device", mount), 256),
+            mount=clean(mount, limit=256),
+            type=clean(labels.get("fstype", ""), limit=32),
+            device=clean(labels.get("device", mount), limit=256),
             read_only=bool(read_only.get(mount)),
             size=int(size),
             used=int(max(0, size - unused)),
-            free=int(available) if 0 <= available <= size else 0,
+            free=int(available) if 0 <= available <= size else 0,  # it underflows when root uses its reserve
             inodes=int(inodes.get(mount, 0)) or None,
             inodes_free=int(free_inodes[mount]) if mount in free_inodes else None,
         )
         mounted.append(system)
 
-    # Of several bind mounts, keep the writable one with the shortest path.
+    # Mounts with the same device and size are one file system. Keep the writable one with the shortest path.
     mounted.sort(key=lambda system: (system.read_only, len(system.mount), system.mount))
     distinct: dict[tuple[str, int], filesystems.FileSystem] = {}
     for system in mounted:
@@ -287,7 +292,7 @@ def _index_by_sensor(series: NodeSeries, field_name: str) -> dict[str, float]:
     values = {}
     for labels, value in series.rows.get(field_name, ()):
         sensor = " ".join(labels[key] for key in sorted(labels))
-        values[clean(sensor, 64)] = value
+        values[clean(sensor, limit=64)] = value
     return values
 
 
@@ -299,12 +304,12 @@ def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:
     lines = []
     for labels, _ in series.rows.get("supply", ())[: power.MAX_SUPPLIES]:
         supply = labels.get("power_supply", "")
-        files = {name: clean(labels.get(name, ""), 16) for name in ("type", "scope", "status")}
+        files = {name: clean(labels.get(name, ""), limit=16) for name in ("type", "scope", "status")}
         for name in ("online", "capacity", "present"):
             value = series.index(name, "power_supply").get(supply)
             if value is not None:
                 files[name] = f"{value:.0f}"
-        folder = "/sys/class/power_supply/" + clean(supply, 64)
+        folder = "/sys/class/power_supply/" + clean(supply, limit=64)
         lines += [f"{folder}/{name}:{text}" for name, text in files.items()]
     if not lines:
         return None
@@ -316,6 +321,7 @@ def _read_gpus(series: NodeSeries) -> tuple[gpus.Gpu, ...]:
     labels_by_gpu: dict[int, Labels] = {}
     values_by_gpu: dict[int, dict[str, float]] = {}
     for labels, value in series.rows.get("gpu", ()):
+        # The label `gpu` is the number of the card, and the label `FIELD` names the value, such as `GPU_TEMP`.
         number = labels.get("gpu", "")
         if number.isdecimal() and len(number) <= 3 and value >= 0:
             index = int(number)
@@ -339,8 +345,8 @@ def _build_gpu(index: int, labels: Labels, values: Mapping[str, float]) -> gpus.
         total = used + free + reserved
 
     return gpus.Gpu(
-        name=clean(labels.get("modelName", "NVIDIA GPU"), 64),
-        uuid=clean(labels.get("UUID", ""), 64),
+        name=clean(labels.get("modelName", "NVIDIA GPU"), limit=64),
+        uuid=clean(labels.get("UUID", ""), limit=64),
         share=values.get("GPU_UTIL"),
         memory=total,
         memory_used=used,

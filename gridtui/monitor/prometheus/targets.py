@@ -74,7 +74,7 @@ def split_instance(instance: str) -> tuple[str, str]:
     if match := _INSTANCE.fullmatch(instance):
         host = match["ipv6"] or match["host"]
         port = match["port"] or ""
-    if ":" in host:
+    if ":" in host:  # an IPv6 address has many spellings
         with suppress(ValueError):
             host = str(ipaddress.IPv6Address(host))
     return host.lower().removesuffix("."), port
@@ -136,7 +136,7 @@ def _select_node_exporters(scrapes: Sequence[Scrape], known: Collection[ScrapeKe
         port = _get_port(instance)
         if port == _NODE_EXPORTER_PORT or (job, port) in known_jobs_and_ports:
             return True
-        if job in jobs_with_other_exporters:
+        if job in jobs_with_other_exporters:  # so the job says nothing about the kind of this one
             return False
         return job in known_jobs or _NODE_JOB.fullmatch(job[:200]) is not None
 
@@ -151,7 +151,10 @@ def _select_node_exporters(scrapes: Sequence[Scrape], known: Collection[ScrapeKe
 def _build_target(
     key: str, scrapes: list[Scrape], names: Mapping[ScrapeKey, Collection[str]], server: str
 ) -> ExporterTarget:
-    """Combine all scrapes with one key. There are several if two jobs or replicas of Prometheus scrape a machine."""
+    """Combine all scrapes with one key. There are several if two jobs or replicas of Prometheus scrape a machine.
+
+    `names` and `server` are as in `find_targets`.
+    """
     current_scrapes = [scrape for scrape in scrapes if scrape.state != "gone"]
     if current_scrapes:
         scrapes = current_scrapes
@@ -160,6 +163,7 @@ def _build_target(
     for scrape in scrapes:
         nodenames.update(name.lower() for name in names.get(scrape.key, ()) if name)
 
+    # `localhost` is the machine of Prometheus. Unless that is this machine too, we need the name that it reports.
     host = _get_host(key)
     if host in LOOPBACK:
         is_this_machine = server in LOOPBACK and nodenames <= {_get_own_hostname()}
@@ -167,19 +171,21 @@ def _build_target(
             host = min(nodenames.difference(LOOPBACK), default="")
 
     best = _choose_scrape(scrapes)
-    labels = min(sorted(scrape.labels.items()) for scrape in scrapes)  # the same choice each time
+    # The scrapes may differ in their labels. Taking the first in sorted order gives the same labels at every poll.
+    labels = min(sorted(scrape.labels.items()) for scrape in scrapes)
     return ExporterTarget(key, host, frozenset(nodenames), dict(labels), best.state, best.time)
 
 
 def _choose_scrape(scrapes: list[Scrape]) -> Scrape:
     """Choose the scrape of a target that has the best state.
 
-    Among replicas it is the same one each time, unless that one lags. A pair would otherwise deliver two samples in
-    each interval.
+    If several replicas of Prometheus scrape the target, choose the same replica each time, unless it lags behind.
+    Alternating between two would deliver two samples in each interval.
     """
     newest = max(scrape.time for scrape in scrapes)
 
     def rank(scrape: Scrape) -> tuple[int, bool, list[tuple[str, str]]]:
+        """Return a key by which the best scrape sorts first. The labels only break ties, always in the same way."""
         is_lagging = scrape.time < newest - _MAX_LAG
         return _STATES.index(scrape.state), is_lagging, sorted(scrape.labels.items())
 
@@ -192,7 +198,9 @@ def _choose_scrape(scrapes: list[Scrape]) -> Scrape:
 def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], label: str) -> dict[str, list[str]]:
     """Find the target of each node, and return lists of target keys by node name.
 
-    A matched node has one key. An ambiguous node has its candidates, followed by ''. Other nodes are absent.
+    A matched node has one key. An ambiguous node has its candidates, followed by '', so that it always has more than
+    one entry. Other nodes are absent.
+
     If a node has the identifying `label` itself, that decides. Otherwise names are compared, the strongest evidence
     first, and a match must be unique in both directions.
     """
@@ -214,7 +222,8 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
             if not keys:
                 continue
             first_key = min(keys)
-            if len(keys) == 1 and claims[first_key] == 1:
+            is_unique_both_ways = len(keys) == 1 and claims[first_key] == 1
+            if is_unique_both_ways:
                 matched[name] = first_key
             else:
                 ambiguous[name] = keys
@@ -226,7 +235,11 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
 def _match_by_label(
     nodes: Collection[Node], targets: Collection[ExporterTarget], label: str
 ) -> tuple[dict[str, str], list[Node]]:
-    """Return the target's key for each node that names it in its `label`, and the nodes that name no target."""
+    """Match the nodes whose own `label` has the key of a target.
+
+    Return these keys by node name, and the nodes that are left to be matched by their names. A node whose label is
+    like `HOST:PORT` is in neither result if that target does not exist: it must not get another one.
+    """
     keys = {target.key for target in targets}
     matched = {}
     others = []
@@ -234,7 +247,7 @@ def _match_by_label(
         key = node.labels.get(label, "")
         if key in keys:
             matched[node.name] = key
-        elif ":" not in key:  # a value like `HOST:PORT` names a target even if that is missing
+        elif ":" not in key:
             others.append(node)
     return matched, others
 
@@ -254,11 +267,15 @@ def _list_comparisons(nodes: list[Node]) -> list[_Comparison]:
         return hosts_by_node[node.name]
 
     def list_names_for_short_node(target: ExporterTarget) -> list[str]:
+        """Return the names of a target to compare with a node's name whose domain was removed."""
         return [target.host] if _is_qualified(target.host) else [target.host, *target.nodenames]
 
     return [
+        # The node's name is the target's key.
         _Comparison(lambda node: [node.name], lambda target: [target.key]),
+        # The node's first host name, which usually is its name, is the target's host.
         _Comparison(lambda node: hosts(node)[:1], lambda target: [target.host]),
+        # The node's name or address is the target's host, or a name that the target reports for itself.
         _Comparison(hosts, lambda target: [target.host]),
         _Comparison(hosts, lambda target: target.nodenames.difference(LOOPBACK)),
         # The rest ignores the domain, but only of one side at a time: web1.a is not web1.b.
@@ -271,7 +288,7 @@ def _list_comparisons(nodes: list[Node]) -> list[_Comparison]:
 def _list_hosts(node: Node) -> list[str]:
     """Return the host names under which Prometheus may know a node: first its name, then its address."""
     hosts = [_get_host(node.name), _get_host(node.address)]
-    if node.local:
+    if node.local:  # the node is the machine that gridtui runs on
         return [*hosts, *LOOPBACK, _get_own_hostname()]
     if node.port not in (None, 22):
         # Another port on this machine is usually a tunnel or a virtual machine, and not this machine itself.
@@ -281,7 +298,7 @@ def _list_hosts(node: Node) -> list[str]:
 
 def _is_qualified(name: str) -> bool:
     """Whether this is a host name with a domain, like `web1.example.org`. An IP address is not."""
-    is_address = re.fullmatch(r"[\d.]+|.*:.*", name)
+    is_address = re.fullmatch(r"[\d.]+|.*:.*", name)  # IPv4 or IPv6
     return "." in name and not is_address
 
 
@@ -307,11 +324,14 @@ def _find_candidates(nodes: list[Node], targets: list[ExporterTarget], compariso
 
 
 def _count_claims(nodes: list[Node], candidates: Mapping[str, set[str]]) -> Counter[str]:
-    """Count for each target's key how many machines have it as a candidate. Nodes with the same login count as one."""
+    """Count for each target's key how many machines have it as a candidate.
+
+    `candidates` has the keys by node name. Nodes with the same address, port, user and SSH options are one machine.
+    """
     claims = set()
     for node in nodes:
         for key in candidates[node.name]:
-            login = login_key(node)[1:]  # everything but the node's name
+            login = login_key(node)[1:]  # that tuple begins with the node's name, which must not count
             claims.add((key, login))
     return Counter(key for key, _ in claims)
 
@@ -330,6 +350,7 @@ def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[N
     skipped = []
     for target in targets:
         has_own_host = bool(target.host) and targets_per_host[target.host] == 1 and len(target.nodenames) <= 1
+        # A key may have brackets around an IPv6 address, which a name must not have.
         name = target.host if has_own_host else target.key.replace("[", "").replace("]", "")
         is_key_clean = clean(target.key, _MAX_NAME_LENGTH) == target.key
         if name in nodes or not is_key_clean or not _is_safe_name(name):
@@ -337,12 +358,14 @@ def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[N
             continue
 
         labels = _convert_labels(target.labels)
+        # The node's group is named after its job. The group `all` already stands for all nodes.
         group = re.sub(r"\W", "_", labels.get("job", ""), flags=re.ASCII)
         if group in ("", "all"):
             group = "ungrouped"
         nodes[name] = Node(
             name,
-            name,
+            address=name,
+            # A target that reports a nodename keeps a loopback host only if it is this machine: see `_build_target`.
             local=has_own_host and target.host in LOOPBACK and bool(target.nodenames),
             groups=(group,),
             labels=labels | {label: target.key},
@@ -357,7 +380,7 @@ def _convert_labels(target_labels: Mapping[str, str]) -> dict[str, str]:
     for name, value in list(target_labels.items())[:_MAX_LABELS]:
         if _LABEL_NAME.fullmatch(name):
             new_name = f"label.{name}" if is_reserved(name) else name
-            labels[new_name] = clean(value, 200)
+            labels[new_name] = clean(value, limit=200)
     return labels
 
 

@@ -4,6 +4,10 @@ A check stores one slot (a step of ten seconds) of values, its events, and the s
 ones. Regular checks of the same nodes share a segment, which is a period that counts as recorded without a gap.
 Nothing tells a check its schedule, so it is learnt: two equal pauses in a row are the interval, and a longer pause is
 a gap.
+
+The tables call a segment a `span`. Compacting moves the values of finished hours from the journal into the table
+`pieces`, and pruning deletes old data. A verdict is a node's health with its reasons, and its reach says whether it
+answers. A `soft` reason is not confirmed by enough samples yet.
 """
 
 from __future__ import annotations
@@ -34,15 +38,19 @@ _MIN_INTERVAL = 30.0
 def record_check(
     path: Path, settings: HistorySettings, inventory: Inventory, report: CheckReport, events: Sequence[Event]
 ) -> None:
-    """Add a check to the recording, unless history is off or a monitor is recording. Blocks. Raises StateError."""
+    """Add a check to the recording, unless history is off or a monitor is recording. Blocks. Raises StateError.
+
+    If the file is damaged, a new one is started and gets the check. StateError is still raised, to report the loss.
+    """
     if not settings.on or not (report.nodes or events):
         return
+    # LockedError means that another process is recording.
     with suppress(LockedError), closing(RecordingWriter(path, settings, for_check=True)) as writer:
         try:
             _write_report(writer, inventory, report, events)
             if writer.is_guest:  # a suspended monitor owns the recording, and may still add to past hours
                 return
-            while writer.compact(report.time):
+            while writer.compact(report.time):  # each call does one step, and returns whether more may remain
                 pass
             _prune(writer, report.time)
         except StateError as error:
@@ -58,10 +66,12 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
     writer.store_nodes(inventory.nodes.values(), [str(source) for source in inventory.sources])
     after_gap = _choose_segment(writer, [node.name for node in report.nodes], now)
 
+    # `pending` stands for a node whose reachability is not known.
     reaches = {node.name: node.reach or Reach(now, pending=True) for node in report.nodes}
     batch = WriteBatch(until=now + report.seconds, start=int(now) // STEP)
     batch.events = [(event, reaches.get(event.node or "")) for event in events]
     if report.nodes:
+        # One slot: the metrics of all nodes, and the values of their single file systems and GPUs (objects).
         batch.slots.append(b"".join(_encode_metrics(node.metrics) for node in report.nodes))
         batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
 
@@ -74,6 +84,7 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
         verdict = node.verdict
         reach = reaches[node.name]
         has_changed = recorded.get(node.name) != _summarise(verdict, reach)
+        # After a gap, a node with problems gets a snapshot even if they are the same as before.
         if has_changed or (after_gap and verdict.reasons):
             confirmed = tuple(reason for reason in verdict.reasons if not reason.soft)
             snapshot = (replace(verdict, reasons=confirmed), reach)
@@ -95,7 +106,8 @@ def _choose_segment(writer: RecordingWriter, names: Sequence[str], now: float) -
     interval = _learn_interval(pause, previous["pause"], previous["interval"])
     # The pause can be negative, because simultaneous checks end in any order.
     after_gap = not -MIN_GAP <= pause <= get_longest_pause(interval)
-    # Compacting an hour of a segment again would replace its earlier values.
+    # If the current hour of the old segment is compacted already, we need a new segment. Adding to that hour would get
+    # it compacted again, which would replace its earlier values.
     first_slot_of_hour = int(now) // FINE.window * SLOTS_PER_HOUR
     is_hour_compacted = writer.database.value(
         "SELECT 1 FROM pieces WHERE tier = ? AND start = ? AND span = ?", (FINE.number, first_slot_of_hour, segment_id)
@@ -106,10 +118,10 @@ def _choose_segment(writer: RecordingWriter, names: Sequence[str], now: float) -
     elif is_hour_compacted or interval != previous["interval"]:
         writer.add_segment(names, min(now, previous["time"]))  # it begins where the old one ends
     else:
-        writer.span = segment_id
+        writer.span = segment_id  # continue the old segment
 
     if abs(pause) < _MIN_INTERVAL:
-        pause = previous["pause"]
+        pause = previous["pause"]  # such a short pause says nothing about the schedule
     schedule = {"time": now, "pause": pause, "interval": interval}
     writer.set_about(f"{CHECKS}{writer.span}", serialiser.dumps(schedule))
     return after_gap
@@ -122,6 +134,7 @@ def _find_previous_check(writer: RecordingWriter, names: Sequence[str]) -> tuple
     If there is no such segment, all these numbers are 0.
     """
     rows = writer.database.rows(
+        # The schedule of a segment is in the table `about`, under the name `checks:ID`.
         "SELECT id, value FROM spans CROSS JOIN about ON name = ? || id WHERE nodes = ? ORDER BY id DESC LIMIT 1",
         (CHECKS, writer.pack_ids(names)),
     )
@@ -132,7 +145,11 @@ def _find_previous_check(writer: RecordingWriter, names: Sequence[str]) -> tuple
 
 
 def _learn_interval(pause: float, previous_pause: float, known_interval: float) -> float:
-    """Return the interval of the checks. It changes only after two similar pauses that do not fit the known one."""
+    """Return the seconds between regular checks, rounded to whole slots.
+
+    `pause` is the time before this check, and `previous_pause` the time before the last one. The `known_interval`
+    stays, unless these two are similar to each other and differ from it.
+    """
     is_plausible = _MIN_INTERVAL <= pause <= get_longest_pause(MAX_CHECK_INTERVAL)
     if _is_similar(pause, previous_pause) and is_plausible and not _is_similar(pause, known_interval):
         return round(pause / STEP) * STEP
@@ -158,6 +175,7 @@ def _summarise_recorded(writer: RecordingWriter, now: float) -> dict[str, object
     """
     start_of_day = now // DAY * DAY
     rows = writer.database.rows(
+        # For each node, the newest row that has a state: a change of its verdict, or a snapshot.
         "SELECT name, (SELECT body FROM happened WHERE node = nodes.id AND time BETWEEN ? AND ? AND kind IN (?, ?)"
         " ORDER BY time DESC, id DESC LIMIT 1) FROM nodes",
         (start_of_day, now, int(serialiser.RowKind.CHANGED), int(serialiser.RowKind.STATE)),
@@ -177,5 +195,6 @@ def _prune(writer: RecordingWriter, now: float) -> None:
     """
     pruned_at = float(writer.database.value("SELECT value FROM about WHERE name = 'pruned'") or 0)
     if abs(now - pruned_at) >= MIN_STEADY_TIME:
-        writer.prune(pruned_at, steady=now - pruned_at)
+        # `steady` is the seconds without a jump of the clock. Below an hour, only the size limit applies.
+        writer.prune(now=pruned_at, steady=now - pruned_at)
         writer.set_about("pruned", str(now))

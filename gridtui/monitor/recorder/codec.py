@@ -6,6 +6,9 @@ columns of one node. The journal is the table with the newest values, stored by 
 
 Percentages are stored to 0.5, and temperatures to 0.6 °C. Rates, load and round trips are stored logarithmically, to
 2.5 to 4.5 %. That is finer than a plot shows. Two bytes per value gave 1 % precision at 1.7 times the size.
+
+A piece that has been shrunk has two columns for a series: the means, and the peaks (see `PEAK`). A segment is a period
+of uninterrupted recording. A cell is one value in a row of the database.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ def _logarithmic(metric: str, low: float, ratio: float) -> ByteScale:
     def encode(value: float) -> int:
         if value != value:  # NaN
             return 0
-        if value < low * 0.5:
+        if value < low * 0.5:  # closer to zero than to `low`
             return 1
         finite_value = min(value, 1e300)  # `round` cannot take infinity
         steps = round(math.log(finite_value / low) / log_ratio)
@@ -159,9 +162,10 @@ def count_slots(piece: Piece) -> int:
 
 
 def downsample(name: str, codes: bytes, each: int) -> bytes:
-    """Shrink a column by combining every `each` slots into one. An incomplete last group is dropped.
+    """Shrink the column of the series `name` by combining every `each` slots into one.
 
-    A group gives the mean of its values, ignoring gaps. In a column of peaks, it gives the highest value.
+    A group gives the mean of its values, ignoring gaps. In a column of peaks, it gives the highest value. An incomplete
+    last group is dropped.
     """
     scale = find_scale(name)
     is_peak = name.startswith(PEAK)
@@ -216,7 +220,11 @@ def merge_pieces(pieces: Iterable[tuple[int, Piece]], first: int, slots: int) ->
 
 
 def _merge_column(column: bytearray, name: str, offset: int, codes: bytes) -> None:
-    """Write `codes` into `column` at an offset, which may be negative. What lies outside the column is dropped."""
+    """Write `codes` into `column` at an offset, which may be negative. What lies outside the column is dropped.
+
+    `name` is that of the column. Where a slot already has a value, it gets the mean of the two, or the higher one in a
+    column of peaks.
+    """
     if offset < 0:
         codes = codes[-offset:]
         offset = 0
@@ -233,7 +241,7 @@ def _merge_column(column: bytearray, name: str, offset: int, codes: bytes) -> No
 
     for position, (old, new) in enumerate(zip(existing, codes, strict=True), offset):
         if old and new:
-            combined = downsample(name, bytes((old, new)), 2)
+            combined = downsample(name, bytes((old, new)), each=2)
             column[position] = combined[0]
         elif new:
             column[position] = new
@@ -250,7 +258,7 @@ def repeat_values(columns: Sequence[bytearray], begin: int, end: int, most: int)
         combined |= int.from_bytes(column[begin:end])
     used_slots = combined.to_bytes(end - begin)
 
-    value_and_gap = rb"[^\0]\0{1,%d}" % most
+    value_and_gap = rb"[^\0]\0{1,%d}" % most  # a used slot, followed by up to `most` empty ones
     for match in re.finditer(value_and_gap, used_slots):
         start = begin + match.start()
         length = len(match[0])
@@ -275,11 +283,13 @@ def pack_piece(piece: Piece) -> tuple[int, bytes, str | None]:
     """Return the cells `slots`, `body` and `names` for a row of the table `pieces`.
 
     The body has the columns of `RECORDED`, and then those that `names` lists in JSON.
+
+    Further columns are left out if they have no values, or if they are peaks that equal the means.
     """
     slots = count_slots(piece)
     extra_names = []
     for name, codes in piece.items():
-        if name in RECORDED or codes.count(0) == slots:  # it is always stored, or it has no values
+        if name in RECORDED or codes.count(0) == slots:  # stored in any case, or without any value
             continue
         peaks_equal_means = name.startswith(PEAK) and codes == piece.get(name.removeprefix(PEAK))
         if not peaks_equal_means:
@@ -347,6 +357,8 @@ def pack_objects(slots: Sequence[Mapping[int, Mapping[str, int]]]) -> bytes | No
     """Return the cell `objects` for a row of the journal, or None if there are no objects.
 
     Each of the `slots` has the codes of the objects' series, by node id and then by name.
+
+    The cell is deflated JSON like `{"7": {"disk:/home": "5a5b"}}`, with one byte per slot in hexadecimal.
     """
     columns_by_node: dict[int, dict[str, bytearray]] = {}
     for position, slot in enumerate(slots):
@@ -370,16 +382,18 @@ def unpack_journal(
 ) -> Callable[[int], Piece]:
     """Unpack the journal's rows of one segment, and return a function that extracts one node's piece from them.
 
-    The rows have the cells `start`, `slots`, `body` and `objects`. The function takes an index into `node_ids`, the
-    segment's nodes. Its piece has `slots` slots from `first`. Raises StateError, or built-in errors for invalid cells.
+    A row has its first slot, its number of slots, the packed records, and the result of `pack_objects`. `node_ids` are
+    the segment's nodes, and the returned function takes an index into them. Its piece has `slots` slots from the slot
+    `first`, and only the `wanted` series (see `is_wanted`). Raises StateError, or built-in errors for invalid cells.
     """
     # A record is one slot: the codes of all metrics of the first node, then those of the second node, and so on.
     record_size = COUNT * len(node_ids)
-    records = [bytes(record_size)] * slots
+    records = [bytes(record_size)] * slots  # empty until a row fills them
     wants_objects = wanted is None or not wanted.issubset(RECORDED)
-    objects: list[tuple[int, dict[str, dict[str, str]]]] = []
+    objects: list[tuple[int, dict[str, dict[str, str]]]] = []  # of each row: its first slot, and its JSON of objects
     for start, count, body, packed_objects in rows:
-        for position, record in enumerate(unpack(body, record_size)[:count], start - first):
+        row_records = unpack(body, record_size)[:count]
+        for position, record in enumerate(row_records, start=start - first):
             if 0 <= position < slots:
                 records[position] = record
         if packed_objects and wants_objects:

@@ -1,8 +1,11 @@
 """Export part of a recording to a standalone file.
 
 Redaction replaces the names of nodes, groups and users, addresses, ports, labels and all texts. Numbers, times, states,
-layers and the names of rules are unchanged. `serialiser` explains the one-letter keys of the stored JSON, and `schema`
-explains slots, segments, pieces and tiers.
+layers and the names of rules are unchanged. `serialiser` explains the one-letter keys of the stored JSON.
+
+A slot is one step of time, and a tier is one resolution at which values are stored. A piece has one node's values for
+consecutive slots, as one byte per slot for each series. A segment (in the table `spans`) is a period of uninterrupted
+recording. The table `happened` has events and snapshots of states, and `about` has facts about the recording itself.
 """
 
 from __future__ import annotations
@@ -30,6 +33,8 @@ _RULE_NAME = re.compile(r"[a-z]+(\.[a-z]+)*", re.ASCII)
 """The name of a rule, like `disk` or `units.failed`. In a reason's key, the name of an object may follow."""
 _HARMLESS_FACTS = ("time", "os", "os_version", "arch", "cpus", "cores", "sockets", "memory")
 """Facts that do not identify a machine."""
+_NO_SEGMENT = 0
+"""The column `span` of a piece that is merged from all segments, and so belongs to none."""
 _INSERT_EVENT = "INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, 1, ?)"
 
 
@@ -62,7 +67,10 @@ class _Anonymiser:
         return f"198.18.{subnet % 250}.{host + 1}"
 
     def redact_node(self, name: str, data: Mapping[str, Any]) -> str:
-        """Return the redacted JSON of a node's description."""
+        """Return the redacted JSON of a node's description, which `data` has as it is stored.
+
+        Settings that identify nothing are copied. Fields that are not named here, such as the port, are dropped.
+        """
         redacted: dict[str, Any] = {"address": self._invent_address(name)}
         for key in ("local", "maintenance", "interval", "ping_interval"):
             if key in data:
@@ -91,14 +99,14 @@ class _Anonymiser:
 
     def redact_event(self, kind: int, data: dict[str, Any]) -> str:
         """Return the redacted JSON of a row of the table `happened`. `data` is its body, and is changed."""
-        if kind == RowKind.NOTED:
+        if kind == RowKind.NOTED:  # a message in the event log
             text = self._replace("note ", str(data.get("text")))
             return serialiser.dumps({"text": text, "alarm": data.get("alarm", 0)})
 
         for key in ("v", "w"):  # the verdict, and the one before
             if key in data:
                 self._redact_verdict(data[key])
-        reach = data.get("c", {})
+        reach = data.get("c", {})  # whether the node answers
         if "e" in reach:  # its error message
             reach["e"] = self._replace("text ", str(reach["e"]))
             reach.pop("k", None)  # its TCP failure, which may have a port
@@ -120,7 +128,7 @@ class _Anonymiser:
         key = reason[0]
         match = _RULE_NAME.match(str(key))
         rule = match[0] if match else "rule"
-        if key != rule:
+        if key != rule:  # the key also names an object, such as a mount point
             reason[0] = f"{rule}:" + self._replace("part", str(key))
         text = reason[2]
         reason[2] = f"{rule}: " + self._replace("text ", str(text))
@@ -129,7 +137,10 @@ class _Anonymiser:
 def export_recording(
     recording: Recording, path: Path, since: float, until: float, names: Sequence[str], redacted: bool = True
 ) -> int:
-    """Atomically write a period of some nodes to a new file, and return its size in bytes. Raises StateError."""
+    """Atomically write a period of some nodes to a new file, and return its size in bytes. Raises StateError.
+
+    `names` are the nodes. With `redacted`, names, addresses and texts are replaced by placeholders.
+    """
     if path.exists():
         raise StateError(f"{path} already exists", hint="name another file, or remove it")
     try:
@@ -196,12 +207,13 @@ class _Export:
             if begin >= end or not node_ids:
                 continue
             cursor.execute("INSERT INTO spans VALUES (?, ?, ?, ?)", (segment_id, begin, end, pack_node_ids(node_ids)))
-            if segment.checked:
+            if segment.checked:  # it was recorded by checks and not by a monitor, which a row in `about` must say
                 schedule = serialiser.dumps({"interval": segment.interval})
                 cursor.execute("INSERT INTO about VALUES (?, ?)", (f"{CHECKS}{segment_id}", schedule))
 
     def _copy_initial_states(self, cursor: sqlite3.Cursor) -> None:
         """Store the state that each node has at the beginning of the period."""
+        # For a period without a length, a node has at most one state: the last one up to that time.
         for name, states in self._recording.states(self._names, self._since, self._since).items():
             node_id = self._recording.get_node_id(name)
             for time, (verdict, reach) in states:
@@ -228,14 +240,14 @@ class _Export:
         oldest = self._recording.oldest(tier)
         if oldest is None:
             return
-        slots = tier.window // tier.step
+        slots = tier.window // tier.step  # both are in seconds
         begin = max(self._since, oldest)
         end = min(self._until, self._recording.until + tier.window)
         for window in range(int(begin) // tier.window, math.ceil(end / tier.window)):
             yield window * slots, slots
 
     def _copy_values(self, database: Database, tier: StorageTier, first: int, slots: int) -> None:
-        """Copy the values of one window of a tier, as one piece for each node."""
+        """Copy the values of one window of a tier, which has `slots` slots from `first`, as one piece for each node."""
         # Only this part of the window lies in the period.
         begin = max(0, int(self._since) // tier.step - first)
         end = min(slots, math.ceil(self._until / tier.step) - first)
@@ -246,12 +258,14 @@ class _Export:
             with database.write() as cursor:
                 for name, piece in pieces.items():
                     cells = codec.pack_piece(self._prepare_piece(piece, begin, end))
-                    cursor.execute(ADD_PIECE, (tier.number, self._recording.get_node_id(name), first, 0, *cells))
+                    node_id = self._recording.get_node_id(name)
+                    cursor.execute(ADD_PIECE, (tier.number, node_id, first, _NO_SEGMENT, *cells))
 
     def _prepare_piece(self, piece: codec.Piece, begin: int, end: int) -> codec.Piece:
         """Blank a piece's slots before `begin` and from `end` on, and redact the mount points in its names."""
         prepared = {}
         for name, codes in piece.items():
             new_name = self._anonymiser.redact_series(name) if self._anonymiser else name
+            # `bytes(N)` is N zeros, and a zero means that a slot has no value.
             prepared[new_name] = bytes(begin) + codes[begin:end] + bytes(len(codes) - end)
         return prepared

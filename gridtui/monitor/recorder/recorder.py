@@ -2,7 +2,8 @@
 
 Such a step of ten seconds is a slot, and slots are numbered from the epoch. A segment is a period of uninterrupted
 recording with the same nodes. A batch is the data that is written in one transaction. A snapshot has the state of every
-node, so that a replay can start from it.
+node, so that a replay can start from it. A node's state is its verdict (its health) and its reach (whether it answers).
+Only one process at a time can write a recording, and the background monitor comes before a dashboard.
 
 The event loop spends about 40 µs per node and slot. If the disk is full or the file is locked, data is buffered for an
 hour and monitoring continues.
@@ -46,12 +47,16 @@ class RecentHistory:
     """Values and events recorded just before the start, to prefill plots and the event log."""
 
     def __init__(self, until: float, columns: Mapping[str, Sequence[bytes]], events: Sequence[Event] = ()) -> None:
-        """`columns` hold `RECENT_SLOTS` slots, the last of which contains `until`."""
+        """`columns` has, by node, one column for each recorded metric, with one encoded byte per slot.
+
+        A column has `RECENT_SLOTS` slots, the last of which contains the time `until`.
+        """
         self.until = until
         self.events = events
         """Oldest first."""
         self._columns = columns
         self._first = int(until) // STEP + 1 - RECENT_SLOTS
+        """The number of the first slot in the columns."""
 
     def values(self, name: str, metric: str, interval: float, count: int) -> Sequence[float]:
         """Return up to `count` values of a node that are `interval` seconds apart and end at `until`, oldest first.
@@ -61,6 +66,7 @@ class RecentHistory:
         columns = self._columns.get(name)
         if columns is None or count <= 0 or metric not in SERIES_NAMES:
             return ()
+        # This gives one value per slot. The function provides the stored columns that the metric is made from.
         values = decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]])
         oldest = _find_first_value(values)
         if oldest is None:
@@ -70,6 +76,7 @@ class RecentHistory:
         newest = self.until / STEP - self._first
         slots_per_interval = interval / STEP
         count = min(count, math.ceil((newest - oldest) / slots_per_interval))
+        # The first slot of each interval, oldest first, and finally the slot after the newest interval.
         bounds = [max(0, math.floor(newest - back * slots_per_interval) + 1) for back in range(count, -1, -1)]
 
         resampled = []
@@ -119,7 +126,8 @@ class Recorder:
     """Records a monitor's nodes between `start` and `close`.
 
     `on_notice(text, alarm)` is called when recording stops or resumes. `sources` names the inventory's files.
-    `precedence` lets the background monitor take the recording over from a dashboard.
+    `precedence` lets the background monitor take the recording over from a dashboard. `path` returns the recording's
+    file. `clock` and `pause` read the wall clock and sleep.
     """
 
     def __init__(
@@ -156,7 +164,9 @@ class Recorder:
         """The finished batches that are not written yet, oldest first."""
         self._started_at = 0.0
         self._last_slot = 0
+        """The latest slot whose values were collected."""
         self._has_snapshot = False
+        """Whether the current segment has its first snapshot."""
         self._verdicts_at_slot_start: dict[str, Verdict] = {}
         """The verdict that a node had at the start of this slot, if it has changed since."""
         self._first_verdicts: dict[str, Verdict] = {}
@@ -171,7 +181,7 @@ class Recorder:
         self._steady_since = now
         """When the wall clock has last jumped."""
         self._flushed_at = now
-        self._pruned_at = now - PRUNE_INTERVAL / 2
+        self._pruned_at = now - PRUNE_INTERVAL / 2  # so the first pruning comes after half an interval
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
         """Writing is a separate task, so that a slow disk does not cause missed slots."""
@@ -195,6 +205,7 @@ class Recorder:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._task = None
 
+        # Collect the unfinished slot and write everything, without the pauses that keep the screen responsive.
         self._chunk_pause = 0.0
         with contextlib.suppress(TimeoutError, GridtuiError):
             async with time_limit(CLOSE_TIMEOUT):
@@ -215,7 +226,7 @@ class Recorder:
         for name in self._nodes.keys() - nodes.keys():
             self._add_state(name, self._source.status(name))
         self._queue_batch()
-        self._batch.begins = self._clock()
+        self._batch.begins = self._clock()  # a batch with this time starts a new segment
         self._nodes = nodes
 
     def add_event(self, event: Event) -> None:
@@ -230,9 +241,10 @@ class Recorder:
             return
 
         if isinstance(event, VerdictChanged):
+            # A snapshot is dated at the start of its slot, but taken at the end. So remember the verdict at the start.
             verdict_before = self._first_verdicts.get(event.node, event.before)
             self._verdicts_at_slot_start.setdefault(event.node, verdict_before)
-        if isinstance(event, MessageLogged) and event.is_controller_verdict:
+        if isinstance(event, MessageLogged) and event.is_controller_verdict:  # the controller's health has changed
             self._controller_changed = True
 
         reach = None
@@ -313,14 +325,14 @@ class Recorder:
             await self._snapshot_states(slot * STEP, self._verdicts_at_slot_start)
         elif self._controller_changed:
             self._controller_changed = False
-            await self._snapshot_states(self._clock(), {})
+            await self._snapshot_states(self._clock(), earlier_verdicts={})
         self._verdicts_at_slot_start.clear()
         self._first_verdicts.clear()
 
         values, objects = await self._encode_values()
         if not self._batch.slots:
             self._batch.start = slot
-        # The nodes may have changed meanwhile.
+        # The nodes may have changed while we waited. A new node gets zeros, which mean no value.
         self._batch.slots.append(b"".join(values.get(name) or bytes(codec.COUNT) for name in self._nodes))
         self._batch.objects.append({name: codes for name, codes in objects.items() if name in self._nodes})
         self._last_slot = slot
@@ -332,7 +344,8 @@ class Recorder:
         async for name in self._iter_names():
             codes = codec.encode(self._source.read_values(name))
             values[name] = codes
-            has_current_sample = codes[codec.INDEX["mem"]] != 0  # 0 means no value
+            # If even the memory has no value (code 0), the node has sent no sample for this slot.
+            has_current_sample = codes[codec.INDEX["mem"]] != 0
             if has_current_sample:
                 sample = self._source.status(name).sample
                 if sample:
@@ -349,6 +362,7 @@ class Recorder:
             status = self._source.status(name)
             earlier = earlier_verdicts.get(name)
             if earlier:
+                # The reach at that time was not kept, so derive it from the verdict.
                 states[name] = (earlier, Reach(at, earlier.layer, pending=not earlier.known))
             else:
                 states[name] = (status.verdict, status.reach)
@@ -366,7 +380,8 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        # After a suspend, the segment ends with the slot in which the machine fell asleep. It follows the last one.
+        # A batch usually lasts until now. But after a suspend of this machine, it must end with the slot in which the
+        # machine fell asleep. That is the slot after the last one that was collected.
         end_of_next_slot = (self._last_slot + 2) * STEP
         batch.until = min(self._clock(), end_of_next_slot + 1)
         batch.nodes = self._nodes.values()
@@ -380,7 +395,7 @@ class Recorder:
         """Drop the oldest pending batch. The next one inherits its events, its states and the start of its segment."""
         oldest = self._pending.pop(0)
         heir = self._pending[0]
-        heir.events[:0] = oldest.events
+        heir.events[:0] = oldest.events  # in front of its own
         del heir.events[:-MAX_PENDING_EVENTS]  # keep only the newest
 
         names = {node.name for node in heir.nodes}
@@ -426,7 +441,7 @@ class Recorder:
         if lost is None:
             return
         text = f"{lost} was deleted or replaced; recording starts again, and earlier history may be lost"
-        spare.report_damage(lost, text)
+        spare.report_damage(lost, text)  # the next notification mentions it
 
         # The new file needs what is otherwise written only once: the start of a segment, a snapshot, and the facts.
         oldest = self._pending[0] if self._pending else self._batch
@@ -437,7 +452,8 @@ class Recorder:
             facts = self._source.status(name).facts
             if facts:
                 self._batch.facts[name] = facts
-        self._on_notice(clean(text), True)
+        is_alarm = True
+        self._on_notice(clean(text), is_alarm)
 
     def _close_lost_writer(self) -> Path | None:
         """If a file of the recording was deleted or replaced, close the writer and return that file's path."""
@@ -463,7 +479,7 @@ class Recorder:
                 self._writer = RecordingWriter(self._path(), self._settings)
             except LockedError:
                 if self._precedence:
-                    self._precedence.request()
+                    self._precedence.request()  # the background monitor asks the other process to stop recording
                 raise
         return self._writer
 
@@ -488,6 +504,7 @@ class Recorder:
         """Write one batch, and first start a segment if it needs one. Runs in the writer's thread."""
         if batch.written:
             return  # written by a call whose task was cancelled
+        # A writer that was just opened has no segment yet, even if the batch would continue one.
         if batch.begins is not None or not writer.begun:
             segment_start = batch.until if batch.begins is None else batch.begins
             writer.begin(batch.nodes, segment_start, self._sources)
@@ -503,6 +520,7 @@ class Recorder:
             await asyncio.sleep(COMPACTION_PAUSE)
         if time.monotonic() - self._pruned_at >= PRUNE_INTERVAL:
             self._pruned_at = time.monotonic()
+            # Data is deleted by age only if the clock has not jumped for long enough.
             steady_seconds = time.monotonic() - self._steady_since
             await self._in_thread(writer.prune, self._clock(), steady_seconds)
 
@@ -525,9 +543,10 @@ class Recorder:
         with Recording.open(path) as recording:
             now = self._clock()
             first_slot = int(now) // STEP + 1 - RECENT_SLOTS
+            # At the finest resolution. The values of a check are repeated until the next one, up to the maximum age.
             columns = recording.fill_columns(FINE, first_slot, RECENT_SLOTS, self._nodes, now, MAX_PLOTTED_AGE)
             # Skip later events from another dashboard; this process sees them itself.
-            events = recording.newest(self._started_at, RECENT_EVENTS)
+            events = recording.newest(until=self._started_at, count=RECENT_EVENTS)
             own_events = [event for event in events if event.node is None or event.node in self._nodes]
             return RecentHistory(now, columns, own_events)
 
@@ -543,7 +562,9 @@ class Recorder:
             self._on_notice(f"cannot record history: {clean(text)}", alarm)
 
     def _clear_error(self) -> None:
+        """Note that recording works, and tell the user if it did not before."""
         self.lost = False
         if self.error:
             self.error = ""
-            self._on_notice("history recording resumed", False)
+            is_alarm = False
+            self._on_notice("history recording resumed", is_alarm)

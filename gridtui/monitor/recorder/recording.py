@@ -5,6 +5,10 @@ A column has one byte per slot for one series, and a piece has the columns of on
 are still in the journal, at the finest step. The table `happened` has events and snapshots of states (see
 `serialiser`).
 
+The tiers are FINE, MIDDLE and COARSE. A tier's `step` is the seconds per slot, and its `window` is the seconds that one
+piece covers at most. A segment (in the table `spans`) is a period that a monitor or a series of checks has recorded.
+An argument `wanted` has names of series, or prefixes such as `disk:`; None means all series.
+
 Files are untrusted: texts are sanitised and decompression is bounded. Every method that reads the file raises
 StateError for invalid data.
 """
@@ -144,8 +148,9 @@ class Recording:
         rows = self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since")
         for segment_id, since, until, packed_ids in rows:
             segment = Segment(serialiser.read_number(since), serialiser.read_number(until))
+            # A segment of checks has a row `checks:ID` in the table `about`, with their interval as JSON.
             schedule = self.about.get(f"{CHECKS}{segment_id}")
-            if schedule:  # only checks store one
+            if schedule:
                 if packed_ids not in names_by_blob:
                     names_by_blob[packed_ids] = self._unpack_names(packed_ids)
                 interval = serialiser.read_number(serialiser.loads(schedule)["interval"])
@@ -248,13 +253,17 @@ class Recording:
             return float(min(times)) if times else None
 
     def tier(self, step: float, since: float) -> StorageTier:
-        """Choose the tier for `step`, or the next coarser one that reaches back to `since`."""
-        wanted = tier_for(step)
-        for tier in TIERS[wanted.number :]:
+        """Choose the tier for values that are `step` seconds apart, from the time `since` on.
+
+        Finer tiers are deleted sooner. So if the fitting tier does not reach back that far, take the next coarser one
+        that does. A tier may begin up to one window late. If none is old enough, take the fitting one.
+        """
+        fitting = tier_for(step)
+        for tier in TIERS[fitting.number :]:  # from fine to coarse
             oldest = self.oldest(tier)
             if oldest is not None and oldest <= max(since, self.since) + tier.window:
                 return tier
-        return wanted
+        return fitting
 
     def columns(self, tier: StorageTier, first: int, slots: int, names: Iterable[str]) -> dict[str, list[bytes]]:
         """Return the columns of the metrics `RECORDED` for each of these nodes, with `slots` slots from `first`.
@@ -270,9 +279,9 @@ class Recording:
     def merge_pieces(
         self, tier: StorageTier, first: int, slots: int, names: Iterable[str], wanted: frozenset[str] | None = None
     ) -> dict[str, codec.Piece]:
-        """Like `columns`, but return one piece per node, with the `wanted` series and their peaks.
+        """Return one piece for each of these nodes that has data, with `slots` slots of a tier from the slot `first`.
 
-        See `codec.is_wanted`.
+        A piece has the `wanted` series and their peaks, merged from all stored pieces that touch these slots.
         """
         pieces_by_node: dict[str, list[tuple[int, codec.Piece]]] = {}
         for name, step, start, piece in self.read_pieces(tier, first, slots, names, wanted):
@@ -289,13 +298,14 @@ class Recording:
         repeats: dict[Segment, int] = {}  # for each segment of checks, for how many slots a value is repeated
         for segment in self.list_segments(first * tier.step, (first + slots) * tier.step, now):
             if segment.checked:
+                # Irregular checks have no interval. Their values last until the pause counts as a gap.
                 seconds = min(segment.interval or MIN_GAP, max_age)
                 repeats[segment] = math.ceil(seconds / tier.step)
         if not repeats:
             return self.columns(tier, first, slots, names)
 
         # A check before the first slot may still be valid in it. So begin earlier, and cut that off at the end.
-        lead = max(repeats.values())
+        lead = max(repeats.values())  # in slots
         early_first = first - lead
         total_slots = slots + lead
         filled = {}
@@ -305,7 +315,7 @@ class Recording:
                 begin = int(segment.since) // tier.step - early_first
                 end = int(segment.until) // tier.step - early_first
                 if segment.includes(name) and begin < end:
-                    codec.repeat_values(columns, max(0, begin), min(total_slots, end + 1), count)
+                    codec.repeat_values(columns, begin=max(0, begin), end=min(total_slots, end + 1), most=count)
             filled[name] = [bytes(column[lead:]) for column in columns]
         return filled
 
@@ -337,7 +347,9 @@ class Recording:
         only_hours: bool = False,
     ) -> Iterator[StoredPiece]:
         """Yield a tier's pieces that touch these slots, node by node. `only_hours` skips the pieces of whole days."""
+        # The piece of an hour has the id of its segment in `span`, and that of a whole day has 0.
         hours_condition = " AND span > 0" if only_hours else ""
+        # Older files lack this column, which names the further series of a piece.
         names_column = "names" if self._has_objects else "NULL"
         sql = (
             f"SELECT start, slots, body, {names_column} FROM pieces"  # noqa: S608 - constants only
@@ -345,6 +357,7 @@ class Recording:
         )
         slots_per_piece = tier.window // tier.step
         for node_id, name in nodes.items():
+            # A piece that starts before `first` may reach into the slots.
             rows = self.database.rows(sql, (tier.number, first - slots_per_piece, first + slots, node_id))
             for start, length, body, extra_names in rows:
                 yield StoredPiece(name, tier.step, int(start), codec.unpack_piece(length, body, extra_names, wanted))
@@ -352,7 +365,10 @@ class Recording:
     def _read_journal(
         self, first: int, slots: int, nodes: Mapping[int, str], wanted: frozenset[str] | None
     ) -> Iterator[StoredPiece]:
-        """Yield the newest values, which are not compacted yet, as one piece for each segment and node."""
+        """Yield the newest values, which are not compacted yet, as one piece for each segment and node.
+
+        `first` and `slots` count slots of the finest tier. `nodes` has the names of the nodes to read, by their ids.
+        """
         objects_column = "objects" if self._has_objects else "NULL"
         rows = self.database.rows(
             f"SELECT span, start, slots, body, {objects_column} FROM journal"  # noqa: S608 - constants only
@@ -368,6 +384,7 @@ class Recording:
             first_start, *_ = blocks[0]
             begin = first_start // alignment * alignment
             end = _round_up(max(start + length for start, length, _, _ in blocks), alignment)
+            # A damaged file must not make us allocate unlimited memory.
             if not 0 <= (end - begin) * len(node_ids) <= codec.MAX_BLOB_BYTES:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
 
@@ -392,6 +409,7 @@ class Recording:
         first = int(since) // tier.step // slots_per_value * slots_per_value
         slots = _round_up(max(1, math.ceil(until / tier.step) - first), slots_per_value)
 
+        # `echoes` is not stored. It is computed from the round-trip time and the loss of pings.
         stored_names = ("rtt", "loss") if metric == "echoes" else (metric,)
         piece = self.merge_pieces(tier, first, slots, [node], frozenset(stored_names)).get(node, {})
 
@@ -419,7 +437,10 @@ class Recording:
     def _select_events(
         self, condition: str, values: Sequence[float], node_ids: Container[int] | None = None
     ) -> Iterator[tuple[int, Event]]:
-        """Yield the id and the event of each row that meets an SQL condition, optionally only for some nodes."""
+        """Yield the id and the event of each row that meets an SQL condition, optionally only for some nodes.
+
+        `values` fill the `?` in the condition. Rows that are no events are skipped.
+        """
         sql = f"SELECT id, time, node, kind, body FROM happened WHERE {condition}"  # noqa: S608 - constants only
         with self._translate_errors():
             for event_id, time, node_id, kind, body in self.database.rows(sql, values):
@@ -444,13 +465,16 @@ class Recording:
             return math.inf if earliest is None else float(earliest)
 
     def alarms(self) -> list[float]:
-        """Return the times of alerts, reboots and alarms. SQL finds them, as a million rows are too many to parse."""
+        """Return the times of all rows that meet `_IS_ALARM`. SQL finds them: a million rows are too many to parse."""
         with self._translate_errors():
             rows = self.database.rows(f"SELECT time FROM happened WHERE {_IS_ALARM} ORDER BY time")  # noqa: S608
             return [float(time) for (time,) in rows]
 
     def list_alarms(self, since: float, until: float, names: Iterable[str]) -> list[tuple[float, str, int]]:
-        """Return the time, the node and the event id of each alert and alarm of these nodes, without parsing them."""
+        """Return the time, the node and the event id of each alarm of these nodes, without parsing the events.
+
+        These are the rows that meet `_IS_ALARM`, except for reboots.
+        """
         nodes = self._index_by_id(names)
         with self._translate_errors():
             rows = self.database.rows(
@@ -479,7 +503,7 @@ class Recording:
             previous = Presence.UNSEEN
             changes = [(-math.inf, previous)]
             for time, body in rows:
-                presence = Presence.UP
+                presence = Presence.UP  # the query omits the body if the node is certainly up
                 if body is not None:
                     verdict, reach = serialiser.read_state(name, float(time), serialiser.loads(body))
                     presence = find_presence(verdict, reach)
@@ -546,7 +570,11 @@ class Recording:
 
 
 class RecordingSlice:
-    """A period of a recording in memory, for replays."""
+    """A period of a recording in memory, for replays.
+
+    It has `slots` slots of `step` seconds, from the slot `first`. All mappings are by node name. A node's `columns` are
+    those of the metrics `RECORDED`, in that order, and its `states` are pairs of a time and a state, oldest first.
+    """
 
     def __init__(
         self,
@@ -587,7 +615,7 @@ class RecordingSlice:
         metrics = {}
         for index, scale in enumerate(SCALES):
             code = columns[index][position]
-            if code:
+            if code:  # the byte 0 means no value
                 metrics[scale.metric] = scale.values[code]
         return metrics
 
@@ -598,6 +626,7 @@ class RecordingSlice:
             return []
         end = max(0, min(self._slots, self._locate(time) + 1))
         begin = max(0, end - count)
+        # The function provides the stored columns that the metric is made from.
         return decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]][begin:end])
 
     def find_state(self, name: str, time: float) -> serialiser.StateSnapshot | None:
@@ -621,7 +650,7 @@ class RecordingSlice:
         snapshot = self.find_state(name, time) if self.recorded(time, name) else None
         if snapshot is None:
             reach = Reach(time, error="not recorded at this time", pending=True)
-            return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
+            return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, since=0.0))
 
         verdict, reach = snapshot
         metrics = self.metrics(name, time)
@@ -629,8 +658,9 @@ class RecordingSlice:
         sample = None
         if metrics.keys() - {"rtt", "loss"}:  # these two come from pings, and not from a sample
             sample = Sample(name, time, metrics=metrics)
+            # The snapshot may say that the node was not reached yet. The sample shows that it has answered since.
             if reach.pending:
-                reach = Reach(time, method=reach.method)  # it answered after the snapshot
+                reach = Reach(time, method=reach.method)
         return Status(node, reach, trips, verdict, sample, self._facts.get(name))
 
 

@@ -81,6 +81,7 @@ def _encode_verdict(verdict: Verdict) -> dict[str, Any]:
 
 
 def _encode_reason(reason: Reason) -> list[Any]:
+    """Return the stored form of one problem of a node. Infinity and NaN become None, because JSON has neither."""
     value = reason.value
     if value is not None and not math.isfinite(value):
         value = None
@@ -99,13 +100,17 @@ def _encode_reach(reach: Reach) -> dict[str, Any]:
     if reach.needs_login:
         data["n"] = 1
     if reach.failed:
+        # Stored even as None, because a missing key marks a recording of an earlier release.
         failure = reach.tcp_failure
         data["k"] = [failure.is_refused, failure.port] if failure else None
     return data
 
 
 def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, RowKind, str] | None:
-    """Return the time, node, kind and body of an event's row, or None if this type of event is not stored."""
+    """Return the time, node, kind and body of an event's row, or None if this type of event is not stored.
+
+    `reach` is that of the event's node at the time. It is stored only with a change of the verdict.
+    """
     if isinstance(event, VerdictChanged):
         body = {"v": _encode_verdict(event.after), "w": _encode_verdict(event.before)}
         if reach is not None:
@@ -135,10 +140,13 @@ def loads(text: str) -> dict[str, Any]:
 
 
 def read_state(node: str, time: float, body: Mapping[str, Any]) -> StateSnapshot:
-    """Return the state after a CHANGED or STATE row."""
+    """Return the state after a CHANGED or STATE row, from its parsed `body`.
+
+    If the row has no reach, one is derived from the layer at which the verdict says that the node has failed.
+    """
     try:
         verdict = _read_verdict(node, body["v"])
-        reach = _read_reach(body["c"]) if "c" in body else Reach(time, verdict.layer)
+        reach = _read_reach(body["c"]) if "c" in body else Reach(time, failed=verdict.layer)
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
         shown_name = clean(node)
         raise StateError(f"the recording is damaged: invalid state of {shown_name}") from error
@@ -153,6 +161,7 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
             after = _read_verdict(node, body["v"])
             return VerdictChanged(time, node, before, after)
         if kind == RowKind.REBOOTED and node is not None:
+            # Whether the shutdown before the boot was clean, and when the node has booted. Either may be unknown.
             was_clean = None if body.get("clean") is None else bool(body["clean"])
             booted = _read_optional_number(body.get("booted"))
             return NodeRebooted(time, node, was_clean, booted)
@@ -200,7 +209,7 @@ def _read_reason(entry: Any, stored_phase: object) -> Reason:
         value=_read_optional_number(value),
         soft=bool(soft),
         object=object_name,
-        phase=read_phase(stored_phase, text),
+        phase=read_phase(stored_phase, text),  # without a stored phase, it is derived from the text
     )
 
 
@@ -223,6 +232,7 @@ def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
 
 
 def _read_mute(node: str, data: Any) -> Mute:
+    """Read the stored mute of a node, which silences its alerts."""
     kind, since, until, who, why = data
     return Mute(
         MuteKind(kind),
@@ -331,5 +341,6 @@ def read_facts(node: str, data: Mapping[str, Any]) -> Facts:
             values[name] = fact_type(value)
         elif isinstance(value, list):
             texts = [_read_text(item) for item in value]
+            # JSON has only lists. In `Facts`, the capabilities are a set, and the other collections are tuples.
             values[name] = frozenset(texts) if name == "capabilities" else tuple(texts)
     return Facts(node, **values)

@@ -4,6 +4,9 @@ A `Window` divides the plotted time into buckets of equal length. A `Track` has 
 each bucket. The recording has steps of its own, the slots, and a piece has the values of one node for consecutive
 slots (see `codec`). A segment is a period that was recorded. A node's presence says whether it is up, off or down.
 
+A window has `length` buckets of `step` seconds, and the first begins at the time `first * step`. A segment is `checked`
+if single runs of `gridtui check` have recorded it, and not a monitor. "Live" data is that in a monitor's buffers.
+
 Everything is placed by its time, never by counting.
 """
 
@@ -44,6 +47,7 @@ def read_timeline(
     """
     with ExitStack() as stack:
         recording = None
+        # The recording is opened only if the live buffers do not cover the whole window.
         if path and not all(name in live and _reaches_back(live[name], window.since) for name in names):
             recording = stack.enter_context(Recording.open(path))
         segments = recording.list_segments(window.since, window.until, now) if recording else []
@@ -53,7 +57,7 @@ def read_timeline(
         nodes = {}
         for name in names:
             own_segments = [segment for segment in segments if segment.includes(name)]
-            history = live.get(name, LiveHistory(NOTHING, ()))
+            history = live.get(name, LiveHistory(series=NOTHING, presence=()))
             changes = recording.list_presence(name, wide.since, wide.until) if recording else []
             periods = _list_periods(changes, own_segments, history.presence, wide.since, min(now, wide.until))
             tracks = _build_tracks(wide, runs.get(name, ()), history.series, periods, own_segments, now)
@@ -66,9 +70,10 @@ def _widen_for_checks(window: Window, segments: Sequence[Segment]) -> Window:
 
     The values of a check stand until the next one, so they may be needed for the first buckets.
     """
+    # Irregular checks have no interval. For them, take the longest pause that is not yet a gap.
     pauses = [segment.interval or MIN_GAP for segment in segments if segment.checked]
     extra_buckets = min(window.length, math.ceil(max(pauses, default=0.0) / window.step))
-    return Window(window.first - extra_buckets, window.length + extra_buckets, window.step)
+    return Window(first=window.first - extra_buckets, length=window.length + extra_buckets, step=window.step)
 
 
 def _crop(tracks: Mapping[str, Track], periods: Sequence[Period], wide: Window, window: Window) -> NodeTimeline:
@@ -98,7 +103,10 @@ def _reaches_back(history: LiveHistory, since: float) -> bool:
 
 
 def _find_start(series: TimedValues) -> float:
-    """Return the beginning of the time that the first value of a series describes, or infinity if it has none."""
+    """Return the time from which a live series has data, or infinity if it has none.
+
+    A value describes the interval before its time. A time is NaN where nothing was measured.
+    """
     for time in series.times:
         if not math.isnan(time):
             return time - series.interval
@@ -117,7 +125,8 @@ def _list_periods(
 ) -> list[Period]:
     """Return the periods in which one node was up, off or down, from its `recorded` and its `live` changes.
 
-    A recorded presence holds only while a segment lasts. From the first live change on, only those count.
+    A change is a time and the presence from then on. A recorded presence holds only while a segment lasts. From the
+    first live change on, the recorded ones are ignored. The periods are cut to the time from `since` to `until`.
     """
     recorded_until = until
     if live:
@@ -125,14 +134,14 @@ def _list_periods(
         recorded_until = min(until, first_live_time)
 
     periods: list[Period] = []
-    position = 0
+    position = 0  # the first recorded change that may still matter
     done_until = since
     for segment in segments:
         begin = max(done_until, segment.since)  # segments may overlap
         end = min(recorded_until, segment.until)
         position = _append_periods(periods, recorded, position, begin, end)
         done_until = max(done_until, segment.until)
-    _append_periods(periods, live, 0, since, until)
+    _append_periods(periods, live, position=0, begin=since, end=until)
     return periods
 
 
@@ -154,7 +163,7 @@ def _append_periods(
 
         start = max(begin, changed_at)
         stop = min(end, next_change_at)
-        if start < stop and presence is not Presence.UNSEEN:
+        if start < stop and presence is not Presence.UNSEEN:  # a time in which we cannot tell gets no period
             continues_last = periods and periods[-1].until == start and periods[-1].presence == presence
             if continues_last:
                 start = periods.pop().since
@@ -180,7 +189,10 @@ class _Run(NamedTuple):
 
 
 def _choose_tier(recording: Recording, window: Window) -> StorageTier:
-    """Return the coarsest tier that is fine enough, or a coarser one if that reaches further back into the window."""
+    """Return the coarsest tier that is fine enough, or a coarser one if that reaches further back into the window.
+
+    A tier is one resolution at which values are stored. Finer tiers are deleted sooner.
+    """
     segments = recording.list_segments(window.since, window.until, window.until)
     recorded_since = segments[0].since if segments else 0.0
     needed_since = max(window.since, recorded_since)
@@ -190,7 +202,8 @@ def _choose_tier(recording: Recording, window: Window) -> StorageTier:
         return math.inf if oldest is None else max(needed_since, oldest)
 
     finest = tier_for(window.step)
-    return min(TIERS[finest.number :], key=find_first_useful_time)  # of equal ones, the first
+    # TIERS goes from fine to coarse, so among tiers that reach equally far back, `min` takes the finest.
+    return min(TIERS[finest.number :], key=find_first_useful_time)
 
 
 def _read_runs(
@@ -255,11 +268,13 @@ class _Buckets:
         means, peaks = _join_columns(name, pieces)
         touched = window.touch(start * step, (start + len(means)) * step)
         stop = max(0, min(end, touched.stop))
-        could_hide_outage = step > max(window.step, FINE.step)  # because a slot is longer than a bucket
+        # A slot that is longer than a bucket would also give its value to buckets in which the node was down.
+        could_hide_outage = step > max(window.step, FINE.step)
 
         for bucket, low, high in _list_slots(window, step, start)[touched.start : stop]:
             if could_hide_outage and not is_up[bucket]:
                 continue
+            # Each byte encodes the value of one slot. 0 means no value, and a higher byte means a higher value.
             known = means[low:high].replace(b"\0", b"")
             if known:
                 self.sums[bucket] += scale.add_up(known) * step
@@ -282,12 +297,13 @@ class _Buckets:
         half_interval = interval / 2
         newest_index = len(times) - 1
         # If the buckets are wide enough, each sample but the newest fits into a single one.
+        # `narrow_samples` is the number of such samples.
         narrow_samples = newest_index if step >= longest_pause else 0
 
         previous_time = -math.inf
         for index, (time, value) in enumerate(zip(times, values, strict=True)):
             if time < earliest or value != value or time != time:
-                pass  # too old, or NaN
+                pass  # too old, or NaN, which alone differs from itself
             elif index < narrow_samples:
                 # This is the usual case, and three times as fast as the general one below.
                 bucket = int((time - half_interval) // step) - first
@@ -297,7 +313,8 @@ class _Buckets:
                     if value > peaks[bucket]:
                         peaks[bucket] = value
             else:
-                # The sample goes into each bucket whose middle lies in the time that it describes.
+                # The sample describes the time from `since` to `until`. It goes into each bucket whose middle lies in
+                # that time. These are the buckets from `low` up to, but without, `high`.
                 since = previous_time if 0 < time - previous_time <= longest_pause else time - interval
                 until = now if index == newest_index and 0 < now - time <= longest_pause else time
                 low = math.ceil(since / step - 0.5) - first
@@ -347,7 +364,10 @@ def _build_tracks(
     segments: Sequence[Segment],
     now: float,
 ) -> dict[str, Track]:
-    """Return a track for each of one node's series, from its recorded `runs` and its `live` buffers."""
+    """Return a track for each of one node's series, from its recorded `runs` and its `live` buffers.
+
+    `periods` say when the node was up, and `segments` are those that have recorded it.
+    """
     up_periods = [(period.since, period.until) for period in periods if period.presence is Presence.UP]
     checked_periods = [(segment.since, segment.until) for segment in segments if segment.checked]
     is_up = _flag_buckets(window, up_periods)
@@ -400,7 +420,8 @@ def _list_marks(
 ) -> list[Mark]:
     """Return a mark for the first alert and for the first reboot in each bucket, with the number of all of them.
 
-    With `each_node`, every node gets its own marks. Only these first events are parsed: there may be 100,000 alerts.
+    The events of the nodes `names` come from the recording and from `log`, the monitor's latest events. With
+    `each_node`, every node gets its own marks. Only the first events are parsed: there may be 100,000 alerts.
     """
     events = _collect_alarms(recording, window, names, log)
     first_keys: dict[tuple[MarkKind, int, str | None], _MarkKey] = {}
@@ -415,10 +436,10 @@ def _list_marks(
     marks = []
     for group, (kind, time, node) in first_keys.items():
         event: Event | int | None = events[kind, time, node]
-        if isinstance(event, int):
+        if isinstance(event, int):  # the id of a recorded event that is not parsed yet
             event = recording.find_event(event) if recording else None
         if event:
-            text = explain_event(event, now) or label_event(event)
+            text = explain_event(event, now) or label_event(event)  # its details, or else only its kind
             marks.append(Mark(time, kind, node, text, totals[group]))
     return marks
 
