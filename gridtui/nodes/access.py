@@ -1,7 +1,8 @@
 """How the nodes of one inventory are reached. The SSH code is imported on first use.
 
 A *front end* is the command line, the dashboard or a server. The *monitor* samples the nodes continuously. An *alarm*
-is a message that the user should see, such as a changed host key.
+is a message that the user should see, such as a changed host key. The *controller* is this machine. An inventory's
+*origin* is the paths after which its state files are named.
 """
 
 from __future__ import annotations
@@ -110,7 +111,11 @@ class NodeAccess:
 
     @asynccontextmanager
     async def run_scripts(self, nodes: Sequence[Node], sudo: SudoSession | None = None) -> AsyncIterator[ScriptRunner]:
-        """Hold the connections, and yield a runner of scripts. `nodes` are those on which the scripts need root."""
+        """Hold the connections, and yield a runner of scripts.
+
+        `nodes` are those on which the scripts need root. Their sudo passwords are read from the inventory first, which
+        may ask for the vault's password. `sudo` has the passwords of earlier runs; without it, a new session begins.
+        """
         async with self.hold_connections():
             runner = self.create_runner(sudo)
             await runner.sudo.unlock(nodes, self.inventory.sources)
@@ -123,17 +128,20 @@ class NodeAccess:
         return await asyncio.to_thread(unlock_passwords, nodes, self.inventory.sources)
 
     async def find_sudo_password(self, nodes: Sequence[Node]) -> str | None:
-        """Ask for the sudo password if one of the nodes wants it, and return it. Raises GridtuiError if it is wrong."""
+        """Ask for the sudo password if one of the nodes wants it, and return it. Return None if none wants it.
+
+        Raises GridtuiError if a node has refused its password, and no node has accepted the typed one.
+        """
         from ..playbooks.remote import verify_password
 
         async with self.hold_connections() as pool:
             unlocked = await self.unlock_sudo_passwords(nodes)
-            secret, refusals = await verify_password(unlocked, pool, self.ask_sudo)
-        if refusals and secret is None:
+            accepted_password, refusals = await verify_password(unlocked, pool, self.ask_sudo)
+        if refusals and accepted_password is None:
             refusing_node = next(iter(refusals))
             message = f"sudo: the password was refused on {refusing_node}; not tried on other nodes"
             raise GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
-        return secret
+        return accepted_password
 
     def alarm(self, node: str | None, text: str) -> None:
         """Log an alarm, or pass it to `note` if no monitor runs. `node` is None for the controller."""
@@ -157,7 +165,10 @@ class NodeAccess:
             logging.getLogger("gridtui").warning("%s", text)
 
     def identify_check(self, where: str = "", exclude: str = "") -> list[str]:
-        """Return the words that identify the stored state of `gridtui check` for this inventory and selection."""
+        """Return the words that identify the stored state of `gridtui check` for this inventory and selection.
+
+        `where` and `exclude` are the selection, as in the options `-w` and `-x`.
+        """
         words = [str(source) for source in find_origin(self.inventory)]
         words += [where, exclude]
         if self.prometheus:

@@ -4,6 +4,10 @@ The *monitor* pings and samples the nodes continuously. Its code is imported on 
 another process that does the same; an *attached* monitor takes its samples from there instead of connecting to the
 nodes. The *recorder* writes the history of an inventory to a file, its *recording*. A *mute* suppresses a node's
 alerts. An inventory's *origin* is the paths after which its state files are named.
+
+A *verdict* is a node's health, with the reasons for it. A monitor has one *watch* for each node, which holds its state.
+A node has an *admin login*, and may have a separate *job login*, under which jobs run. Serf is a program that tracks
+the *members* of a cluster; a *Serf source* is an inventory file that lists them.
 """
 
 from __future__ import annotations
@@ -82,7 +86,8 @@ class LiveState:
     async def reload(self, sources: str | Path | Sequence[str | Path] | None = None) -> str:
         """Read the inventory again, optionally from other `sources`, and return a summary of the changes.
 
-        `nodes` becomes a new mapping. Raises InventoryError or SettingsError, and then keeps the old inventory.
+        The old mapping of nodes is replaced, not changed. Raises InventoryError or SettingsError, and then keeps the
+        old inventory.
         """
         from ..inventory import reload
 
@@ -112,7 +117,10 @@ class LiveState:
         return True
 
     async def _replace_inventory(self, loaded: Inventory) -> str:
-        """Make everything that uses the nodes follow a new inventory. Return a summary of the changes, or ''."""
+        """Give a new inventory to the monitors, the recorder and the mutes. Return a summary of the changes, or ''.
+
+        The connections of logins that it no longer has are closed once they are idle.
+        """
         from ..inventory import reload
 
         old_nodes = self._access.nodes
@@ -132,7 +140,8 @@ class LiveState:
         finally:
             # Record again, also if the new nodes were rejected.
             if monitor and self._access.settings.history.on and not self._recorder:
-                monitor.bus.log.clear()  # `log` would repeat events that this recording has
+                # The method `log` joins the recording's events and the monitor's, and would show some of them twice.
+                monitor.bus.log.clear()
                 await self._start_recorder(monitor)
 
         new_nodes = self._access.nodes
@@ -157,12 +166,16 @@ class LiveState:
 
     @asynccontextmanager
     async def monitoring(self, *, attach: bool = True) -> AsyncIterator[None]:
-        """Monitor the nodes for the duration of the context. A monitor that is already running is shared."""
+        """Monitor the nodes for the duration of the context. A monitor that is already running is shared.
+
+        With `attach`, use the background monitor if it is running. The last context to exit stops the monitor, unless
+        `start` was called. `lifecycle.run` performs such starts and stops one at a time.
+        """
 
         async def start_if_stopped() -> None:
             if self.monitor is not None:
                 return
-            self._access.holders += 1
+            self._access.holders += 1  # keeps the connections open, until `_stop_monitoring` undoes it
             try:
                 await self._start_monitoring(attach)
             except BaseException:
@@ -187,6 +200,7 @@ class LiveState:
 
     async def _start_monitoring(self, attach: bool) -> None:
         """Start the monitor, the recorder and the tasks that run beside them."""
+        # These imports are slow, so let other tasks run in between.
         await import_in_steps(
             "asyncssh", "gridtui.ssh.pool", "gridtui.monitor.probes.catalogue", "gridtui.monitor.monitor"
         )
@@ -202,8 +216,9 @@ class LiveState:
         if attach and not prometheus and access.settings.monitor.attach:
             background = await self._attach(access.pool)
 
-        monitor = Monitor(access.nodes, access.settings, access.pool, self.alerts.store, prometheus or background)
-        monitor.recall = memory.recall
+        source = prometheus or background
+        monitor = Monitor(access.nodes, access.settings, access.pool, mutes=self.alerts.store, source=source)
+        monitor.recall = memory.recall  # each node continues from what was stored about it
         self.monitor = monitor
         self._last_monitor = monitor
         access.on_alarm = lambda node, text: _log_message(monitor, text, node=node, alarm=True)
@@ -214,11 +229,12 @@ class LiveState:
         if access.settings.history.on:
             await self._start_recorder(monitor)
         if not self.attached:
-            absence = memory.describe_absence()
-            if absence:
-                _log_message(monitor, absence)
+            unwatched_time_message = memory.describe_absence()
+            if unwatched_time_message:
+                _log_message(monitor, unwatched_time_message)
 
-        self._start_task(memory.run(monitor, lambda: self.attached))
+        keep_saving_memory = memory.run(monitor, is_attached=lambda: self.attached)
+        self._start_task(keep_saving_memory)
         if prometheus:
             prometheus.start(monitor)
         for work in self.list_upkeep(monitor):
@@ -240,7 +256,7 @@ class LiveState:
         return PrometheusSource(self._access.prometheus)
 
     async def _load_memory(self) -> MemorySync:
-        """Load what earlier checks and monitors have stored about the nodes."""
+        """Load what earlier checks and monitors have stored about the nodes, and the security scans ("posture")."""
         from ..monitor.memory_sync import MemorySync
         from ..monitor.posture_schedule import get_store_path
 
@@ -251,7 +267,7 @@ class LiveState:
                 return None
             return get_store_path(find_origin(self._access.inventory))
 
-        memory = MemorySync(self._access.identify_check, locate_posture_store)
+        memory = MemorySync(identify=self._access.identify_check, locate_posture=locate_posture_store)
         await asyncio.to_thread(memory.load)
         return memory
 
@@ -271,6 +287,7 @@ class LiveState:
                 self.monitor.use_ssh()
                 _log_message(self.monitor, "the background monitor is no longer available; connecting to the nodes")
 
+        # The background monitor gets these two with our request, and may decline it.
         own_settings = describe_monitoring(self._access.configured)
         ssh_agent = os.environ.get("SSH_AUTH_SOCK", "")
         source = await AttachedSource.open(name, (own_settings, ssh_agent), pool)
@@ -288,7 +305,7 @@ class LiveState:
         return upkeep
 
     async def _remember_facts(self, monitor: Monitor) -> None:
-        """Store the facts that are needed to wake each node: regularly, and once more when cancelled."""
+        """Store the facts that `gridtui wake` needs for each node: regularly, and once more when cancelled."""
         from ..monitor.network import MachineStore
 
         machines = MachineStore()
@@ -309,11 +326,15 @@ class LiveState:
         from ..monitor.notify.live import LiveNotifier
 
         def get_reload_error() -> str:
-            # Only the background monitor has to send it. A dashboard shows it.
+            # Only the background monitor sends a notification about a failed reload. A dashboard shows the error.
             return self._reload_error if self.is_background else ""
 
         notifier = LiveNotifier(
-            self._access.settings, lambda: self._access.inventory, monitor, self._get_precedence(), get_reload_error
+            self._access.settings,
+            inventory=lambda: self._access.inventory,
+            monitor=monitor,
+            precedence=self._get_precedence(),
+            inventory_error=get_reload_error,
         )
         await notifier.run()
 
@@ -323,6 +344,7 @@ class LiveState:
         from ..monitor.precedence import Precedence
 
         def locate_request() -> Path:
+            """Return the lock file with which the background monitor asks the others to give way."""
             name = identify(find_origin(self._access.inventory))
             return state_folder() / f"wanted-{name}.lock"
 
@@ -380,7 +402,7 @@ class LiveState:
                 await monitor.close()
         finally:
             self.attached = False
-            self._access.holders -= 1
+            self._access.holders -= 1  # `monitoring` has counted the monitor as a user of the connections
             await self._access.close_pool()
 
     async def _start_recorder(self, monitor: Monitor) -> None:
@@ -393,12 +415,12 @@ class LiveState:
                 _log_message(monitor, text, alarm=alarm)
 
         self._recorder = recorder.Recorder(
-            self._access.locate_recording,
-            self._access.settings.history,
-            self._access.nodes,
-            monitor.create_averager(recorder.RECORDED),
-            on_notice,
-            [str(source) for source in find_origin(self._access.inventory)],
+            path=self._access.locate_recording,
+            settings=self._access.settings.history,
+            nodes=self._access.nodes,
+            source=monitor.create_averager(recorder.RECORDED),
+            on_notice=on_notice,
+            sources=[str(source) for source in find_origin(self._access.inventory)],
             precedence=self._get_precedence(),
         )
         monitor.bus.listener = self._recorder.add_event
@@ -431,7 +453,10 @@ class LiveState:
         return self._last_monitor.status(name) if self._last_monitor else self.build_status(name)
 
     def build_status(self, name: str, exam: Examination | None = None) -> Status:
-        """Build a node's status without a monitor, for selections. It is pending unless there is an `exam`."""
+        """Build a node's status without a monitor, for selections.
+
+        `exam` is a single measurement of the node. Without one, the status is pending: nothing is known yet.
+        """
         now = time.time()
         node = self._access.nodes[name]
         reach = exam.reach if exam else Reach(now, pending=True)
@@ -442,7 +467,7 @@ class LiveState:
         else:
             state = State.CRITICAL
 
-        verdict = Verdict(name, state, now, reach.failed, maintenance=node.maintenance)
+        verdict = Verdict(name, state, since=now, layer=reach.failed, maintenance=node.maintenance)
         # Mutes apply only if they are loaded already. Importing them would delay the dashboard's first paint, which
         # asks for every node.
         if self._alerts:
@@ -461,6 +486,7 @@ class LiveState:
         if monitor is None:
             return ()
         live = monitor.history(name, metric)
+        # Until the monitor's buffer is full, put older values in front: from Prometheus, or from the recording.
         missing = monitor.length - len(live)
         if missing <= 0:
             return live
@@ -491,6 +517,7 @@ class LiveState:
         prometheus = self._access.prometheus
         if not prometheus:
             return histories
+        # Add the values that were read from Prometheus.
         return {name: prometheus.extend_history(name, history) for name, history in histories.items()}
 
     def log(self) -> Sequence[Event]:
@@ -529,7 +556,7 @@ class LiveState:
         bus = self.monitor.bus
         earlier = [event for event in bus.log if event.node] if from_start else []
         async for event in bus.read(statuses=False, earlier=earlier):
-            if isinstance(event, VerdictChanged) and not event.before.known:
+            if isinstance(event, VerdictChanged) and not event.before.known:  # the node's first verdict
                 event = _find_logged_change(event, bus.log)
             if is_news(event):
                 yield event
@@ -545,10 +572,10 @@ class LiveState:
     def retry(self, name: str) -> None:
         """Reconnect to a node now, even after a rejected login."""
         if self.monitor:
-            # The node's watcher resets only its own login, so the job login is reset here.
+            # The node's watch forgets a rejection only for its own login, so that of the job login is forgotten here.
             self.monitor.pool.forget(self._access.nodes[name].for_jobs())
             self.monitor.watch(name).retry()
-            if self.attached and self.status(name).reach.needs_login:
+            if self.attached and self.status(name).reach.needs_login:  # a person must type a password or a code
                 self._tasks = [task for task in self._tasks if not task.done()]
                 self._start_task(self._log_in(self.monitor, name))
         if self.job_monitor:
@@ -579,7 +606,7 @@ class LiveState:
         if not may_be_reachable:
             raise ShellError(f"{name} is not connected")
         node = self._access.nodes[name]
-        pool.wake(node)
+        pool.wake(node)  # skip the pause after an earlier failure
         return await pool.connect(node)
 
     def get_setup_error(self, name: str) -> SshError | None:
@@ -611,7 +638,9 @@ class LiveState:
         if self._alerts is None:
             from ..monitor.mutes import FleetAlerts
 
-            self._alerts = FleetAlerts(self._access.nodes, self.status, self._access.require_writable, self.apply_mutes)
+            self._alerts = FleetAlerts(
+                self._access.nodes, self.status, allow_changes=self._access.require_writable, on_change=self.apply_mutes
+            )
         return self._alerts
 
     def apply_mutes(self) -> None:
@@ -639,6 +668,7 @@ def _find_logged_change(change: VerdictChanged, log: Iterable[Event]) -> Event:
 
     The log's version starts from the state that was remembered from an earlier run, and not from "unknown".
     """
+    # Both versions have the same object as their new verdict. Other kinds of events have no field `after`.
     for logged in log:
         if getattr(logged, "after", None) is change.after:
             return logged

@@ -3,6 +3,9 @@
 `where` selects nodes (the option `-w`), and `exclude` takes some of them out again (`-x`). A selection may test *live
 values*, which come from the nodes and not from the inventory. A running monitor has them. Otherwise the *candidates*
 (the nodes that may match) are *examined* first: gridtui connects to each and measures it once.
+
+A parsed selection has `fields`, the names that it tests, such as `cpu`. Its `needs` are the kinds of live values that
+those require: reachability, a sample or facts. `needs` is empty if the nodes do not have to be asked.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class NodeSelector:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
         chosen = inventories.select(text, self._access.inventory)
         self.validate(chosen)
+        # Without a monitor, `build_status` gives each node a status that has no measurements.
         get_status = self._live.status if self._live.monitor else self._live.build_status
         return chosen.resolve(self._access.inventory, get_status)
 
@@ -50,7 +54,8 @@ class NodeSelector:
             return chosen.candidates(self._access.inventory)
 
         matcher = chosen.bind(self._access.inventory)
-        if matcher.static is None:
+        is_decided_by_inventory = matcher.static is not None
+        if not is_decided_by_inventory:
             self._live.alerts.store.refresh()  # it tests `state=maintenance`, which depends on the stored mutes
         return matcher.names(self._live.build_status)
 
@@ -63,7 +68,7 @@ class NodeSelector:
             if not any(_has_check(node, name) for node in self._access.nodes.values()):
                 raise SelectionError(f"unknown check `{clean(name, 60)}`", hint="define it in gridtui_checks")
 
-        if self._access.prometheus:
+        if self._access.prometheus:  # the samples come from Prometheus instead of SSH
             from ..monitor.prometheus import require_fields
 
             self._access.prometheus.require_nodes()
@@ -169,10 +174,14 @@ class NodeSelector:
         Nodes that are not reached within `max_runtime` map to None. A selection by live values is resolved after all
         its candidates have been examined.
 
-        `sample` and `facts` say what to collect. `also` maps a node's name to an extra query. Nodes in `last` log in
-        after all others. `on_notice` gets the connection notices of this call in place of `note`. Nodes with `rules`
-        also run their custom checks and slow queries. `_rejected` has the logins that failed before, and are not tried
-        again.
+        sample, facts   whether to collect these
+        counters        each node's counters from an earlier examination, from which rates are computed
+        on_result       gets each examination as soon as it is done
+        also            an extra query for some nodes, by name
+        last            the names of the nodes that log in after all others
+        on_notice       gets the node and the text of each connection notice, which is otherwise an alarm
+        rules           health rules by node; these nodes also run their custom checks and slow queries
+        _rejected       the error of each node whose login has failed before, and is not tried again
         """
         from ..monitor.oneshot import examine_nodes
 
@@ -180,7 +189,7 @@ class NodeSelector:
             chosen = inventories.combine_selections(where, exclude, self._access.inventory)
             names = self.candidates(chosen)
         else:
-            chosen = inventories.combine_selections("", "", self._access.inventory)
+            chosen = inventories.combine_selections("", "", self._access.inventory)  # a selection that tests nothing
         nodes = find_nodes(self._access.nodes, names)
 
         # Also collect whatever the selection tests.
@@ -189,6 +198,7 @@ class NodeSelector:
         rules = self._extend_rules(rules, chosen, nodes)
 
         def make_pool(until: float) -> Pool:
+            """Create a pool for the deadline `until`, which does not repeat the rejected logins."""
             pool = self._access.make_pool(until, last, on_notice)
             for name, error in _rejected.items():
                 pool.logins.reject(login_key(self._access.nodes[name]), error)
@@ -217,9 +227,10 @@ class NodeSelector:
         """Return rules, by node, that make an examination run the extra commands whose results a selection tests."""
         from ..monitor.health import rules_by_node
 
+        # Fields such as `smart.*` and `check.*` need a command of their own, which runs only for a node with rules.
         if not rules and any(field.startswith(FROM_COMMANDS) for field in chosen.fields):
             rules = rules_by_node(nodes, self._access.settings)
-        if chosen.fields & UPDATE_COUNTS:
+        if chosen.fields & UPDATE_COUNTS:  # counting updates takes seconds, so it must be asked for
             rules = {name: replace(node_rules, counts_updates=True) for name, node_rules in rules.items()}
         return rules
 
@@ -230,7 +241,7 @@ def _has_check(node: Node, name: str) -> bool:
 
 def _is_measured(status: Status, chosen: Selection) -> bool:
     """Whether a node's status has all the values that a selection tests, or cannot be expected to get them."""
-    if status.reach.pending:
+    if status.reach.pending:  # the node has not been observed yet
         return False
     if not status.reach.up or status.node.ping_only:
         return True

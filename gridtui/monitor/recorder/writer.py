@@ -4,6 +4,12 @@ A slot is one step of time. A segment (a `span` in the tables) is a period of un
 the journal, by slot. Compaction turns each finished hour into pieces, which have the values of one node in one tier
 (resolution). It then merges the hours of each finished day. Pieces of whole days have the span 0.
 
+A tier's `step` is the seconds of one slot, and its `window` is the seconds of one piece. The tier FINE has slots of 10
+seconds in pieces of an hour, MIDDLE has minutes, and COARSE has quarters of an hour. Slots, hours and days are numbered
+from the epoch. The column `start` holds the number of a row's first slot.
+
+The writer is either a monitor, which records continuously, or a check: one run of `gridtui check`.
+
 All methods are short, blocking and meant for one thread. A lock file ensures a single writer; readers need no lock.
 """
 
@@ -38,6 +44,8 @@ MIN_STEADY_TIME = 3600.0
 
 _SET_ABOUT = "INSERT INTO about VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body, names) VALUES (?, ?, ?, ?, ?, ?, ?)"
+_WHOLE_DAY_SPAN = 0
+"""The `span` of a piece in which the hours of a day are merged."""
 _SHRINK_SECONDS = 6 * 3600
 """A recording that is too large loses this much of its oldest values at a time."""
 
@@ -45,7 +53,7 @@ _SHRINK_SECONDS = 6 * 3600
 def path_for(sources: Iterable[Path], names: Iterable[str]) -> Path:
     """Return the path of an inventory's recording. Raises StateError.
 
-    The inventory is identified by its `sources` (from `find_origin`), or without any by the `names` of its nodes.
+    The inventory is identified by the paths in `sources`. If there are none, the `names` of its nodes identify it.
     """
     folder = store.ensure_state_dir() / "history"
     try:
@@ -101,12 +109,17 @@ class RecordingWriter:
     """A locked recording, open for writing. Its methods raise StateError."""
 
     def __init__(self, path: Path, settings: HistorySettings, for_check: bool = False) -> None:
-        """Lock and open the recording. Wait for a check that is writing; raise LockedError if a monitor records."""
+        """Lock and open the recording. `for_check` says that the caller is a check, and not a monitor.
+
+        This waits for a check that is writing. It raises LockedError if a monitor records, except that a check may
+        write while that monitor is suspended.
+        """
         self.path = path
         self._settings = settings
         self.span = 0
         """The id of the segment that is being written, or 0."""
         self._ids: dict[str, int] = {}
+        """The id of each node in the table `nodes`, by name."""
         self._for_check = for_check
         self._current_hour: _Hour | None = None
         with contextlib.ExitStack() as until_closed, contextlib.ExitStack() as while_opening:
@@ -149,7 +162,7 @@ class RecordingWriter:
     def close(self) -> None:
         """Release the file and lock. Idempotent."""
         if self.find_lost_file():
-            # Empty the log. SQLite would leave it behind, and apply it to the file that has taken the place of ours.
+            # Empty the write-ahead log. SQLite would leave it behind, and apply it to the file that has replaced ours.
             with contextlib.suppress(StateError):
                 self.database.rows("PRAGMA wal_checkpoint(TRUNCATE)")
         self._open_files = {}
@@ -173,7 +186,7 @@ class RecordingWriter:
         return self.span > 0
 
     def begin(self, nodes: Iterable[Node], now: float, sources: Sequence[str] = ()) -> None:
-        """Start a segment with these nodes, in this order."""
+        """Start a segment with these nodes, in this order. `sources` are the names of the inventory's files."""
         all_nodes = list(nodes)
         self.store_nodes(all_nodes, sources)
         self.add_segment([node.name for node in all_nodes], now)
@@ -328,14 +341,15 @@ class RecordingWriter:
         hours = []
         for start, length, body, names in rows:
             hour = codec.unpack_piece(length, body, names)
+            # Each hour needs a column of peaks (the highest value in each slot) beside each column of means.
             hours.append((start, codec.add_peaks(hour)))
 
         middle_piece = codec.merge_pieces(hours, first, slots)
         factor = COARSE.step // MIDDLE.step
         coarse_piece = codec.shrink_piece(middle_piece, factor)
         new_rows = [
-            (MIDDLE.number, node_id, first, 0, *codec.pack_piece(middle_piece)),
-            (COARSE.number, node_id, first // factor, 0, *codec.pack_piece(coarse_piece)),
+            (MIDDLE.number, node_id, first, _WHOLE_DAY_SPAN, *codec.pack_piece(middle_piece)),
+            (COARSE.number, node_id, first // factor, _WHOLE_DAY_SPAN, *codec.pack_piece(coarse_piece)),
         ]
         with self.database.write() as cursor:
             cursor.execute("DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?", rows_of_day)
@@ -344,12 +358,15 @@ class RecordingWriter:
     # ---- retention ----
 
     def prune(self, now: float, steady: float) -> None:
-        """Enforce the size limit and, if the clock has been `steady` for enough seconds, the age limits."""
+        """Delete old data, to enforce the limits on size and age.
+
+        `steady` is the seconds since the clock last jumped. If that was recent, nothing is deleted by age.
+        """
         if steady >= MIN_STEADY_TIME:
             self._delete_expired(now)
         limit = self._settings.limit * 1_000_000  # the setting is in MB
         if self.count_used_bytes() > limit:
-            self._shrink(int(0.9 * limit))
+            self._shrink(max_bytes=int(0.9 * limit))  # leave room for new values
 
     def _delete_expired(self, now: float) -> None:
         """Delete what is older than the setting `history.keep`, and values that are older than their tier allows."""
@@ -365,7 +382,7 @@ class RecordingWriter:
                 )
             cursor.execute("DELETE FROM happened WHERE time < ?", (keep_since,))
             cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (keep_since, self.span))
-            # Delete the schedules of those segments of checks that are gone now.
+            # A segment that checks have recorded has a row `checks:ID` in `about`. Delete it if the segment is gone.
             cursor.execute(
                 "DELETE FROM about WHERE name LIKE ? AND name NOT IN (SELECT ? || id FROM spans)",
                 (f"{CHECKS}%", CHECKS),
@@ -395,6 +412,7 @@ class RecordingWriter:
                 with self.database.write() as cursor:
                     cursor.execute("DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, first_kept_slot))
 
+        # Delete events in steps of 1,000.
         while self.count_used_bytes() > max_bytes:
             thousandth_id = self.database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
             if thousandth_id is None:
@@ -405,7 +423,7 @@ class RecordingWriter:
 
 def _build_hour_rows(node_id: int, hour: int, span: int, piece: codec.Piece) -> list[tuple[object, ...]]:
     """Return the rows for `ADD_PIECE` that store one node's hour in the fine and the middle tier, if it has values."""
-    has_values = any(any(column) for column in piece.values())
+    has_values = any(any(column) for column in piece.values())  # a byte 0 is a slot without a value
     if not has_values:
         return []
     start = hour * SLOTS_PER_HOUR
@@ -435,6 +453,6 @@ def unpack_node_ids(blob: bytes | None) -> Sequence[int]:
     """Undo `pack_node_ids`. Raises StateError."""
     ids = array("I")
     if blob:
-        for id_bytes in codec.unpack(blob, 4):
+        for id_bytes in codec.unpack(blob, length=4):
             ids.frombytes(id_bytes)
     return ids

@@ -41,6 +41,7 @@ def count_usable_cores(root: Path = Path("/")) -> int:
         membership = (root / "proc/self/cgroup").read_text()  # such as `0::/user.slice/user-1000.slice`
         _, _, own_path = membership.partition("0::/")
         own_group = Path(own_path.strip())
+        # cpu.max reads like `150000 100000`: the CPU time that a group may use in each period, here 1.5 cores.
         for group in (own_group, *own_group.parents):
             with suppress(OSError, ValueError):  # without a quota, the file is missing or begins with `max`
                 quota, period = (root / "sys/fs/cgroup" / group / "cpu.max").read_text().split()

@@ -38,7 +38,8 @@ from .reports import NodeReporter, PingForwarder
 class RemoteRegistry(LoginRegistry):
     """A login registry that leaves each decision to the main process, so that its limits hold for all workers together.
 
-    Each request gets a *ticket*, which is a number that the reply repeats.
+    Each request gets a *ticket*, which is a number that the reply repeats. A `key` identifies one login on one node,
+    and an `address` is the host and the port of an SSH server.
     """
 
     def __init__(self, throttle: LoginThrottle, link: WorkerLink) -> None:
@@ -103,22 +104,27 @@ class RemoteRegistry(LoginRegistry):
         self._link.send("forget", key)
 
     def notify(self, node: str, text: str, once: bool = False) -> None:
-        """Pass the main process a note for the user."""
+        """Pass the main process a note for the user. With `once`, the same text is never shown again."""
         self._link.send("notify", node, text, once)
 
 
 class WorkerMonitor:
-    """The `NodeHost` of a worker. While the link is congested, it keeps only the newest state of each node."""
+    """Watches the nodes of this worker, and reports their changes to the main process.
+
+    Each node has a *watch*, which pings and samples it. This object is the `NodeHost` of those watches: they call its
+    `emit` and `on_change`. While the link is congested, it keeps only the newest state of each node.
+    """
 
     def __init__(self, link: WorkerLink, intervals: Intervals, ssh: SshSettings, prompts: bool) -> None:
         """`prompts` says whether the main process can ask the user, for a passphrase for example."""
         self.intervals = intervals
         self.skew = 0.0
+        """Seconds by which this machine's clock is behind most nodes, as the main process reports it."""
         self._link = link
         self._pool = Pool(ssh)
         self._logins = RemoteRegistry(self._pool.logins.throttle, link)
         self._pool.logins = self._logins
-        self._pool.keys = Keyring(self._logins.ask, self._logins.fetch_key) if prompts else Keyring()
+        self._pool.keys = Keyring(ask=self._logins.ask, fetch=self._logins.fetch_key) if prompts else Keyring()
         self._source = SshSource(self._pool)
         self._reporters: dict[str, NodeReporter] = {}
         self._unreported: set[str] = set()
@@ -139,7 +145,7 @@ class WorkerMonitor:
             case "remove", name:
                 self._source.remove(name)
                 reporter = self._reporters.pop(name)
-                self._pool.retire([reporter.watch.node])
+                self._pool.retire([reporter.watch.node])  # closes its connection once that is idle
                 self._unreported.discard(name)
             case "call", name, method, *arguments if name in self._reporters:
                 watch = self._reporters[name].watch
@@ -149,7 +155,8 @@ class WorkerMonitor:
 
     def _add(self, number: int, node: Node, rules: health.Rules) -> None:
         """Start watching a node. `number` stands for it in the messages to the main process."""
-        watch = self._source.add(node, rules, self)
+        watch = self._source.add(node, rules, host=self)
+        # The main process stores the metrics and the round trips of pings, so replace the watch's buffers for both.
         watch.history = self._unread_history
         watch.ring = PingForwarder(number, self._link)
         self._reporters[node.name] = NodeReporter(number, watch, self._link)
@@ -217,10 +224,10 @@ def main(descriptor: int) -> None:
     """Run a worker process. `descriptor` is its end of the link."""
     # Have the kernel kill this process when its parent ends. A frozen worker would not notice that the link closes.
     request_signal = platform.prepare_parent_signal(signal.SIGKILL)
-    if request_signal:
+    if request_signal:  # None on other systems than Linux
         request_signal()
 
-    gc_policy.apply()
+    gc_policy.apply()  # tune Python's garbage collector
     end = socket.socket(fileno=descriptor)
     end.set_inheritable(False)
     asyncio.run(_serve(end))

@@ -3,6 +3,11 @@
 `NodeReporter` sends *reports* from the worker, and `MirroredNode` applies them in the main process. A report has the
 *changes* since the previous one, by name, and the new sample if there is one. Messages name a node by a *number* that
 the main process has given it.
+
+A node's *reach* says whether it is reachable, and is *pending* until the node has been observed. An *outage* is a time
+in which the main process hears nothing from the worker. The *verdict* is the node's health, with the reasons for it.
+The *posture* is the summary of its last security scan. The *commands* are its custom checks and slow queries. The
+*slow parts* of a sample are those that are measured less often, such as file systems.
 """
 
 from __future__ import annotations
@@ -43,7 +48,8 @@ class PingForwarder(PingBuffer):
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
         """Send a round trip, or None for a lost ping, unless the main process has fallen behind."""
-        is_gap = rtt is not None and math.isnan(rtt)  # the main process finds gaps itself
+        # NaN marks a gap in the measurements. The main process finds those itself.
+        is_gap = rtt is not None and math.isnan(rtt)
         if not is_gap and not self._link.congested:
             self._link.send("ping", self._number, rtt)
 
@@ -62,6 +68,7 @@ class NodeReporter:
         self._sample: Sample | None = None
         """The sample that was sent last."""
         self._commands_version: object = None
+        """The commands are described again whenever this value changes; see `report`."""
 
     def report(self) -> None:
         """Send what has changed about the node since the previous report."""
@@ -83,7 +90,9 @@ class NodeReporter:
             assert type(sample.parts) is SampleParts
             current["slow"] = (sample.parts.known_devices, sample.parts.slow)
             # Describing the commands is too costly for each sample. Do it once a minute, and when they may have news.
-            commands_version = (sample.time // 60, watch.is_complete, len(state.verdict.reasons))
+            minute = sample.time // 60
+            have_all_commands_run = watch.is_complete
+            commands_version = (minute, have_all_commands_run, len(state.verdict.reasons))
             if commands_version != self._commands_version:
                 current["commands"] = watch.describe_commands()
                 self._commands_version = commands_version
@@ -108,6 +117,8 @@ def _pack_sample(sample: Sample) -> PackedSample:
     cost = (sample.cost.node_cpu, sample.cost.bytes, sample.cost.seconds)
     old = parts.before  # the counters of the previous sample, from which rates are computed
     old_counters = (old.boot_id, old.uptime, old.times, old.stat, old.disks, old.nets) if old else None
+    # `metrics.eager` has the numbers that are already computed, and `parts.text` is the node's unparsed output.
+    # `parts.seconds` is the age of the old counters.
     return sample.time, sample.boot_id, metrics.eager, cost, parts.text, old_counters, parts.seconds
 
 
@@ -127,9 +138,10 @@ class MirroredNode(MonitoredNode):
         self._commands: object = None
 
     def assign(self, number: int) -> None:
-        """Start monitoring in a new worker, which continues the node's alerts."""
+        """Start monitoring in a new worker, which continues the node's alerts. `number` names the node in messages."""
         self._reported = Reach(self.reach.time, pending=True)
         self._send("add", number, _strip(self.node), self.rules)
+        # Prefer what this process has observed. If it has observed nothing yet, use what was stored earlier.
         self._send_memory(self.remember() or self.remembered)
 
     def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
@@ -154,7 +166,10 @@ class MirroredNode(MonitoredNode):
         return self._commands
 
     def apply(self, changes: dict[str, Any], packed: PackedSample | None) -> None:
-        """Apply a report. Even an empty one ends an outage, if the current worker has observed the node."""
+        """Update this copy from a report: its `changes`, and its `packed` sample if it has a new one.
+
+        Even an empty report ends an outage, if the current worker has observed the node.
+        """
         if changes:
             self._apply_changes(changes)
         if packed:
@@ -163,13 +178,14 @@ class MirroredNode(MonitoredNode):
             self.reach = self._reported
             self.outage = ""
             if self.reach.up:
-                self._pool.wake(self.node)  # for this process's own connection, which runs jobs
+                # This process has its own connection, which runs jobs. Let that reconnect without a pause.
+                self._pool.wake(self.node)
         if "facts" in changes:
             self.set_facts(changes["facts"])
         self._host.on_change(self)
 
     def _apply_changes(self, changes: dict[str, Any]) -> None:
-        """Adopt the changed items of a report, except the facts, which cause an event."""
+        """Adopt the changed items of a report, except the facts. `apply` sets those last, as they cause an event."""
         if "reach" in changes:
             self._reported, self.method, self._route = changes["reach"]
         if "setup" in changes:
@@ -201,7 +217,8 @@ class MirroredNode(MonitoredNode):
         """Whether the node's name resolves and its latest ping was not lost."""
         if self._route == health.NO_DNS:
             return False
-        return math.inf not in self.ring.newest(1)  # a lost ping is stored as infinity
+        latest_round_trips = self.ring.newest(1)
+        return math.inf not in latest_round_trips  # a lost ping is stored as infinity
 
     def update(self, node: Node, rules: health.Rules) -> None:
         """Adopt a changed node that has the same login, here and in the worker."""
@@ -218,7 +235,7 @@ class MirroredNode(MonitoredNode):
 
     def retry(self) -> None:
         """Have the worker reconnect now, even after a rejected login."""
-        self._pool.forget(self.node)
+        self._pool.forget(self.node)  # this process has remembered the rejection
         self._send("call", self.node.name, "retry")
 
     def wake(self) -> None:

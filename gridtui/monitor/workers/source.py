@@ -66,9 +66,13 @@ class WorkerSource:
         return choose_method().method
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
-        """Give a node to the worker that has the fewest, and return its mirror. Workers start as they are needed."""
+        """Give a node to the worker that has the fewest, and return its mirror. Workers start as they are needed.
+
+        `rules` decide the node's health. `host` is the monitor, which is told of the node's changes and events.
+        """
         if len(self.workers) < self._count:
-            self.workers.append(WorkerProcess(len(self.workers) + 1, self._settings, self._pool, host))
+            worker_number = len(self.workers) + 1
+            self.workers.append(WorkerProcess(worker_number, self._settings, self._pool, host))
 
         worker = min(self.workers, key=lambda worker: len(worker.nodes))
         number = next(self._numbers)
@@ -106,7 +110,9 @@ class WorkerProcess:
 
     def __init__(self, number: int, settings: SshSettings, pool: Pool, host: NodeHost) -> None:
         self.nodes: dict[int, MirroredNode] = {}
+        """The mirrors of this worker's nodes, by number."""
         self.link: WorkerLink | None = None
+        """None while no process runs."""
         self.pid = 0
         self._name = f"worker process {number}"
         self._settings = settings
@@ -162,7 +168,10 @@ class WorkerProcess:
     async def _stop(
         self, process: asyncio.subprocess.Process, exit_text: asyncio.Task[str], watchdog: asyncio.Task[None]
     ) -> None:
-        """End a process whose link is closed, and its tasks. One that still responds gets time to end by itself."""
+        """End a process whose link is closed, and cancel its watchdog and its open requests.
+
+        A process that still responds gets time to end by itself. The task `exit_text` is done once it has ended.
+        """
         cancelled = [watchdog, *(request.task for request in self._requests.values())]
         self._requests.clear()
         for task in cancelled:
@@ -180,7 +189,8 @@ class WorkerProcess:
 
     async def _follow(self, link: WorkerLink) -> None:
         """Give a new worker its settings and nodes, and handle its messages until the link closes."""
-        link.send("start", self._host.intervals, self._settings, self._pool.keys.can_unlock)
+        can_ask_user = self._pool.keys.can_unlock
+        link.send("start", self._host.intervals, self._settings, can_ask_user)
         for number, mirror in self.nodes.items():
             mirror.assign(number)
 
@@ -189,7 +199,7 @@ class WorkerProcess:
                 self._handle(message)
             if self._missed >= STALE_AFTER:  # it responds again
                 for mirror in self.nodes.values():
-                    mirror.apply({}, None)  # an empty report ends the outage
+                    mirror.apply(changes={}, packed=None)  # after an empty report, the node is no longer unknown
             self._missed = 0
 
     async def _run_watchdog(self, link: WorkerLink) -> None:
@@ -220,7 +230,9 @@ class WorkerProcess:
             case "log", event:
                 self._host.emit(event)
             case "reject" | "forget" | "notify" as method, *arguments:
+                # These are calls of the login registry that need no reply.
                 getattr(self._pool.logins, method)(*arguments)
+            # Each `request` is closed by `end`. If the login that it has allowed fails, `fail` comes in between.
             case "request", ticket, request:
                 failure = asyncio.get_running_loop().create_future()
                 task = asyncio.create_task(self._answer(ticket, request, failure))
@@ -233,7 +245,13 @@ class WorkerProcess:
                     task.cancel()
 
     async def _answer(self, ticket: int, request: Message, failure: asyncio.Future[SshError]) -> None:
-        """Carry out a worker's request, and send the reply."""
+        """Carry out a worker's request, and send the reply. `failure` gets the error if the worker's login fails.
+
+        unlock   decrypt the key file `path`; the reply has the key, and a text that describes any problem
+        ask      put a question to the user
+        drop     record that a server has silently dropped a connection; the reply is whether to try again
+        admit    wait until the login that `key` identifies may be tried
+        """
         match request:
             case "unlock", path:
                 self.send("reply", ticket, await self._pool.keys.export(path))
