@@ -155,6 +155,7 @@ def parse_entry(body: bytes) -> tuple[AuditRecord, str] | None:
 
 def parse_records(lines: Iterable[bytes]) -> Iterator[AuditRecord]:
     """Yield one record per change, joining the entries of its start and its result. Skips invalid lines."""
+    # The entries of starts whose result has not come yet, by number. A result has that number in its field `start`.
     unfinished: dict[int, AuditRecord] = {}
     for line in lines:
         body, _, _ = line.partition(b"\t")
@@ -162,7 +163,7 @@ def parse_records(lines: Iterable[bytes]) -> Iterator[AuditRecord]:
         if parsed is None:
             continue
 
-        record, _ = parsed
+        record, _previous_hash = parsed
         start = unfinished.pop(record.start, None)
         if start:
             yield replace(record, time=start.time, seconds=max(0.0, record.time - start.time))
@@ -170,4 +171,4 @@ def parse_records(lines: Iterable[bytes]) -> Iterator[AuditRecord]:
             unfinished[record.number] = record
         else:
             yield record
-    yield from unfinished.values()
+    yield from unfinished.values()  # changes that still run, or whose process was killed

@@ -4,6 +4,7 @@
 <state>/audit/imported/<log>.log   copies of other users' logs
 
 A log's head is the number and the hash of its latest entry. Witnesses are the nodes that store such heads.
+Each line of a log is an entry's JSON, a tab, and a signature or `-`. Each entry repeats the hash of the one before.
 """
 
 from __future__ import annotations
@@ -39,7 +40,11 @@ def own_user() -> str:
 
 
 def own_path() -> Path:
-    """Return the file of this user's log. Its name is not random, so that witnesses also reveal a deleted log."""
+    """Return the file of this user's log.
+
+    Its name is derived from the machine and the state folder. So a deleted log begins again under the same name, and
+    the heads that witnesses have stored for that name reveal the deletion.
+    """
     machine = b""
     with contextlib.suppress(OSError):
         machine = Path("/etc/machine-id").read_bytes()
@@ -77,7 +82,10 @@ def read_records(tail: int = 0) -> list[AuditRecord]:
 
 
 def append(records: Sequence[AuditRecord], sign: Callable[[bytes], str] | None = None) -> LogHead:
-    """Append entries to this user's log, sign the last one if `sign` can, and return the log's new head."""
+    """Append entries to this user's log, sign the last one, and return the log's new head.
+
+    `sign` returns the signature of some bytes, or "" if it cannot sign. Without one, the entry stays unsigned.
+    """
     files.ensure_state_dir()
     path = own_path()
     user = own_user()
@@ -101,7 +109,7 @@ def _encode_lines(
         entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
         body = encode_entry(entry, head.hash)
         bodies.append(body)
-        _, digest, _ = split_line(body)
+        _body, digest, _signature = split_line(body)
         head = LogHead(head.log, entry.number, digest)
 
     signature = sign(head.statement) if sign else ""
@@ -116,7 +124,7 @@ def _open_private(path: str, flags: int) -> int:
 
 
 def _read_head(file: BinaryIO, log: str) -> LogHead:
-    """Return the last complete entry's head, and remove what an interrupted write left after it."""
+    """Return the head of the log in `file`, whose name is `log`. Remove what an interrupted write left at its end."""
     size = file.seek(0, os.SEEK_END)
     # Read more and more of the end, until it has a whole line. The first of `lines` may lack its start.
     length = 4096
@@ -130,12 +138,12 @@ def _read_head(file: BinaryIO, log: str) -> LogHead:
     if partial:
         file.truncate(size - len(partial))
     if not lines:
-        return LogHead(log, 0, "")
+        return LogHead(log, number=0, hash="")
 
-    body, digest, _ = split_line(lines[-1])
+    body, digest, _signature = split_line(lines[-1])
     parsed = parse_entry(body)
     if parsed:
-        record, _ = parsed
+        record, _previous_hash = parsed
         return LogHead(log, record.number, digest)
     # The last line is damaged, so count the lines instead.
     file.seek(0)

@@ -107,7 +107,7 @@ def _find_secrets(text: str) -> list[tuple[int, int]]:
 
 def mask_secrets(text: str) -> str:
     """Return one sanitised line, without the values that look like passwords or tokens."""
-    text = text[: 2 * MAX_TEXT]
+    text = text[: 2 * MAX_TEXT]  # limits the search, but still covers a secret that the final cut would split
     parts = []
     position = 0
     for start, end in _find_secrets(text):

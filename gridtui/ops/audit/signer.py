@@ -37,7 +37,7 @@ class SshSigner:
         """The choice that has made the last signature."""
 
     def needs_login(self) -> bool:
-        """Whether only a login can tell which key to use."""
+        """Whether there may be several keys to choose from, and no login to a node has shown yet which one is used."""
         if self.key or self.login_keys:
             return False
         has_agent = bool(os.environ.get("SSH_AUTH_SOCK"))
@@ -54,11 +54,11 @@ class SshSigner:
 
     def public_keys(self) -> list[str]:
         """Return `TYPE BASE64` of every key that may have signed this user's log."""
-        if self.key == DISABLED:
-            return SshSigner("", self._identities).public_keys()
-        lines = _run(["ssh-add", "-L"]).splitlines() if os.environ.get("SSH_AUTH_SOCK") else []
+        if self.key == DISABLED:  # earlier entries may still be signed
+            return SshSigner(key="", identities=self._identities).public_keys()
+        agent_lines = _run(["ssh-add", "-L"]).splitlines() if os.environ.get("SSH_AUTH_SOCK") else []
         files = _find_files([self.key, *self._identities, *_DEFAULT_FILES])
-        keys = [_drop_comment(line) for line in lines]
+        keys = [_drop_comment(line) for line in agent_lines]
         keys += [_read_public_key(path) for path in files]
         return [key for key in keys if key]
 
@@ -82,7 +82,8 @@ class SshSigner:
                 continue
             if key in files_by_key:
                 yield files_by_key[key], False
-            if self.login_keys.get(key):
+            may_use_agent = self.login_keys.get(key)
+            if may_use_agent:
                 yield key, True
 
 
@@ -98,6 +99,7 @@ def _read_public_key(path: Path) -> str:
     try:
         line = Path(f"{private_name}.pub").read_text("utf-8", "replace")
     except OSError:
+        # -y prints the public key. The empty passphrase (-P) makes it fail instead of asking.
         line = _run(["ssh-keygen", "-y", "-P", "", "-f", str(path)])
     return _drop_comment(line)
 
@@ -118,6 +120,7 @@ def _sign(key: Path | str, data: bytes, use_agent: bool) -> str:
         except OSError:
             return ""
 
+    # The empty passphrase (-P) makes ssh-keygen fail instead of asking.
     output = _run(["ssh-keygen", "-Y", "sign", "-n", NAMESPACE, "-P", "", "-f", str(key)], data, use_agent)
     # The first and the last line only mark where the signature begins and ends.
     return "".join(output.splitlines()[1:-1])

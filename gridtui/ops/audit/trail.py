@@ -2,6 +2,10 @@
 
 A log's head is the number and the hash of its latest entry. A witness is a node that stores the head after a change,
 so that a later rewrite of the log can be detected.
+
+By default, entries are signed with the SSH key that logs in to the nodes. Logins through the *pool*, gridtui's own
+connections, show which key that is. Some changes, such as a push, log in only through *masters* instead, which are
+connections of the program ssh. Those do not show the key, so one witness may get an additional login through the pool.
 """
 
 from __future__ import annotations
@@ -45,13 +49,16 @@ class AuditTrail:
         *,
         on_warning: Callable[[str], None] | None = None,
     ) -> None:
+        """`list_login_keys` returns the public keys that have logged in, and whether the agent may sign with each."""
         self._on_warning = on_warning or (lambda text: access.alarm(None, text))
         self._access = access
         self._list_login_keys = list_login_keys
+        # A node's `identity` is the path of its key file. Leave out the paths that the inventory has encrypted.
         identities = [node.identity for node in access.nodes.values() if "identity" not in node.encrypted]
         key_files = [identity for identity in dict.fromkeys(identities) if identity]
         self._signer = SshSigner(access.settings.audit.key, key_files[:_MAX_IDENTITIES])
         self._warning = ""
+        """The latest warning. It is not repeated."""
         self.written: set[int] = set()
         """The numbers of the last entry of each of this process's writes."""
 
@@ -68,7 +75,9 @@ class AuditTrail:
         """Record a change before and after the block, which puts each node's status in the yielded mapping.
 
         The first entry remains if this process is killed. It is not signed, because the second one's signature covers
-        it. `_masters` are the logins of the change, if it does not use the pool.
+        it. `kind` is the type of change, such as `reboot`, and `what` describes it. With `witness`, some of the nodes
+        store the new head. `_masters` are the logins of the change, if it does not use the pool. Without `nodes`,
+        nothing is recorded.
         """
         statuses: dict[str, object] = dict.fromkeys((node.name for node in nodes), "unknown")
         if not nodes:
@@ -85,7 +94,7 @@ class AuditTrail:
             start_number = start.number if start else 0
             return AuditRecord(kind, what, group_by_status(statuses), start=start_number)
 
-        # If only a login through the pool can tell which key signs, prepare for it while the change runs.
+        # If a witness will need a login through the pool, import the modules for it while the change runs.
         will_log_in = _masters and self._access.settings.audit.witness and self._signer.needs_login()
         loading = asyncio.create_task(_load_pool()) if will_log_in else None
         try:
@@ -106,8 +115,7 @@ class AuditTrail:
         """Record changes that have happened, with some of `nodes` as witnesses. Return whether they were stored."""
         async with contextlib.AsyncExitStack() as stack:
             try:
-                # Connect before the entry is written, because the key of our own login signs it. So far, a push
-                # has logged in only through ssh.
+                # Connect before the entry is written, because this login may be the first to show the signing key.
                 connections = await self._connect_witnesses(nodes, stack, _masters)
             finally:
                 head = await self._append(records)
@@ -116,7 +124,7 @@ class AuditTrail:
         return head is not None
 
     def add_shell(self, name: str, what: str) -> None:
-        """Record that an interactive session is about to open. Blocks."""
+        """Record that an interactive session is about to open on the node `name`. Blocks, and ignores failures."""
         self._signer.login_keys |= self._list_login_keys()
         with contextlib.suppress(GridtuiError):
             head = log.append([AuditRecord("shell", what, {"opened": [name]})], self._signer.sign)
@@ -146,6 +154,7 @@ class AuditTrail:
         lines = list(log.read_lines(log.own_path()))
         ends_unsigned = lines and lines[-1].endswith(f"\t{UNSIGNED}\n".encode())
         if ends_unsigned and self._signer.sign(b"test"):  # only if a key can sign now
+            # The signature of one more entry covers all earlier ones.
             log.append([AuditRecord("export", "sign the earlier entries")], self._signer.sign)
             lines = list(log.read_lines(log.own_path()))
         return b"".join(lines)
@@ -160,7 +169,8 @@ class AuditTrail:
             # Shielded, so that a cancelled run still gets its entry.
             head = await asyncio.shield(asyncio.to_thread(log.append, records, sign))
             self.written.add(head.number)
-            if signed and head.signature == UNSIGNED and self._signer.key not in ("", DISABLED):
+            has_configured_key = self._signer.key not in ("", DISABLED)
+            if signed and head.signature == UNSIGNED and has_configured_key:
                 warning = f"cannot sign the audit log with {self._signer.key}; fix: ssh-add, or correct audit.key"
         except GridtuiError as error:
             warning = f"change missing from the audit log: {error}"
@@ -196,5 +206,5 @@ class AuditTrail:
 
 async def _load_pool() -> None:
     """Import the modules that a login through the pool needs, while the change waits for its own logins."""
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0.05)  # let those logins start first
     await import_in_steps("asyncssh", "gridtui.ssh.pool")

@@ -89,11 +89,13 @@ class AllowedSigners:
     def __init__(self, settings: AuditSettings, signer: SshSigner) -> None:
         self.path = Path(settings.signers).expanduser() if settings.signers else config_folder() / "allowed_signers"
         self.own = set(signer.public_keys())
+        """This user's public keys, each as `TYPE BASE64`."""
         self._listed = sshsig.SSHAllowedSigners()
         try:
             text = self.path.read_text("utf-8-sig")
             lines = [line.strip() for line in text.splitlines()]
-            if any(line and not line.startswith("#") for line in lines):
+            has_entries = any(line and not line.startswith("#") for line in lines)
+            if has_entries:
                 self._listed = sshsig.import_allowed_signers(text)
         except (OSError, ValueError) as error:
             is_default_missing = not settings.signers and isinstance(error, FileNotFoundError)
@@ -117,6 +119,7 @@ def find_signing_key(head: LogHead) -> str:
         public_key = _read_ssh_string(signature[_SIGNATURE_HEADER_SIZE:])
         key_type = _read_ssh_string(public_key).decode("ascii")
         key = f"{key_type} {base64.b64encode(public_key).decode()}"
+        # Check the signature against a list that allows this key for every user (`*`). Whose key it is comes later.
         if key.isprintable() and _validate(head, "any", sshsig.import_allowed_signers(f"* {key}")):
             return key
     return ""
@@ -134,7 +137,10 @@ def _validate(head: LogHead, user: str, signers: sshsig.SSHAllowedSigners) -> bo
 
 
 def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: bool) -> LogReport:
-    """Check a log's chain up to its first break, and the signatures up to there. `own` tells that the log is ours."""
+    """Check a log's chain up to its first break, and the signatures up to there. `own` tells that the log is ours.
+
+    A key that is not listed for its user is reported once, and does not break the chain.
+    """
     report = LogReport(name, keys=set(signers.own) if own else set())
     is_broken = False
     checked_keys: set[tuple[str, str]] = set()
@@ -153,7 +159,7 @@ def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: b
             continue
 
         report.user = entry.user
-        if not key:
+        if not key:  # the entry is not signed
             continue
         report.signed = number
         report.last_signed = head
@@ -178,10 +184,11 @@ def _check_entry(report: LogReport, head: LogHead, body: bytes, key: str) -> Aud
         return LogProblem("altered", number, f"entry {number} is missing: entry {entry.number} is in its place")
 
     previous = number - 1
-    previous_hash = report.hashes[previous - 1] if previous else ""
+    previous_hash = report.hashes[previous - 1] if previous else ""  # entries count from 1; the first links to ""
     is_linked = claimed_previous_hash == previous_hash
-    # If the previous entry has a valid signature, the fault must be in this one.
-    if not is_linked and report.signed < previous:
+    # A broken link may be the fault of either entry. A valid signature on the previous one rules that one out.
+    is_previous_unconfirmed = report.signed < previous
+    if not is_linked and is_previous_unconfirmed:
         return LogProblem("altered", previous, f"entry {previous} was altered, or the link to it")
     has_false_signature = head.signature != UNSIGNED and not key
     if not is_linked or has_false_signature:
@@ -194,6 +201,7 @@ def _check_entry(report: LogReport, head: LogHead, body: bytes, key: str) -> Aud
 
 def _report_unknown_key(entry: AuditRecord, key: str, signers: AllowedSigners, own: bool) -> LogProblem:
     """Return the problem of an entry that is signed with a key that `signers` does not list for its user."""
+    # `key` is `TYPE BASE64`. Its fingerprint is computed as `ssh-keygen -l` shows it.
     key_data = base64.b64decode(key.split()[1])
     fingerprint = base64.b64encode(hashlib.sha256(key_data).digest()).decode().rstrip("=")
     text = (
@@ -218,7 +226,10 @@ class _Comparison:
         """Conflicts without a signature, which the node could have made up."""
 
     def add(self, node: str, head: LogHead) -> bool:
-        """Compare a head that `node` has stored with the log. Return False if its signature is forged. Blocks."""
+        """Compare a head that `node` has stored with the log, and remember it as a match or as a conflict. Blocks.
+
+        Return False, and remember nothing, if it contradicts the log with a signature that is not from the log's user.
+        """
         report = self.report
         if head.number <= report.entries and report.hashes[head.number - 1] == head.hash:
             self._matches.add(head.number)
@@ -263,7 +274,10 @@ def _find_entry(lines: Iterable[bytes], wanted_number: int) -> AuditRecord | Non
         if number == wanted_number:
             body, _, _ = split_line(line)
             parsed = parse_entry(body)
-            return parsed[0] if parsed else None
+            if not parsed:
+                return None
+            entry, _previous_hash = parsed
+            return entry
     return None
 
 
@@ -276,7 +290,7 @@ async def verify_logs(
     """
     paths = {path.stem: path for path in (*log.list_logs(), log.own_path())}
     signers = await asyncio.to_thread(AllowedSigners, settings, signer)
-    result = AuditReport([])
+    result = AuditReport(logs=[])
 
     # The nodes come first, because another process may append meanwhile. A log may be ahead of its witnesses, but
     # never behind them.
@@ -321,6 +335,7 @@ async def _collect_heads(
 
     logins = {}
     for node in nodes:
+        # `for_jobs` returns the node with the user under which jobs run. If that is the same user, it counts once.
         for login in (node, node.for_jobs()):
             logins[login.name, login.user] = login
     await asyncio.gather(*(ask(login) for login in logins.values()))
@@ -332,7 +347,7 @@ def _compare_log(path: Path, signers: AllowedSigners, heads_by_login: _HeadsByLo
     is_copy = log.is_imported(path)
     report = check_log(path.stem, log.read_lines(path), signers, own=not is_copy)
     comparison = _Comparison(report)
-    for (node, _), heads in heads_by_login.items():
+    for (node, _user), heads in heads_by_login.items():
         for head in heads:
             # A copy is normally older than what the nodes have seen.
             is_newer_than_copy = is_copy and head.number > report.entries
@@ -353,7 +368,7 @@ def import_log(data: bytes, settings: AuditSettings, signer: SshSigner) -> LogRe
     # Undo what mail and editors do: a byte order mark, CRLF and empty lines.
     data = data.removeprefix(codecs.BOM_UTF8)
     lines = [line.rstrip(b"\r\n") + b"\n" for line in io.BytesIO(data) if line.strip()]
-    first_entry = _find_entry(lines, 1)
+    first_entry = _find_entry(lines, wanted_number=1)
     if first_entry is None:
         raise UsageError("not an audit log", hint="its user creates one with `gridtui audit export > FILE`")
 
@@ -365,7 +380,7 @@ def import_log(data: bytes, settings: AuditSettings, signer: SshSigner) -> LogRe
     report = check_log(name, lines, AllowedSigners(settings, signer), own=False)
     if not report.signed and not report.problems:
         text = "no entry is signed; its user must export it with an SSH key"
-        report.problems.append(LogProblem("untrusted", 1, text))
+        report.problems.append(LogProblem("untrusted", entry=1, text=text))
 
     # The log must agree with the copy from an earlier import.
     path = log.imported_path(name)
@@ -376,7 +391,8 @@ def import_log(data: bytes, settings: AuditSettings, signer: SshSigner) -> LogRe
             report.problems.append(LogProblem("rewritten", number, f"entry {number} differs from the copy in {path}"))
             break
 
-    if not report.problems and report.signed > len(stored):
+    has_new_signed_entries = report.signed > len(stored)
+    if not report.problems and has_new_signed_entries:
         files.ensure_state_dir()
         with files.translate_errors(path, "be written"):
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -37,8 +37,9 @@ _READ_SCRIPT = Path(__file__).with_name("read_heads.sh")
 def choose_witnesses(nodes: Sequence[Node]) -> list[Node]:
     """Choose a few nodes at random, of as many owners as possible. This machine is no witness to its own log."""
     shuffled = [node for node in random.sample(nodes, len(nodes)) if not node.local]
+    # A node's owner is its label `owner`. A node without that label counts as an owner of its own.
     one_per_owner = {node.owner: node for node in shuffled}
-    # Those come first, and the others fill the remaining places.
+    # One node of each owner comes first, and the others fill the remaining places. The keys remove duplicates.
     candidates = {node.name: node for node in [*one_per_owner.values(), *shuffled]}
     return list(candidates.values())[:PER_CHANGE]
 
@@ -55,7 +56,7 @@ async def connect(pool: Pool, node: Node) -> Connection | None:
 
 
 async def store_heads(connection: Connection | MasterConnection | None, heads: Sequence[LogHead]) -> None:
-    """Append the heads to the node's file."""
+    """Append the heads to the node's file. Failures are ignored, and so is a `connection` of None."""
     from ...ssh import portable
 
     if connection is None:

@@ -1,4 +1,8 @@
-"""Browse, read, compare and write files on nodes. Each operation is one command on the pooled connection."""
+"""Browse, read, compare and write files on nodes. Each operation is one command on the pooled connection.
+
+A large file is read in parts of `model.PART_SIZE` bytes, which are numbered from 0. The fields in a script's reply each
+end with a NUL. The first argument of a FileError is a code, such as `missing`, which may stand in for the message.
+"""
 
 from __future__ import annotations
 
@@ -62,13 +66,13 @@ class ReadFile(Operation[DirectoryListing | FileContent | FileError]):
 
     async def inspect(self, node: NodeHandle) -> Outcome[DirectoryListing | FileContent | FileError]:
         """Run read.sh on the node, and parse its reply."""
-        separator = secrets.token_hex(6)
+        separator = secrets.token_hex(6)  # it ends each symbolic link of a listing; random, so that no name has it
         length = model.MAX_HASHED if self._verb == "hash" else model.PART_SIZE
         offset = self._part * length
         max_entries = model.MAX_ENTRIES + 1  # one more shows that the listing is incomplete
         command = _build_command("read", self._verb, self._path, str(offset), str(length), str(max_entries), separator)
         limit = MAX_REPLY if self._verb == "open" else SHORT_REPLY
-        done = await node.execute(Task(command, b"", self.needs_root, TIMEOUT, limit))
+        done = await node.execute(Task(command, stdin=b"", sudo=self.needs_root, timeout=TIMEOUT, limit=limit))
 
         try:
             model.raise_reported_error(done.stdout)
@@ -105,8 +109,12 @@ class WriteFile(Operation[bool | FileError]):
         before = self._before
         entry = before.entry
         attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
-        arguments = "write", before.path, hash_content(before.data), attributes, hash_content(self._data)
-        task = Task(_build_command("write", *arguments), self._data, self.needs_root, TIMEOUT, SHORT_REPLY)
+        # The script writes only if the file still has this hash and these attributes.
+        old_hash = hash_content(before.data)
+        new_hash = hash_content(self._data)
+        arguments = "write", before.path, old_hash, attributes, new_hash
+        command = _build_command("write", *arguments)
+        task = Task(command, stdin=self._data, sudo=self.needs_root, timeout=TIMEOUT, limit=SHORT_REPLY)
         done = await node.execute(task)
 
         if done.stdout.startswith(b"saved\0"):
@@ -119,7 +127,8 @@ class WriteFile(Operation[bool | FileError]):
 
         # The script has not replied. The file is certainly unchanged only if the script has never started.
         error = _explain_failure(done)
-        has_not_started = is_sudo_failure(done) or (error.cause.is_connection and not done.left)
+        may_still_run = done.left
+        has_not_started = is_sudo_failure(done) or (error.cause.is_connection and not may_still_run)
         if has_not_started:
             return Outcome(node.name, choose_status(error.cause), error.cause, error.message, error)
         doubt = FileError("unconfirmed", f"no confirmation, so the file may or may not be saved: {error.message}")
@@ -132,6 +141,7 @@ def _require_valid(path: str) -> None:
 
 
 def _build_command(script: str, *arguments: str) -> str:
+    """Return the command that runs the script `read` or `write`, whatever the node's login shell is."""
     return "exec " + portable(load_script(script), "gridtui-files", *arguments)
 
 
@@ -161,7 +171,7 @@ class NodeFiles:
     async def open(
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
     ) -> DirectoryListing | FileContent:
-        """List a directory, or read a part of a file, as `ReadFile` does."""
+        """List a directory, or read a part of a file. The `verb` is `open`, `stat` or `hash`; see `ReadFile`."""
         operation = ReadFile(path, sudo=sudo is not None, part=part, verb=verb)
         result = await self._run_on_node(operation, node, sudo)
         if isinstance(result, FileError):
@@ -180,7 +190,8 @@ class NodeFiles:
     async def write(self, before: FileContent, data: bytes, sudo: SudoSession | None = None) -> bool:
         """Replace a file's content, unless it has changed since `before`. Raises UsageError in read-only mode.
 
-        Return True if the file was replaced atomically, and False if it was written in place.
+        Return True if the file was replaced atomically, and False if it was written in place. The edit is added to
+        `edits` for an undo, also if the node has not confirmed it.
         """
         operation = WriteFile(before, data, sudo=sudo is not None)
         result = await self._run_on_node(operation, before.node, sudo)
@@ -198,7 +209,7 @@ class NodeFiles:
         on_version: Callable[[FileVersion], None],
         sudo: SudoSession | None = None,
     ) -> None:
-        """Hash a file on all nodes, and report each as it answers."""
+        """Hash a file on all nodes. `on_version` gets each node's hash, or its error, as soon as that is known."""
         reachable = []
         for node in nodes:
             obstacle = self._find_obstacle(node)
@@ -219,6 +230,7 @@ class NodeFiles:
         if node not in self._access.nodes:
             return FileError("unreachable", f"{node} is no longer in the inventory")
         reach = self._live.status(node).reach
+        # `failed` is the layer at which the node is down. EXPORTER means only that Prometheus cannot scrape it.
         if reach.failed not in (None, Layer.EXPORTER):
             return FileError("unreachable", reach.error or f"{node} is down")
         return None
@@ -253,6 +265,7 @@ def _build_version(node: str, result: DirectoryListing | FileContent | FileError
         return FileVersion(node, state=state, reason=result.message)
     if isinstance(result, DirectoryListing):
         return _build_version(node, FileError("directory"))
+    # sha256sum prints 64 digits, and `-` as the name of its standard input.
     if not re.fullmatch(rb"[0-9a-f]{64}  -\n", result.data):
         return _build_version(node, FileError("failed", "unexpected reply from the node"))
-    return FileVersion(node, result.data[:64].decode(), result.entry)
+    return FileVersion(node, digest=result.data[:64].decode(), entry=result.entry)

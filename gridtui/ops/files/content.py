@@ -25,6 +25,7 @@ def detect_encoding(data: bytes) -> str:
         return HEX
     if data.isascii():
         return "utf-8"
+    # Drop the invalid bytes. If more than ASCII remains, the data has at least one valid character of several bytes.
     has_valid_utf8 = not data.decode("utf-8", "ignore").isascii()
     return "utf-8" if has_valid_utf8 else "cp1252"
 
@@ -33,7 +34,8 @@ def decode_lines(data: bytes, encoding: str, offset: int = 0) -> list[bytes]:
     """Return the lines of `data` in UTF-8, not yet sanitised. `offset` is the first address of a hex dump."""
     if encoding == HEX:
         return _dump_hex(data, offset)
-    decoded = data.decode(encoding, "replace").removeprefix("\ufeff").encode()
+    byte_order_mark = "\ufeff"
+    decoded = data.decode(encoding, "replace").removeprefix(byte_order_mark).encode()
     if not decoded:
         return []
     return decoded.removesuffix(b"\n").split(b"\n")
@@ -44,7 +46,7 @@ def _dump_hex(data: bytes, offset: int) -> list[bytes]:
     lines = []
     for start in range(0, len(data), _HEX_ROW):
         row = data[start : start + _HEX_ROW]
-        digits = row.hex(" ")
+        digits = row.hex(" ")  # 47 characters for a full row
         lines.append(f"{offset + start:08x}  {digits:47}  ".encode() + row.translate(_PRINTABLE))
     return lines
 
@@ -73,7 +75,7 @@ def diff_contents(before: bytes, after: bytes) -> list[str]:
 
     diff = []
     for hunk in BoundedMatcher(old, new).get_grouped_opcodes():
-        _, _, _, first_new_line, _ = hunk[0]
+        _tag, _old_start, _old_end, first_new_line, _new_end = hunk[0]
         diff.append(f"@@ line {first_new_line + 1}")
         for tag, old_start, old_end, new_start, new_end in hunk:
             if tag == "equal":

@@ -2,6 +2,9 @@
 
 An existing name is never overwritten: the new one gets a number. Each download first arrives in a hidden staging
 directory inside DESTINATION.
+
+There are two ways to copy. A *transfer* works like `gridtui pull`, with rsync or SFTP and a login of its own. Reading
+*part by part* uses the existing connection. A file's `entry` has its attributes, such as its size, mode and time.
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ class DownloadRun:
     async def _run_node(self, download: NodeDownload) -> None:
         """Download from one node, and store the result or the error in `download`."""
         try:
-            source = await self._files.open(download.node, self.path, self._sudo, verb="stat")
+            source = await self._files.open(download.node, self.path, self._sudo, verb="stat")  # without any data
             async with self._slots:
                 await asyncio.to_thread(os.makedirs, self.destination, exist_ok=True)
                 staging = await asyncio.to_thread(tempfile.mkdtemp, prefix=".gridtui-", dir=self.destination)
@@ -80,14 +83,21 @@ class DownloadRun:
             raise
 
     async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
-        """Copy `source` into the directory `staging`, and then move it to its place. Raises FileError."""
+        """Copy `source` into the directory `staging`, and then move it to its place. Raises FileError.
+
+        A directory that has arrived only in part is kept, with `.incomplete` at the end of its name.
+        """
+        # `source.path` has no symbolic links, so its name may differ from the one that the user has asked for.
         real_name = posixpath.basename(source.path)
         if real_name in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
         # A backslash in the path becomes the wildcard `?`. What else that matches is deleted with `staging`.
         pattern = escape_wildcards(source.path).replace("\\", "?")
-        plan = push.TransferPlan((pattern,), staging, push.Direction.PULL, push.TransferOptions(sudo=bool(self._sudo)))
-        arrived = Path(pull_directory(plan, download.node), real_name)
+        options = push.TransferOptions(sudo=bool(self._sudo))
+        plan = push.TransferPlan(
+            sources=(pattern,), destination=staging, direction=push.Direction.PULL, options=options
+        )
+        arrived = Path(pull_directory(plan, download.node), real_name)  # STAGING/NODE/NAME
 
         if isinstance(source, DirectoryListing):
             error = await self._transfer(download, plan)
@@ -136,12 +146,14 @@ class DownloadRun:
 
         def store(content: FileContent) -> None:
             target.parent.mkdir(exist_ok=True)
-            if not content.part:
+            is_first_part = content.part == 0
+            if is_first_part:  # a failed transfer may have left something
                 target.unlink(missing_ok=True)
             with target.open("ab") as file:
                 file.write(content.data)
             if not content.more:
-                # We can always read it, nobody else can write to it, and it has no set-user-ID bit.
+                # After the last part, copy the node's permissions. But we can always read the file, nobody else can
+                # write to it, and it has no set-user-ID bit.
                 target.chmod(content.entry.mode & 0o755 | 0o400)
 
         read = partial(self._files.read, source.node, source.path, self._sudo)
@@ -149,14 +161,16 @@ class DownloadRun:
         content = first
         while True:
             await asyncio.to_thread(store, content)
-            download.bytes = content.part * len(first.data) + len(content.data)
+            part_size = len(first.data)
+            download.bytes = content.part * part_size + len(content.data)
             if not content.more:
                 break
             content = await read(content.part + 1)
 
         if content.entry == first.entry:
             return
-        # Logs may grow meanwhile. Any other change would mix two versions.
+        # The file has changed meanwhile. Accept that only if it has grown and still begins in the same way, as a log
+        # does. Any other change would mix two versions.
         if content.entry.size <= first.entry.size:
             raise FileError("changed")
         first_again = await read()
@@ -173,7 +187,8 @@ def _move_to_free_name(source: Path, wanted: Path) -> Path:
         try:  # claim the name first: rename would replace a file
             if source.is_dir() and not source.is_symlink():
                 target.mkdir()
-                source.chmod(source.stat().st_mode | 0o200)  # moving a directory writes its `..`
+                # Make it writable, because moving a directory changes its entry `..`.
+                source.chmod(source.stat().st_mode | 0o200)
             else:
                 target.touch(exist_ok=False)
             return source.rename(target)

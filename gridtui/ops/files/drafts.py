@@ -28,7 +28,7 @@ class Draft:
     def __init__(self, path: Path) -> None:
         """Lock the draft. Raises BlockingIOError if another dashboard has it."""
         self.path = path
-        self.base = path.parent.name.split("-")[1]
+        self.base = path.parent.name.split("-")[1]  # from FILE_KEY-BASE_HASH-RANDOM
         lock = os.open(path.parent, os.O_RDONLY)
         self.release = weakref.finalize(self, os.close, lock)
         """Call this to unlock the draft, and to keep it for later."""
@@ -61,10 +61,14 @@ class Draft:
 
 
 def open_draft(content: FileContent) -> Draft:
-    """Return the file's unsaved draft, or create one."""
+    """Return an earlier draft of this file, or else create one from `content`.
+
+    A draft that another dashboard has locked is left alone.
+    """
     root = files.ensure_state_dir() / "edits"
     key = short_hash(ascii((content.node, content.path)).encode())
-    # Editors choose the syntax by the name, and some interpret special characters in it.
+    # Keep the end of the name, because editors choose the syntax by it. Replace special characters, which some editors
+    # interpret, and a name that has only dots.
     name = re.sub(r"[^A-Za-z0-9._-]|^\.*$", "_", content.entry.name[-100:])
     with files.translate_errors(root, "be written"):
         root.mkdir(mode=0o700, exist_ok=True)

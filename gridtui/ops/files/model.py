@@ -113,11 +113,15 @@ class FileVersion(NamedTuple):
 
 
 def group_versions(versions: Iterable[FileVersion]) -> list[list[FileVersion]]:
-    """Group nodes by content, the most common first, and then those without content by cause."""
+    """Group the nodes that have the same content, the largest group first.
+
+    The nodes without content follow, grouped by their state. Unreadable ones are also split by their reason.
+    """
     groups: dict[tuple[str, str, str], list[FileVersion]] = {}
     for version in versions:
         reason = version.reason if version.state == "unreadable" else ""
         groups.setdefault((version.digest, version.state, reason), []).append(version)
+    # A version with content has an empty state, which sorts first.
     return sorted(groups.values(), key=lambda group: (group[0].state, -len(group)))
 
 
@@ -133,14 +137,19 @@ def raise_reported_error(reply: bytes) -> None:
     """Raise FileError if a script has replied with an error, which is a key of `_REASONS` or a program's message."""
     if not reply.startswith(b"error\0"):
         return
-    reason = clean(reply.split(b"\0")[1])
+    reason = clean(reply.split(b"\0")[1])  # the reply is `error`, NUL, the reason, NUL
     if reason in _REASONS:
         raise FileError(reason)
     raise FileError("failed", reason[:1].lower() + reason[1:])
 
 
 def parse_reply(node: str, reply: bytes, part: int, separator: str) -> DirectoryListing | FileContent:
-    """Parse the output of read.sh, which was asked for this `part` with this `separator`. Raises FileError."""
+    """Parse the output of read.sh, which was asked for this `part` with this `separator`. Raises FileError.
+
+    The reply has one of these forms, where `|` stands for a NUL:
+    directory|PATH|...                     see `_parse_listing`
+    file|PATH|ATTRIBUTES|WRITABLE|DATA     WRITABLE is `yes` or empty; DATA has one extra byte if more parts follow
+    """
     try:
         kind, path, rest = reply.split(b"\0", 2)
         if kind == b"directory" and path.startswith(b"/"):
@@ -148,7 +157,7 @@ def parse_reply(node: str, reply: bytes, part: int, separator: str) -> Directory
         if kind == b"file" and path.startswith(b"/"):
             attributes, writable, data = rest.split(b"\0", 2)
             name = path.rpartition(b"/")[2]
-            entry = _parse_entry(_decode(attributes + name))
+            entry = _parse_entry(_decode(attributes + name))  # the attributes end with a slash
             has_more = len(data) > PART_SIZE
             return FileContent(node, _decode(path), entry, bool(writable), data[:PART_SIZE], part, has_more)
     except ValueError:
@@ -171,22 +180,30 @@ def _parse_entry(
     `targets` has the target of each symbolic link. `users` and `groups` have the names of numeric ids.
     """
     mode, length, modified, links, owner, group, name = record.split("/")
-    if max(len(length), len(modified), len(links)) > 20:
+    if max(len(length), len(modified), len(links)) > 20:  # more digits than a number of 64 bits has
         raise ValueError(record)
     return FileEntry(
-        name,
-        int(mode, 16) & 0xFFFF,
-        int(length),
-        int(modified),
-        int(links),
-        users.get(owner, owner),
-        groups.get(group, group),
-        targets.get(name, ""),
+        name=name,
+        mode=int(mode, 16) & 0xFFFF,  # a file's type and permissions have 16 bits
+        size=int(length),
+        modified=int(modified),
+        links=int(links),
+        owner=users.get(owner, owner),
+        group=groups.get(group, group),
+        target=targets.get(name, ""),
     )
 
 
 def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
-    """Parse the fields that follow a directory's path in the reply of read.sh. Raises ValueError."""
+    """Parse the fields that follow a directory's path in the reply of read.sh. Raises ValueError.
+
+    NULs separate these fields:
+    mounts        `NAME/` for each mount point of a network file system; these have no record, because they may hang
+    records       `MODE/SIZE/MODIFIED/LINKS/UID/GID/./NAME//` and a newline for each other entry
+    stat_status   the exit status of the command that has printed the records
+    two tables    the names of the users, and of the groups
+    links         the symbolic links, each ended by `separator` and a newline
+    """
     mounts, _, details = reply.partition("\0")
     if not details:  # the verb was `stat`
         return DirectoryListing(path)
@@ -217,7 +234,11 @@ def _parse_account_names(table: str) -> dict[str, str]:
 
 
 def _parse_link_targets(links: str, separator: str) -> dict[str, str]:
-    """Return the target of each symbolic link, from records of the form `./NAME/./NAME -> TARGET`."""
+    """Return the target of each symbolic link, by its name.
+
+    A record reads `./NAME/./NAME -> TARGET`, and ends with `separator` and a newline. The part after `./NAME/` is the
+    link's description by stat.
+    """
     targets = {}
     for link in links.split(f"{separator}\n")[:-1]:
         name, _, description = link.removeprefix("./").partition("/")

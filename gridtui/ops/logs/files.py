@@ -5,7 +5,10 @@ that, each read starts a little before the offset. If this overlap has changed, 
 the rest of its old content is in the neighbour that has the overlap. `tail -F` reports no offsets, so it could not
 continue after a reconnect.
 
-The backlog is the lines from before the reading began. The period is the time since `query.since`.
+The backlog is the lines from before the reading began. The period is the time since `query.since`. In this
+module, `since` is its start by the node's clock, or 0 if the query has no period. A row is a line as raw bytes, and a
+stamp is the time that a line names, in seconds since the epoch. `self._shell.call` runs a function of node.sh on the
+node. `inform` shows the user a notice, and `add` and `add_backlog` pass lines on.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ _ENTRY_TIME = 2.0
 _DISORDER = 200
 """Older lines in a row after which no line of the period is expected."""
 _LISTED = re.compile(r"(?P<inode>\d+:\d+) (?P<size>\d{1,18}) -?(?P<modified>\d{1,11}) (?P<path>[^\0]+)", re.ASCII)
+"""A file in the reply to `list_files`, such as `2049:131 5120 1790000000 /var/log/app.log`."""
 _PROBLEMS = {"missing": "no such file", "denied": "permission denied", "unsupported": "not a plain text file"}
 
 
@@ -112,7 +116,7 @@ class FileReader(SourceReader):
         while True:
             files, problems = await self._list(self._patterns)
             if shell.can_escalate and "denied" in problems.values():
-                raise LogAccessError("permission denied")
+                raise LogAccessError("permission denied")  # the caller then tries again with sudo
             if len(files) > MAX_FILES:
                 raise ProbeError(f"more than {MAX_FILES} files match; use a narrower pattern")
 
@@ -125,7 +129,7 @@ class FileReader(SourceReader):
             self._report_problems(problems)
             if not self.query.follow:
                 return
-            # Go on at once while a file has had a whole chunk and has still more.
+            # Do not pause while a file has unread bytes, unless less than one chunk of it has been read so far.
             is_behind = any(_CHUNK <= position.offset < position.file.size for position in self._positions.values())
             if not is_behind:
                 await asyncio.sleep(self.context.interval)
@@ -169,7 +173,8 @@ class FileReader(SourceReader):
 
         recent = tail.lines[tail.older_count :]
         surplus = max(0, len(recent) - self.context.lines)
-        has_whole_period = tail.older_count > 0
+        has_whole_period = tail.older_count > 0  # the tail reaches back to before the period
+        # `more` tells that the limit on lines has left some out, and `full` that the limit on memory has.
         self.add_backlog(position.name, recent[surplus:], more=surplus > 0, full=tail.is_cut and not has_whole_period)
 
         if tail.lines and position.zone not in (None, self._shell.zone):
@@ -182,10 +187,14 @@ class FileReader(SourceReader):
             await self._report_rotations(file, since, {file.path for file in files})
 
     async def _read_tail(self, file: _ListedFile, since: float, memory: int) -> _Tail:
-        """Read more and more of a file's last lines, until they reach back to before `since`, or a limit is reached."""
-        # One more line shows that there are more.
+        """Read more and more of a file's last lines, until they reach back to before `since`, or a limit is reached.
+
+        `memory` is this file's share of the bytes that the backlog may take.
+        """
+        # Ask for one line more than is wanted: if it comes, the limit has cut the backlog.
         max_lines = self.context.lines + 1
-        max_bytes = min(file.size, memory // 2, max_lines * LINE)
+        max_bytes = min(file.size, memory // 2, max_lines * LINE)  # LINE is the most bytes of one line
+        # A period may have only a few lines, so begin with a small read.
         count = max_lines if self.query.since is None else min(max_lines, 1000)
         while True:
             tail = await self._read_last_lines(file, count, max_bytes, since)
@@ -207,7 +216,7 @@ class FileReader(SourceReader):
         if is_cut:
             _, _, data = data.partition(b"\n")  # the first line may lack its start
         rows = [] if position.binary else position.splitter.feed(data)
-        if not self.query.follow:
+        if not self.query.follow:  # nothing more is read, so a last line without a newline counts too
             rows += position.splitter.end()
         lines = await self._parse(position, rows, backlog=True)
         return _Tail(position, lines, _count_older_lines(lines, since), is_cut, has_all_bytes)
@@ -242,6 +251,7 @@ class FileReader(SourceReader):
 
     async def _read_known_files(self, files: dict[str, _ListedFile]) -> None:
         """Read the next chunk of each file that has a position. `files` are those that match the query now."""
+        # A file that was renamed may no longer match the query, so it is listed by its new path.
         renamed_paths = [position.file.path for position in self._positions.values() if position.rotated]
         if renamed_paths:
             renamed_files, _ = await self._list(renamed_paths)
@@ -255,7 +265,8 @@ class FileReader(SourceReader):
             is_unchanged = file == position.file and file.size == position.offset
             if is_unchanged or position.binary:
                 continue
-            if not await self._advance(position, file):
+            is_continued = await self._advance(position, file)
+            if not is_continued:
                 await self._follow_rotation(position)
 
     async def _read_new_files(self, files: dict[str, _ListedFile]) -> None:
@@ -276,7 +287,7 @@ class FileReader(SourceReader):
         old = position.file
         neighbours: dict[str, _ListedFile] = {}
         if not position.rotated and not position.binary:
-            stem = old.path.removesuffix(".log")
+            stem = old.path.removesuffix(".log")  # `app*` finds both `app.log.1` and `app-1.log`
             neighbours, _ = await self._list([glob.escape(stem) + "*"])
 
         for file in self._choose_candidates(position, neighbours.values()):
@@ -286,6 +297,7 @@ class FileReader(SourceReader):
                 self._report_missed_rotations(position, old, neighbours.values())
                 return
 
+        # No neighbour has it. That is no loss if the file was already rotated, and has been read to its end.
         del self._positions[old.inode]
         unfinished_line = await self._parse(position, position.splitter.end())
         await self.add(position.name, unfinished_line)
@@ -342,6 +354,8 @@ class FileReader(SourceReader):
         reply = await self._shell.call("count_lines", file.path, file.inode, position.offset, start - position.offset)
         chunk = await self._read_bytes(file, start, _CHUNK)
 
+        # `reply` is the number of newlines between the old position and the chunk. The chunk's first line may lack its
+        # start, so it is dropped too.
         dropped = int(reply) if re.fullmatch(rb" *\d{1,18}\n", reply) else 0
         first_line_size = chunk.find(b"\n") + 1
         if first_line_size:
@@ -356,16 +370,21 @@ class FileReader(SourceReader):
         return await self._shell.call("read_bytes", file.path, file.inode, offset, count)
 
     async def _parse(self, position: _FilePosition, rows: list[bytes], backlog: bool = False) -> list[LogLine]:
-        """Turn the next rows of a file into lines with times. A line without a timestamp gets that of the last one."""
+        """Turn the next rows of a file into lines with times, and update what `position` knows about its times.
+
+        A line without a timestamp continues the previous line and gets its time, as in a stack trace. If no timestamp
+        was read within the last `_ENTRY_TIME` seconds, its time is guessed instead.
+        """
         now = self._shell.now()
         modified = position.file.modified
         is_at_end = position.offset >= position.file.size
+        # The zone is guessed by comparing the file's last timestamp with the time of its last change.
         if position.zone is None and is_at_end:
             position.zone = infer_zone([decode(row) for row in rows[-100:]], self._shell.zone, modified)
         zone = position.zone or self._shell.zone
 
         lines: list[LogLine] = []
-        previous = position.stamp
+        previous = position.stamp  # it decides the times in the hour that repeats when summer time ends
         for start in range(0, len(rows), _PARSE_BATCH):
             texts = [decode(row) for row in rows[start : start + _PARSE_BATCH]]
             stamps = []
@@ -381,7 +400,7 @@ class FileReader(SourceReader):
                 if stamp is not None:
                     position.stamp = stamp
                     position.stamp_until = now + _ENTRY_TIME
-                lines.append(LogLine(position.stamp, self.node, position.name, text, None, backlog))
+                lines.append(LogLine(position.stamp, self.node, position.name, text, priority=None, backlog=backlog))
             await asyncio.sleep(0)
         return lines
 

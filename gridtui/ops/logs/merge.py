@@ -56,9 +56,9 @@ class LogMerger:
             await self._taken.wait()
 
     def take(self, until: float) -> Iterator[LogLine]:
-        """Remove and return, ordered by time, the lines that arrived until this monotonic time.
+        """Remove and return the lines that arrived by the monotonic time `until`, in the order of their timestamps.
 
-        Lines that arrived later are taken too if they belong before those.
+        A line that arrived later is taken too, if its timestamp is no newer than the newest of those.
         """
         newest_time = self._find_newest_due_time(until)
         runs = [self._take_from(source, until, newest_time) for source in list(self._waiting)]
@@ -66,14 +66,17 @@ class LogMerger:
         return iter(heapq.merge(*runs, key=attrgetter("time")))
 
     def _find_newest_due_time(self, until: float) -> float:
-        """Return the time of the newest line that has arrived until this monotonic time, or -1 if there is none."""
+        """Return the newest timestamp among the lines that arrived by the monotonic time `until`, or -1 for none."""
         times = []
         for arrivals in self._waiting.values():
             times += [arrival.lines[-1].time for arrival in arrivals if arrival.at <= until]
         return max(times, default=-1.0)
 
     def _take_from(self, source: Hashable, until: float, newest_time: float) -> list[LogLine]:
-        """Remove and return a source's first lines, while they arrived by `until` or were written by `newest_time`."""
+        """Remove and return a source's waiting lines, up to the first one that is not due.
+
+        A line is due if it arrived by the monotonic time `until`, or if its timestamp is at most `newest_time`.
+        """
         arrivals = self._waiting[source]
         taken: list[LogLine] = []
         while arrivals:
@@ -84,7 +87,7 @@ class LogMerger:
                 due = list(takewhile(lambda line: line.time <= newest_time, arrival.lines))
             taken += due
             arrival.lines = arrival.lines[len(due) :]
-            if arrival.lines:
+            if arrival.lines:  # the first of these is not due, and the source's later lines must not overtake it
                 return taken
             del arrivals[0]
             self._size -= arrival.size

@@ -80,6 +80,7 @@ class LogQuery:
         _check_priority(self)
         _check_boot(self)
 
+        # The two times are also moved into the range that can be formatted.
         if self.until is not None:
             if self.files or self.containers or self.follow:
                 raise UsageError("cannot use `until` with files, containers or `follow`")
@@ -120,7 +121,8 @@ def _check_boot(query: LogQuery) -> None:
         raise UsageError(f"invalid boot `{clean(str(query.boot), 40)}`", hint=hint)
     if query.files or query.containers:
         raise UsageError("cannot select a boot of files or containers", hint="use --since instead")
-    if query.boot and query.follow:
+    is_earlier_boot = query.boot != 0
+    if is_earlier_boot and query.follow:
         raise UsageError("cannot follow an earlier boot", hint="remove --follow")
 
 

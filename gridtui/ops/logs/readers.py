@@ -3,6 +3,9 @@
 A reader outlives its connections and remembers its position, so a reconnect neither loses nor repeats lines. It first
 reads the backlog, which is the lines from before the reading began. The period is the time since `query.since`. A
 cursor is the journal's name for the position of one entry.
+
+`shell.call` and `shell.stream` run a function of node.sh on the node, with its arguments. `shell.skew` is the seconds
+by which the node's clock is ahead. The merger orders the lines of all readers by time.
 """
 
 from __future__ import annotations
@@ -126,6 +129,7 @@ class JournalReader(SourceReader):
     async def read(self, shell: LogShell) -> None:
         """Read the backlog, or what was missed since the last connection, and then follow if the query says so."""
         units = self.query.units
+        # This fails if the journal cannot be read. It prints the units that neither systemd nor the journal knows.
         reply = (await shell.call("check_journal", *units)).split()
         unknown = [unit for unit in units if unit.encode() in reply]
         problem = f"unknown unit {', '.join(unknown)}" if unknown else ""
@@ -133,10 +137,11 @@ class JournalReader(SourceReader):
             raise ProbeError(problem)
 
         call = self._build_call(shell)
-        if self.query.boot:
+        if self.query.boot:  # an earlier boot; 0 is the current one
             await self._check_boot(shell)
         if self.has_backlog:
-            await self._read_new(shell, call, follow=False)  # some versions follow only the current boot
+            # Catch up in a call of its own. With --follow, some versions of journalctl show only the current boot.
+            await self._read_new(shell, call, follow=False)
         else:
             await self._read_backlog(shell, call)
 
@@ -159,7 +164,10 @@ class JournalReader(SourceReader):
         return call
 
     async def _check_boot(self, shell: LogShell) -> None:
-        """Raise ProbeError if the journal lacks the query's boot. Warn if the journal has gaps between boots."""
+        """Raise ProbeError if the journal lacks the query's boot. Warn if the journal has gaps between boots.
+
+        The node replies `missing` if it lacks that boot, and `volatile` if its journal is not written to disk.
+        """
         boot = self.query.boot
         reply = await shell.call("check_boot", boot)
         if b"missing" in reply:
@@ -177,7 +185,8 @@ class JournalReader(SourceReader):
         newest_first: list[list[LogLine]] = []
         newest_cursor = ""
         count = 0
-        # Without --reverse, --since and --lines together select the oldest lines. One more shows that there are more.
+        # Without --reverse, --since and --lines together select the oldest lines.
+        # Ask for one entry more than is wanted: if it comes, the limit has cut the backlog.
         async for chunk in shell.stream(*call, "--reverse", f"--lines={wanted + 1}", f"--since=@{since}"):
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=True):
                 newest_cursor = newest_cursor or cursor
@@ -196,6 +205,7 @@ class JournalReader(SourceReader):
             backlog += lines
         self.add_backlog(self.source, backlog, more=count > wanted, full=free_memory < 0)
 
+        # If the query names a time and all matching entries have come, the journal itself may begin too late.
         earliest = since or self.query.until
         if earliest and count <= wanted:
             await self._report_late_start(shell, earliest)
@@ -206,7 +216,7 @@ class JournalReader(SourceReader):
         digits = reply.strip()
         if not digits.isdigit():
             return
-        start = int(digits[:11])
+        start = int(digits[:11])  # seconds since the epoch; a longer number could not be formatted
         if start > earliest:
             without_milliseconds, _, _ = format_time(start).partition(".")
             self.inform(f"the journal begins at {without_milliseconds}; it has no earlier lines")
@@ -224,9 +234,9 @@ class JournalReader(SourceReader):
                 self._cursor = cursor
                 if _identify(cursor) != expected_repeat:
                     new_lines += lines
-                    if expected_repeat:
+                    if expected_repeat:  # the entry that was read last is gone, and perhaps later ones too
                         self.inform("the journal lost its older entries; lines may be missing")
-                expected_repeat = ""  # only the first entry can be one
+                expected_repeat = ""  # only the first entry can be a repeat
             await self.add(self.source, new_lines)
 
     def _parse(self, rows: list[bytes], backlog: bool) -> list[JournalEntry]:
@@ -240,7 +250,10 @@ class JournalReader(SourceReader):
 
 
 def _identify(cursor: str) -> str:
-    """Return the part of a cursor that stays the same when journald moves the entry from /run to /var."""
+    """Return the part of a cursor that stays the same when journald moves the entry from /run to /var.
+
+    A cursor reads `s=...;i=...;b=BOOT;m=...;t=...;x=...`. The fields before `b` are the ones that may change.
+    """
     return cursor.rpartition(";b=")[2]
 
 
@@ -249,7 +262,7 @@ def parse_entry(row: bytes, node: str, backlog: bool) -> JournalEntry | None:
     try:
         entry = json.loads(row)
         cursor = entry["__CURSOR"]
-        when = int(entry["__REALTIME_TIMESTAMP"]) / 1e6
+        when = int(entry["__REALTIME_TIMESTAMP"]) / 1e6  # from microseconds
         if not _CURSOR.fullmatch(cursor) or not 0 <= when < MAX_TIME:
             return None
         program = entry.get("SYSLOG_IDENTIFIER") or entry.get("_COMM") or "journal"
@@ -260,6 +273,7 @@ def parse_entry(row: bytes, node: str, backlog: bool) -> JournalEntry | None:
         return None
 
     priority = int(level) if len(level) == 1 and level in b"01234567" else None
+    # A message may have several lines. The splitter returns only those that end with a newline.
     parts = LineSplitter().feed(message.rstrip(b"\n") + b"\n")
     return cursor, [LogLine(when, node, source, decode(part), priority, backlog) for part in parts]
 
@@ -288,7 +302,9 @@ class _ContainerPosition:
         self.newest_time = newest_time
         self.count = count
         self._start_time = newest_time
+        """Where the previous read has ended. All earlier lines are known."""
         self._repeats_left = count
+        """How many known lines with exactly that time are still to come."""
 
     def advance(self, time: float) -> bool:
         """Take note of the next line, which has this time. Return False if it was read before."""
@@ -337,12 +353,12 @@ class ContainerReader(SourceReader):
 
     async def _read_backlog(self, shell: LogShell, engine: str) -> None:
         """Read and pass on the latest lines of the period, as many as the limits allow."""
-        position = _ContainerPosition(self.convert_since(shell), 0)
+        position = _ContainerPosition(newest_time=self.convert_since(shell), count=0)
         wanted = self.context.lines
         backlog: deque[LogLine] = deque()
         free_memory = self.context.memory
         is_full = False
-        # One more line shows that there are more.
+        # Ask for one line more than is wanted: if it comes, the limit has cut the backlog.
         async for lines in self._stream_lines(shell, engine, f"--tail={wanted + 1}", position):
             backlog += lines
             free_memory -= measure(lines)
@@ -366,7 +382,11 @@ class ContainerReader(SourceReader):
     async def _stream_lines(
         self, shell: LogShell, engine: str, option: str, position: _ContainerPosition
     ) -> AsyncIterator[list[LogLine]]:
-        """Run the engine's `logs` with one more option. Yield the lines after `position`, and advance that."""
+        """Run `docker logs` or `podman logs`, and yield the lines after `position`, which moves along with them.
+
+        `option` is `--tail=N` or `--follow`. If the engine fails, the ProbeError has its last message.
+        """
+        # Begin a little early. `position.advance` skips the lines that are already known.
         since = max(1, int(position.newest_time) - 1)
         call = ("container", engine, "logs", "--timestamps", f"--since={since}", option, self.name)
         splitter = LineSplitter()

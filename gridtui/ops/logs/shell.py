@@ -39,6 +39,7 @@ _SUDO_FAILURES = (1, 126, 127)
 _MIN_SKEW = 5
 """Seconds. A smaller difference between the clocks may be rounding and latency."""
 _HELLO = re.compile(r"(?P<uid>\d*) (?P<time>\d{1,10}) (?P<offset>[+-][01]\d[0-5]\d) (?P<zone_file>.*)", re.ASCII)
+"""The reply to `hello`: the shell's uid, the seconds since the epoch, the offset from UTC, and the zone's file."""
 _CHUNK = 1 << 15
 """Unread bytes at which the channel pauses."""
 
@@ -84,7 +85,7 @@ class LogShell:
             command = COMMAND
         script = read_stripped_script(_SCRIPT)
         if self._privilege == "sudo program":
-            script += "sudo=1\n"
+            script += "sudo=1\n"  # node.sh then starts its programs with `sudo -n`
 
         self._channel = await connection.open(f"exec {command}", self)
         if password:
@@ -117,7 +118,7 @@ class LogShell:
         self._ended = True
         if self._channel:
             self._channel.write_eof()
-            self._channel.resume()
+            self._channel.resume()  # `received` may have paused it
             asyncio.get_running_loop().call_later(_GRACE, self._channel.close)
 
     async def call(self, *words: object, limit: int = 1 << 20) -> bytes:
@@ -138,7 +139,8 @@ class LogShell:
 
         data = b""
         while mark not in data:
-            # Hold back what may be the start of the mark. The mark contains no newline.
+            # The end of `data` may be the start of the mark, and must not be yielded yet. Everything up to the last
+            # newline is safe, because the mark contains none. So is everything before the last `len(mark)` bytes.
             safe_length = max(data.rfind(b"\n") + 1, len(data) - len(mark))
             if safe_length:
                 yield data[:safe_length]
@@ -180,12 +182,14 @@ class LogShell:
     def _explain_end(self, channel: Channel) -> Exception:
         """Return the error for a shell that has ended in the middle of a call."""
         is_root_shell = self._privilege in ("sudo shell", "sudo password")
-        if is_root_shell and not self.started and channel.exit_status in _SUDO_FAILURES:
+        has_said_hello = bool(self.started)
+        if is_root_shell and not has_said_hello and channel.exit_status in _SUDO_FAILURES:
             return LogAccessError("sudo was refused")
-        # In the sanitised text, a dot stands for the last newline.
+        # `stderr` is sanitised, which has turned its last newline into a `·`.
         return self._error or ConnectionLost(channel.stderr.rstrip("·") or "the session ended")
 
     def received(self, data: bytes) -> None:
+        """Store output of the shell for `_read`. If much is unread, pause the channel until `_read` resumes it."""
         if not self._ended:
             self._unread += data
             self._changed.set()

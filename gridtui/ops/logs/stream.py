@@ -2,6 +2,9 @@
 
 A reader reads one source on one node: the journal, the files, or a container. It first reads the backlog, which is the
 lines from before the reading began. If the query follows the log, it then goes on with new lines.
+
+A reader's `state` is None until it has read its backlog or has failed. It then is `ready`, `failed` or `unreachable`,
+and each change of it is a notice for the user. Readers put their lines into the merger, which orders them by time.
 """
 
 from __future__ import annotations
@@ -46,6 +49,7 @@ class LogStream:
     """The lines of one query on some nodes. Raises UsageError.
 
     `nodes` returns the current inventory. With `sudo`, a source that the login cannot read is tried as root.
+    `verify_password` gets a node and a function that runs commands there, and returns a sudo password that it accepts.
     """
 
     def __init__(
@@ -83,7 +87,7 @@ class LogStream:
     async def batches(self) -> AsyncGenerator[Sequence[LogLine], None]:
         """Start the readers, and yield their lines in the order of time until all readers have ended."""
         delay = DELAY
-        if self._query.files:
+        if self._query.files:  # their lines arrive later, because files are only looked at from time to time
             delay += self._context.interval
         try:
             for name in dict.fromkeys(self._names):
@@ -112,6 +116,7 @@ class LogStream:
     def _start_node(self, name: str) -> None:
         """Start a reader for each source that the query names on one node."""
         query = self._query
+        # A reader for a pattern such as `web-*` only starts the readers of the matching containers; see `_run`.
         self._containers[name] = {container for container in query.containers if not _is_pattern(container)}
         if reads_journal(query):
             self._start(JournalReader(self._context, name))
@@ -159,6 +164,7 @@ class LogStream:
         return bool(pending) and time.monotonic() < self._last_backlog_at + PATIENCE
 
     def _on_notice(self, notice: LogNotice) -> None:
+        """Pass a reader's notice on to the user. `ready` and `failed` also show that a backlog is no longer awaited."""
         if notice.kind in ("ready", "failed"):
             self._last_backlog_at = time.monotonic()
         if self._notify:
@@ -167,13 +173,15 @@ class LogStream:
     def _start(self, reader: SourceReader) -> None:
         node = self._nodes().get(reader.node)
         if node:
-            self._pool.wake(node)
+            self._pool.wake(node)  # skip the pause after an earlier failure to connect
         self._tasks[reader] = asyncio.create_task(self._run(reader), name=f"logs {reader.node}")
 
     async def _run(self, reader: SourceReader) -> None:
         """Read a source until it ends or fails. If access is denied, try the next privilege.
 
-        When following, try again after a lost connection, and after the failure of a source that worked before.
+        The privileges are the ways to read: as the login, in a root shell, with sudo for each program, and in a root
+        shell with a password. When following, try again after a lost connection, and after the failure of a source that
+        worked before.
         """
         privileges: list[Privilege] = ["login"]
         if self._sudo:
@@ -196,7 +204,8 @@ class LogStream:
                 await reader.read(shell)
             except SshError as error:
                 reader.set_state("unreachable", str(error))
-                # The pool never repeats a rejected login by itself, but the user may ask it to.
+                # `retry` is false for a rejected login. A source that worked before still keeps asking the pool: that
+                # never repeats a rejected login by itself, but the user may tell it to.
                 may_retry = error.retry or reader.has_backlog
             except ProbeError as error:
                 if shell.can_escalate and _may_work_as_root(reader, error):
@@ -237,6 +246,7 @@ class LogStream:
         Stopped containers count only if no matching one is running.
         """
         listed = await list_containers(connection, self._sudo)
+        # The name becomes an argument of the engine, so it must not look like an option.
         matches = [
             container
             for container in listed.found
