@@ -24,10 +24,12 @@ from .outcome import Outcome, ScriptError, Status
 
 _DAY = 86400
 _HEADER = re.compile(r"^node (?P<is_root>[01]) (?P<time>\d{1,11}) ?(?P<directory>\w{0,10})$", re.M)
+"""The script's first line, such as `node 1 1790000000 sss`. Its last word names a source of further accounts."""
 _ACCOUNT = re.compile(r"(?P<name>\S+) (?P<uid>\d{1,10}) (?P<shell>.*)")
 _KEY = re.compile(r"\d{1,6} (?P<fingerprint>\S{1,100}) (?P<comment>.*) \((?P<type>\S{1,30})\)")
 """A line of `ssh-keygen -l`, such as `256 SHA256:abc ann@laptop (ED25519)`."""
 _LOGIN_TIME_FORMATS = ("%Y-%m-%dT%H:%M:%S", "%Y-%b-%dT%H:%M:%S")
+"""As in `2026-03-04T12:00:00` and `2026-Mar-4T12:00:00`."""
 
 _Verdict = tuple[bool | None, str]
 """Whether an account can log in, or None if that is unknown. The text names the ways to log in, or the obstacle."""
@@ -123,7 +125,8 @@ class ListAccounts(Operation[NodeAccounts]):
 async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
     """Run accounts.sh on a node. Raises GridtuiError if it fails, or if its reply is incomplete."""
     script = read_script(Path(__file__).with_suffix(".sh"))
-    done = await node.run(script, "gridtui-users", root=root, timeout=300)
+    name_for_ps = "gridtui-users"
+    done = await node.run(script, name_for_ps, root=root, timeout=300)
     accounts = parse_accounts(node.name, done.stdout)
     if accounts.error:
         raise GridtuiError(accounts.error)
@@ -137,6 +140,7 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
     if header is None or not text.endswith("\nend\n"):
         return NodeAccounts(node, Status.FAILED, "incomplete reply from the node")
 
+    # The lines `login NAME WHEN` come first. Then each line `account ...` begins the lines of one account.
     preamble, *entries = re.split(r"^account ", text, flags=re.M)
     logins: dict[str, list[str]] = defaultdict(list)
     for name, when in re.findall(r"^login (\S+) (\S+)$", preamble, re.M):
@@ -149,7 +153,7 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
         account = _parse_account(entry, logins, is_root, now)
         if account:
             accounts.append(account)
-    return NodeAccounts(node, Status.OK, "", tuple(accounts), header["directory"])
+    return NodeAccounts(node, Status.OK, accounts=tuple(accounts), directory=header["directory"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +170,18 @@ class _AccountFacts:
     expiry: int | None
     """When the account expires, in seconds since the epoch."""
     lines: Mapping[str, Sequence[str]]
-    """The rest of each line, by its first word. A word that does not occur has an empty list."""
+    """The rest of each line, by its first word. A word that does not occur has an empty list.
+
+    groups NAME...            its groups
+    key ...                   an authorized key; see `_KEY`
+    hidden                    a file with its authorized keys cannot be read
+    unsafe PATH               others can write to a file with its keys, to that file's directory, or to its home
+    no_shell                  its shell does not exist
+    sshd SETTING VALUE...     a setting of sshd for this account; SETTING is in lower case
+    shadow STATE EXPIRY_DAY   see `shadow`; the day is counted from 1970, and may be missing
+    inactive                  its password has expired so long ago that PAM refuses it, even with a key
+    sudo RULE                 a rule as `sudo -l` prints it
+    """
 
     def format_expiry(self) -> str:
         """Return a date such as `2027-03-31`, or "" if the account has none."""
@@ -187,7 +202,7 @@ def _parse_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: boo
 
     can_log_in, login = _judge_login(facts, now)
     login = clean(login, 300)
-    if not login:
+    if not login:  # sshd's settings could not be read
         login = "sshd -T failed" if is_root else "needs root"
 
     sudo = None
@@ -242,7 +257,7 @@ def _parse_keys(lines: Iterable[str]) -> tuple[Key, ...]:
     keys = []
     for line in lines:
         if match := _KEY.fullmatch(line):
-            comment = match["comment"].removeprefix("no comment")
+            comment = match["comment"].removeprefix("no comment")  # what ssh-keygen prints for an empty one
             keys.append(Key(clean(match["type"]), clean(match["fingerprint"]), clean(comment, 100)))
     return tuple(dict.fromkeys(keys))
 
@@ -273,7 +288,7 @@ def _judge_login(account: _AccountFacts, now: int) -> _Verdict:
 
 def _explain_refusal(account: _AccountFacts, sshd: Mapping[str, list[str]]) -> str:
     """Return why sshd, with these settings, refuses the account whatever key or password it has, or ""."""
-    denial = explain_denial(sshd, account.name, account.groups)
+    denial = explain_denial(sshd, account.name, account.groups)  # by AllowUsers, DenyGroups and the like
     if denial:
         return denial
     root_login = "".join(sshd["permitrootlogin"])

@@ -2,6 +2,9 @@
 
 A run passes the gate (read-only mode and the audit log), inspects all nodes at once, has the plan confirmed, and
 applies it batch by batch. A node is due if its plan has work. After a failure, a run may halt: no further node starts.
+
+An operation's `inspect` returns an outcome for each node. If the operation changes nodes, that outcome is the node's
+plan. The gate returns a permit, through which the run writes to the audit log.
 """
 
 from __future__ import annotations
@@ -60,7 +63,8 @@ class OperationExecutor:
 
         `confirm` sees the plans of a change, also in a dry run. `on_result` gets each answer of an operation that only
         reads, and otherwise each node that the plan had work for. `ask` prompts for the sudo password. Runs with the
-        same `sudo` share that password, and do not repeat a wrong one.
+        same `sudo` share that password, and do not repeat a wrong one. `on_step` gets a node's name and what happens
+        there now. Through `stop`, the caller can end the run early.
         """
         permit = self.gate.admit(is_change=operation.changes and not dry_run, ask=ask)
         nodes = find_nodes(self.access.nodes, names)
@@ -68,9 +72,11 @@ class OperationExecutor:
         session = sudo or SudoSession(permit.ask_sudo)
 
         async def include(other: Operation[Any]) -> dict[str, Outcome[Any]]:
+            """Run another operation on the same nodes, as a part of this one."""
             return await self.run(other, selected, on_step=on_step, sudo=session)
 
-        async with self.access.run_scripts(nodes if operation.needs_root else (), session) as runner:
+        nodes_that_need_root = nodes if operation.needs_root else ()
+        async with self.access.run_scripts(nodes_that_need_root, session) as runner:
             state = RunState(
                 self.access,
                 self.live,
@@ -105,13 +111,16 @@ class _Run(Generic[Value]):
         self._handles = {node.name: NodeHandle(node, state) for node in nodes}
         self._outcomes: dict[str, Outcome[Value]] = {}
         self._audit_statuses: dict[str, dict[str, object]] = {}
-        """For each node that is due, the statuses of its entry in the audit log."""
+        """For each node that is due, the statuses of its entry in the audit log, by node.
+
+        Nodes that share an entry share this dictionary. The log stores what it holds when the run ends.
+        """
 
     async def finish(self, confirm: Confirm[Value] | None) -> dict[str, Outcome[Value]]:
         """Inspect the nodes, have a change confirmed, apply it, and return each node's outcome."""
         batch = self._create_batch(list(self._handles), self._store_inspection)
         plans = await until_stopped(self._operation.inspect_all(batch), self._state.stop)
-        if plans is None:
+        if plans is None:  # the user has stopped the run
             return {name: self._end_inspection(name) for name in self._handles}
         self._outcomes = {plan.node: plan for plan in plans}
         if not self._operation.changes:
@@ -129,17 +138,24 @@ class _Run(Generic[Value]):
         return self._outcomes
 
     def _create_batch(self, names: Sequence[str], store: Callable[[Outcome[Value], bool], None]) -> NodeBatch[Value]:
+        """Return a batch of these nodes. It calls `store` with each outcome, and whether the node has ended."""
         handles = [self._handles[name] for name in names]
         return NodeBatch(handles, self._state, self._outcomes, store, self._include)
 
     def _store_inspection(self, outcome: Outcome[Value], has_ended: bool) -> None:
-        """Store what the inspection of a node has found. If the operation only reads, that is the node's result."""
+        """Store what the inspection of a node has found. If the operation only reads, that is the node's result.
+
+        `has_ended` is not needed here, but a batch always passes it.
+        """
         self._outcomes[outcome.node] = outcome
         if not self._operation.changes:
             self._on_result(outcome)
 
     def _end_inspection(self, name: str) -> Outcome[Value]:
-        """Return a node's outcome after a stop request. An answer that has arrived is kept, but no plan."""
+        """Return a node's outcome after the user has stopped the inspection.
+
+        A final outcome that has arrived is kept. A node that has not answered, or whose change was planned, is skipped.
+        """
         outcome = self._outcomes.get(name)
         if outcome and outcome.status is not Status.PLANNED:
             return outcome
@@ -161,7 +177,7 @@ class _Run(Generic[Value]):
             entry = self._permit.record(operation.name, what, nodes, witness=operation.is_witnessed)
             statuses = await stack.enter_async_context(entry)
             for node in nodes:
-                statuses[node.name] = Status.SKIPPED.value
+                statuses[node.name] = Status.SKIPPED.value  # until its batch starts
                 self._audit_statuses[node.name] = statuses
 
     async def _apply(self, names: Sequence[str]) -> None:
@@ -169,10 +185,10 @@ class _Run(Generic[Value]):
         abort = self._create_abort()
         for members in self._split_into_batches(names):
             batch = self._create_batch(members, self._store_change)
-            halt = self._state.find_halt()
-            if halt:
+            halt_reason = self._state.find_halt()
+            if halt_reason:
                 for name in members:
-                    batch.record(Outcome.from_error(name, halt, self._outcomes[name].value))
+                    batch.record(Outcome.from_error(name, halt_reason, self._outcomes[name].value))
                 continue
 
             for name in members:
@@ -191,6 +207,7 @@ class _Run(Generic[Value]):
         statuses[name] = _AUDIT_WORDS.get(status, status.value)
 
     def _split_into_batches(self, names: Sequence[str]) -> Sequence[Sequence[str]]:
+        """Split the nodes by the operation's batch sizes, such as `1` and `25%`. Without sizes, there is one batch."""
         if not self._operation.batches:
             return [names]
         from ..playbooks import batches
@@ -223,5 +240,5 @@ class _Run(Generic[Value]):
         self._set_audit_status(name, outcome.status)
         if not self._state.halt_message and self._operation.halts_run(outcome):
             self._state.halt_message = self._operation.halt_message.format(node=name)
-        self._state.live.refresh([name])
+        self._state.live.refresh([name])  # a running monitor takes a new sample, which shows the change
         self._on_result(outcome)

@@ -105,6 +105,10 @@ class Forwards:
         hold: Callable[[], contextlib.AbstractAsyncContextManager[Pool]],
         require_writable: Callable[[], None],
     ) -> None:
+        """`nodes` returns the current inventory. `hold` yields the pool, and keeps its connections open meanwhile.
+
+        `require_writable` raises UsageError in read-only mode.
+        """
         self._nodes = nodes
         self._hold = hold
         self._require_writable = require_writable
@@ -127,7 +131,7 @@ class Forwards:
 
         forward = PortForward(node, host, port)
         server = await self._listen(forward, local_port)
-        forward.local_port = server.sockets[0].getsockname()[1]
+        forward.local_port = server.sockets[0].getsockname()[1]  # the socket's name is (address, port)
         listener = _Listener(server)
         self._listeners[forward] = listener
         listener.spawn(self._keep_connected(forward))
@@ -175,8 +179,8 @@ class Forwards:
                     connection = await self._connect(pool, forward)
                     forward.connected = True
                     forward.error = ""
-                    reason = await connection.closed()
-                    forward.error = str(reason or "")
+                    closing_error = await connection.closed()  # waits for as long as the connection lasts
+                    forward.error = str(closing_error or "")
                 except SshError as error:
                     forward.error = str(error)
                 forward.connected = False
@@ -194,6 +198,7 @@ class Forwards:
     async def _serve(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Open a tunnel to the target for one client, and relay its data. A failure is shown in `forward`."""
         try:
+            # The time limit covers only the connecting. The stack keeps the tunnel open beyond it.
             async with contextlib.AsyncExitStack() as stack:
                 async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
                     connection = await self._connect(pool, forward)

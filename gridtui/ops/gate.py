@@ -57,8 +57,9 @@ class Permit:
     ) -> AbstractAsyncContextManager[dict[str, object]]:
         """Write the audit log before and after the block, which stores each node's status in the yielded mapping.
 
-        A run that changes nothing is not logged. With `witness`, some of the nodes store the log's new head, which is
-        the hash of its last entry. `masters` are the change's own logins, if it does not use the pool.
+        `kind` is the type of change, such as `reboot`, and `what` describes it. A run that changes nothing is not
+        logged. With `witness`, some of the nodes store the hash of the log's last entry, so that a rewrite of the log
+        can be detected. `masters` are the change's own ssh connections, if it does not use the shared ones.
         """
         changed_nodes = nodes if self.is_change else ()
         return self._gate.get_audit().record(kind, what, changed_nodes, witness=witness, _masters=masters)

@@ -5,6 +5,8 @@ terminal.
 
 A run is stopped when the user asks for that, as with Ctrl-C. It has halted when no further node may start: after a
 stop, or after a node's failure. Nodes that must change one at a time, as in a reboot, each wait for the run's turn.
+
+A mute suppresses a node's alerts. The pool of connections pauses after a failed login, until its `wake` is called.
 """
 
 from __future__ import annotations
@@ -107,7 +109,10 @@ class NodeHandle:
         limit: int = 8 << 20,
         on_lines: OnLines | None = None,
     ) -> ExecResult:
-        """Run a POSIX sh script. With `check`, a failure raises ScriptError. `limit` is in bytes of output."""
+        """Run a POSIX sh script, as root if `root` is set. With `check`, a failure raises ScriptError.
+
+        `timeout` is in seconds, and `limit` in bytes of output. `on_lines` gets the lines of output as they arrive.
+        """
         self._require_declared(root)
         done = await self._state.runner.run(
             self.entry, script, *arguments, root=root, timeout=timeout, limit=limit, on_lines=on_lines
@@ -148,7 +153,7 @@ class NodeHandle:
         try:
             connection = await self.connect()
         except SshError as error:
-            if error.retry:
+            if error.retry:  # false for a rejected login or host key
                 return False
             raise
         try:
@@ -172,7 +177,7 @@ class NodeHandle:
     # Health, alerts and jobs
 
     async def list_problems(self, *, only_unmuted: bool = False) -> dict[str, str]:
-        """Check the node over a new login, and return the text of each problem by its key."""
+        """Check the node's health over a new login, and return the text of each problem by its key, `RULE:OBJECT`."""
         return await self._state.upkeep.list_problems(self.name, only_unmuted=only_unmuted)
 
     async def mute(self, kind: MuteKind) -> None:
@@ -190,12 +195,16 @@ class NodeHandle:
     def drained(self, patience: float | None = None) -> AbstractAsyncContextManager[None]:
         """Keep new jobs off the node during the block.
 
-        The block begins when the running jobs have ended, or after `patience` seconds.
+        The block begins when the running jobs have ended, or after `patience` seconds. None means the setting
+        `jobs.drain`.
         """
         return self._state.upkeep.drain(self.name, self.report, self._state.stop, patience)
 
     async def run_playbook(self, plan: PlaybookPlan, confirm_losses: ConfirmLosses) -> PlaybookResult:
-        """Run a playbook on this node, with the run's sudo password. Raises LockedError while another one runs."""
+        """Run a playbook on this node, with the run's sudo password. Raises LockedError while another one runs.
+
+        `confirm_losses` gets what works on the node now and would be taken away, and returns whether to go on.
+        """
         return await _run_playbook(self._state, plan, [self.name], confirm_losses)
 
     # Stopping, and taking turns
@@ -227,7 +236,8 @@ class NodeHandle:
 
         The turn lasts until the step's outcome is known, so that the next node cannot start after a failure.
         """
-        self._has_turn = bool(await self.until_stopped(self._state.turn.acquire()))
+        acquired = await self.until_stopped(self._state.turn.acquire())  # None after a stop request
+        self._has_turn = bool(acquired)
         halt = self._state.find_halt()
         if halt:
             raise halt
@@ -250,6 +260,7 @@ class NodeBatch(Generic[Value]):
         store: Callable[[Outcome[Value], bool], None],
         include: Callable[[Any], Awaitable[dict[str, Outcome[Any]]]],
     ) -> None:
+        """`store` gets each new outcome, and whether its node has ended. It must put the outcome into `outcomes`."""
         self._remaining = {node.name: node for node in nodes}
         self.outcomes = outcomes
         """The latest outcome of each node."""
@@ -285,7 +296,7 @@ class NodeBatch(Generic[Value]):
         await self._run_step(lambda node: step(node, self.outcomes[node.name]), is_last)
 
     def record(self, outcome: Outcome[Value], *, is_last: bool = True) -> None:
-        """Store the outcome of a step. Only a node on which the step has worked takes the next one."""
+        """Store the outcome of a step. The node leaves the batch if the step `is_last`, or has not worked."""
         has_worked = outcome.status in (Status.OK, Status.PLANNED, Status.CHANGED)
         has_ended = is_last or not has_worked
         if has_ended:
@@ -342,6 +353,7 @@ async def _run_playbook(
 
     def on_progress(event: object) -> None:
         if isinstance(event, PlaybookNotice):
+            # A step needs a node, so a notice that names none is shown for the first one.
             state.on_step(event.node or names[0], event.text)
 
     return await state.upkeep.run_playbook(

@@ -2,7 +2,8 @@
 
 A release names one kernel, such as `6.8.0-45-generic`. Its module is either built on the node by DKMS, or comes
 prebuilt: on Ubuntu in one package for each release, and with rpm in a "kmod" package. A metapackage has no release in
-its name, and depends on the package of the newest kernel. `install` always holds the packages that an upgrade changes.
+its name, and depends on the package of the newest kernel. `install` always holds the packages that an upgrade changes,
+and `pending` all updates that the node has. A package's `old` and `new` are its versions; `new` is empty for a removal.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Kernels:
     """The installed kernels and modules. Empty unless the modules are Ubuntu's prebuilt ones."""
 
     def list_next(self, install: Iterable[PackageUpdate]) -> tuple[str, ...]:
-        """Return the releases that may boot after `install`."""
+        """Return the releases that may boot after `install`: the pinned ones, or else the newest. Never empty."""
         if self.pinned:
             return self.pinned
         releases = [self.newest, *_list_new_releases(install, _IMAGE)]
@@ -58,15 +59,17 @@ class Kernels:
 
         `needs_kmod` tells that the node's module comes prebuilt in an rpm package.
         """
-        if self.packages:
+        has_ubuntu_modules = bool(self.packages)
+        if has_ubuntu_modules:
             if not any(_outdates_modules(package) for package in install):
                 return False
             releases_with_module = _list_new_releases(install, _MODULE)
             return any(release not in releases_with_module for release in self.list_next(install))
 
-        if not any(_OTHER_MODULE.search(package.name) for package in install):
+        changes_module = any(_OTHER_MODULE.search(package.name) for package in install)
+        if not changes_module:
             return False
-        if needs_kmod:  # rpm cannot tell which kernels the new module fits
+        if needs_kmod:  # rpm cannot tell which kernels the new module fits, so any pinned kernel is at risk
             return bool(self.pinned)
         # DKMS may build only for the running kernel and the newest one.
         return any(release != self.running for release in self.pinned)
@@ -80,15 +83,18 @@ class Kernels:
         release = self.list_next(install)[0]
         if any(name.endswith(f"-{release}") for name in names):  # a new kernel, its module, or headers for DKMS
             return True
-        if self.packages:
+        has_ubuntu_modules = bool(self.packages)
+        if has_ubuntu_modules:  # only a package for that very release can help
             return False
+        # Otherwise a new driver may help, or a new kernel from rpm, whose package has no release in its name.
         has_rpm_kernel = not self.pinned and any(name.startswith("kernel") for name in names)
         return has_rpm_kernel or any(name in drivers for name in names)
 
     def find_missing_metapackage(self) -> str:
         """Return the metapackage that would bring the module of each new kernel.
 
-        Return "" if one is installed already, or if the installed packages do not tell its name.
+        Return "" if one is installed already, or if the installed packages do not tell its name. That name joins the
+        module's series and the kernel's flavour: `linux-modules-nvidia-550` and `generic`.
         """
         if any(is_module_metapackage(name) for name in self.packages):
             return ""
@@ -105,7 +111,10 @@ class Kernels:
     def explain_held_driver(
         self, install: Iterable[PackageUpdate], pending: Iterable[PackageUpdate], manager: str
     ) -> str:
-        """Say why the next kernel would have no module for the new driver, and what to do."""
+        """Say why the next kernel would have no module for the new driver, and what to do.
+
+        `manager` is `apt` or `dnf`.
+        """
         release = self.list_next(install)[0]
         if self.pinned:
             unpin = self._describe_unpinning(manager)
@@ -136,10 +145,10 @@ def parse_kernels(sections: Mapping[str, str], manager: str) -> Kernels:
     def read(section: str) -> list[str]:
         return [clean(word, 200) for word in sections.get(section, "").split()]
 
-    newest = "".join(read("newest_kernel"))
-    once = read("pinned_once")
-    default = read("pinned")
-    if manager != "apt":  # these systems save each new kernel as the default
+    newest = "".join(read("newest_kernel"))  # one word, or none
+    once = read("pinned_once")  # chosen by `grub-reboot`, only for the next boot
+    default = read("pinned")  # GRUB's lasting default
+    if manager != "apt":  # these systems save each new kernel as the default, so the newest one is not really pinned
         default = [release for release in default if release != newest]
     return Kernels(
         running="".join(read("running_kernel")),

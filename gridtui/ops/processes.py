@@ -23,6 +23,7 @@ class SignalProcess(Operation[SignalResult]):
     changes = True
 
     def __init__(self, process: Process, signal: str, *, sudo: bool = False) -> None:
+        # The start time and the boot id tell this process from a later one with the same PID.
         command = signals.build_command(process.pid, process.started, process.boot, signal)
         timeout = signals.TIMEOUT_SUDO if sudo else signals.TIMEOUT
         self.needs_root = sudo

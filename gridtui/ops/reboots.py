@@ -2,6 +2,10 @@
 
 Nodes that are in use are left out, and gateways come last. A gateway is a node through which others, its dependents,
 are reached. A node has the turn while it is the one that may reboot. It is drained while it gets no new jobs.
+
+The outcome of `inspect` is a node's plan. An outcome is `ok` if it has no `cause`, which says why something was not
+done. A problem is a finding of the health check, with a key of the form `RULE:OBJECT`. The GPU's module is the kernel
+module of its driver. The reply is the output of the script that `Reboot.look_at` runs on a node.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class RebootResult:
         elif outcome.status is Status.CHANGED:
             status = "rebooted"
         elif outcome.status is Status.RUNNING:
-            status = "failed"
+            status = "failed"  # the run was stopped, and nobody has seen the node return
         else:
             status = outcome.status.value
         return cls(outcome.node, status, outcome.message, notes.uses, notes.warning)
@@ -111,12 +115,14 @@ class Reboot(Operation[RebootNotes]):
     halt_message = "{node} failed before"
 
     def __init__(self, *, when_free: bool = False, force: bool = False, is_upgrading: bool = False) -> None:
+        """`is_upgrading` says that the reboots are part of an upgrade, which changes the advice in a refusal."""
         self._when_free = when_free
         self._force = force
         self._is_upgrading = is_upgrading
         self._boots: dict[str, list[str]] = {}
         """What identified each node's boot at the first look."""
         self._dependents: Mapping[str, set[str]] = {}
+        """For each selected node, the other selected nodes that are reached through it."""
         self._ended: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
         """Set for each node once it has its outcome."""
         self._due: set[str] = set()
@@ -126,7 +132,7 @@ class Reboot(Operation[RebootNotes]):
 
     async def inspect_all(self, batch: NodeBatch[RebootNotes]) -> Sequence[RebootOutcome]:
         """Plan the reboots, gateways last. While an earlier reboot has left a node broken, skip all others."""
-        invocation.find_ansible()
+        invocation.find_ansible()  # raises UsageError if Ansible is not installed
         nodes = batch.nodes
         self._dependents = await batch.find_dependents([node.name for node in nodes])
         plans = await batch.inspect(self.inspect)
@@ -134,7 +140,7 @@ class Reboot(Operation[RebootNotes]):
         if self._force or not nodes:
             return plans
 
-        broken = await _find_broken_nodes(nodes[0])
+        broken = await _find_broken_nodes(any_node=nodes[0])
         if not broken:
             return plans
         name, problems = next(iter(broken.items()))
@@ -149,6 +155,7 @@ class Reboot(Operation[RebootNotes]):
         return [hold_back(plan) for plan in plans]
 
     async def inspect(self, node: NodeHandle) -> RebootOutcome:
+        """Plan the reboot of one node. With `when_free`, a node that is in use is awaited instead of skipped."""
         plan = await self.look_at(node)
         if self._when_free and plan.cause is Cause.IN_USE:
             return Outcome(node.name, Status.PLANNED, value=replace(plan.require_value(), must_wait=True))
@@ -159,12 +166,18 @@ class Reboot(Operation[RebootNotes]):
     ) -> RebootOutcome:
         """Ask a node whether it can be rebooted now, and return the status PLANNED if so.
 
-        The status is CHANGED if it has booted since the first look. `after_upgrade` ignores unconfigured packages, and
-        `may_get_module` ignores a next kernel that lacks the GPU's module, because an upgrade may still repair these.
+        The status is CHANGED if it has booted since the first look. Unless the reboot is forced, it is SKIPPED if the
+        node is in use, has unconfigured packages, or would boot a kernel that lacks the GPU's module.
+
+        An upgrade may still repair the last two. So `after_upgrade`, which plans a reboot that follows an upgrade,
+        ignores unconfigured packages, and does not compare boots. `may_get_module` ignores the missing module.
         """
         if node.entry.local:
             return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
-        done = await node.run(losses.build_script(["reboot"], {}), "gridtui-reboot", root=True, check=False)
+        # This script only reports what the role `reboot` would take away from the node.
+        script = losses.build_script(roles=["reboot"], variables={})
+        name_for_ps = "gridtui-reboot"
+        done = await node.run(script, name_for_ps, root=True, check=False)
         if done.cause:
             return Outcome(node.name, choose_status(done.cause), done.cause, done.error)
         reply = done.stdout.decode("utf-8", "replace")
@@ -174,7 +187,7 @@ class Reboot(Operation[RebootNotes]):
         in_use = _parse_uses(reply)
         broken_packages = "" if after_upgrade else losses.find_broken_packages(reply)
         missing_module = "" if may_get_module else _find_missing_module(reply)
-        if not in_use and not self._force:
+        if not in_use and not self._force:  # for a node in use, these obstacles become warnings below
             refusal = self._explain_refusal(broken_packages, missing_module)
             if refusal:
                 return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
@@ -182,13 +195,14 @@ class Reboot(Operation[RebootNotes]):
         passphrase = losses.find_passphrase_warning(reply)
         lost_containers = await _describe_containers(node)
         warnings = [text for text in (passphrase, broken_packages, missing_module, lost_containers) if text]
-        notes = RebootNotes(in_use, "; ".join(warnings))
+        notes = RebootNotes(uses=in_use, warning="; ".join(warnings))
         if in_use and not self._force:
             return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
         return Outcome(node.name, Status.PLANNED, value=notes)
 
     def _has_booted_meanwhile(self, name: str, reply: str) -> bool:
-        """Return whether the reply shows another boot than the node's first reply, whose boot is remembered here."""
+        """Return whether the node has booted since its first reply. The first call for a node stores its boot."""
+        # The line `mark=TEXT` has another text after each boot.
         boot = re.findall(r"^mark=.*", reply, re.M)
         first_boot = self._boots.setdefault(name, boot)
         return boot != first_boot
@@ -230,7 +244,7 @@ class Reboot(Operation[RebootNotes]):
         for name in self._dependents[node.name] & self._due:
             await self._ended[name].wait()
 
-        async with node.drained(math.inf):
+        async with node.drained(patience=math.inf):
             outcome = await self.look_at(node)
             while True:
                 if outcome.ok:
@@ -246,12 +260,17 @@ class Reboot(Operation[RebootNotes]):
                 node.report(f"waiting: {self.describe(outcome)}")
                 await node.pause(POLL)
                 node.reconnect()
+                # After a stop request, there is no new outcome, and the previous one stays.
                 outcome = await node.until_stopped(self.look_at(node)) or outcome
 
     async def reboot_in_turn(
         self, node: NodeHandle, prepare: Callable[[], Awaitable[None]] | None = None
     ) -> RebootOutcome:
-        """Reboot a node at its turn, if it is free then. `prepare` runs just before, and may raise GridtuiError."""
+        """Reboot a node at its turn, if it is free then.
+
+        An upgrade passes `prepare`, which installs GPU drivers. It runs just before the reboot, once the node is
+        drained, and may raise GridtuiError.
+        """
         try:
             await node.take_turn()
         except SkipError as halt:
@@ -261,7 +280,7 @@ class Reboot(Operation[RebootNotes]):
             return outcome
 
         notes = outcome.require_value()
-        patience = 0 if self._force else None  # how long to wait for the node's jobs
+        patience = 0 if self._force else None  # seconds to wait for the node's jobs; None is the setting `jobs.drain`
         try:
             async with node.drained(patience):
                 problems_before = await node.list_problems()
@@ -285,6 +304,8 @@ class Reboot(Operation[RebootNotes]):
                 outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
         if outcome.status in (Status.CHANGED, Status.SKIPPED):
             return outcome
+
+        # The reboot has failed, or nobody has seen its end.
         try:
             await asyncio.to_thread(failed_reboots.remember, node.entry, before)
         except StateError as error:
@@ -294,8 +315,8 @@ class Reboot(Operation[RebootNotes]):
     async def _run_playbook(self, node: NodeHandle, notes: RebootNotes) -> RebootOutcome:
         """Run the playbook `reboot` on a node, once no other playbook runs.
 
-        The playbook asks about what the node would lose. If that is more than `notes` has announced, someone has begun
-        to use the node, and it is skipped.
+        Before the playbook starts, `confirm` gets its losses: what works on the node now, and would be taken away. If
+        `notes.warning` has not announced one of them, someone has begun to use the node, and it is skipped.
         """
         new_uses: list[str] = []
 
@@ -361,7 +382,8 @@ def _find_missing_module(reply: str) -> str:
 
 async def _describe_containers(node: NodeHandle) -> str:
     """Return a warning about root's running containers that will not start again after a reboot, or ""."""
-    listed = await add_root_containers(Containers(), partial(node.run, check=False))
+    no_containers = Containers()
+    listed = await add_root_containers(no_containers, partial(node.run, check=False))
     warnings = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
 
     stopped_names = []
@@ -388,6 +410,7 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     if result.error:
         return Outcome(name, Status.FAILED, cause, result.error, notes)
     if played.status is PlaybookStatus.CHANGED:
+        # The warnings were about what the reboot would do, and are out of date now.
         return Outcome(name, Status.CHANGED, value=replace(notes, warning=""))
     if played.status is PlaybookStatus.SKIPPED:
         return Outcome(name, Status.SKIPPED, cause, played.error, notes)
@@ -411,7 +434,8 @@ async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
             return ""
         text = "; ".join(problems.values())
         limit = _read_settle_time(node.entry)
-        if all(key.startswith("units.restarts:") for key in problems):
+        has_only_restarted_services = all(key.startswith("units.restarts:") for key in problems)
+        if has_only_restarted_services:
             limit += restarts.WINDOW  # a service that needed several starts is reported for this long
         if time.monotonic() - started >= limit:
             return f"rebooted, but still has a new problem after {duration(limit)} (reboot_settle_seconds): {text}"
@@ -438,7 +462,7 @@ async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
     suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, inventory.values())
     broken = {}
     for name, before in suspects.items():
-        suspect = any_node.reach(inventory[name])
+        suspect = any_node.reach(inventory[name])  # a handle on that other node
         problems = select_new_problems(await suspect.list_problems(only_unmuted=True), before)
         if problems:
             broken[name] = "; ".join(problems.values())

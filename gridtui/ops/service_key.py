@@ -38,6 +38,7 @@ def read_record() -> Any:
 def forget_node(node: Node) -> None:
     """Record that no login of this node has the key any more. Raises StateError or LockedError."""
     path = get_service_key()
+    # The record never has secrets: `public` returns `<vault>` for a field that the inventory has encrypted.
     identity = node.public("name"), node.public("address")
     with store.lock(path.name, timeout=10):
         record = read_record()

@@ -1,4 +1,9 @@
-"""Read and change the systemd units and containers of monitored nodes, and work out how to undo a change."""
+"""Read and change the systemd units and containers of monitored nodes, and work out how to undo a change.
+
+A `Service` is a unit or a container. A container's name begins with the prefix CONTAINER, and only a container has an
+`engine`: docker or podman. The field `boot` says whether a unit starts at boot, as in `enabled`, `disabled` or
+`static`. A list of containers `is_partial` if root may see more of them. A verb is an action such as `restart`.
+"""
 
 from __future__ import annotations
 
@@ -68,6 +73,7 @@ def _can_revert(verb: str, before: Service, after: Service) -> bool:
         return {before.boot, after.boot} == {"enabled", "disabled"}
     if verb == "stop":
         return before.running and after.state in ("inactive", "failed")
+    # That leaves `start` and `restart`, and verbs such as `reload`, which have no inverse.
     return verb in INVERSE and after.running and not before.running
 
 
@@ -103,6 +109,7 @@ class Services:
         """Return a node's containers and units, and why some of them cannot be listed."""
         listed = await self._list_containers(node)
         node_containers = tuple(containers.describe_containers(listed).values())
+        # `faults` leaves out the errors that only say that the login may not ask. `hidden` already tells of those.
         errors = list(listed.faults if listed.is_partial else listed.errors)
         units: tuple[Service, ...] = ()
         try:
@@ -131,15 +138,16 @@ class Services:
         This never asks for the sudo password, but uses it while the dashboard remembers it.
         """
         access = self._access
-        may_sudo = self._access.settings.posture.sudo
+        may_sudo = self._access.settings.posture.sudo  # the setting that lets gridtui try sudo for reading
         connection = await self._connect(node)
         try_without_password = may_sudo and node not in self._needs_password
         listed = await queries.list_containers(connection, try_without_password)
 
         may_use_password = may_sudo and access.ask_sudo and access.ask_sudo.is_known
         if not may_use_password:
-            self._sudo = None
+            self._sudo = None  # do not keep a password that the dashboard has forgotten
         elif listed.is_partial:
+            # Root's containers are still missing, so ask for them with the password.
             self._sudo = self._sudo or SudoSession(access.ask_sudo)  # it remembers which nodes refuse the password
             self._needs_password.add(node)
             run_script = partial(access.create_runner(self._sudo).run, access.nodes[node])
@@ -149,7 +157,7 @@ class Services:
             self.hidden.add(node)
         else:
             self.hidden.discard(node)
-        self._needs_password |= self.hidden
+        self._needs_password |= self.hidden  # `sudo -n` has not helped there
         return listed
 
     async def _read(self, node: str, *arguments: str) -> bytes:
@@ -173,10 +181,12 @@ class Services:
         """Run `systemctl VERB` on all targets at once, with sudo unless the login is root. Raises UsageError.
 
         `targets` maps nodes to their result of `show`, which resolves aliases: `sshd` is `ssh.service` on Debian.
+        For a container, the verb goes to docker or podman. `ask` prompts for the sudo password, and `on_result` gets
+        each node's name and result as it finishes. The change is remembered for `changes`.
         """
         operation: Operation[ServiceResult]
         if unit_name(unit).startswith(CONTAINER):
-            operation = ChangeContainer(verb, targets, lambda node: self.show(node, unit))
+            operation = ChangeContainer(verb, targets, read_back=lambda node: self.show(node, unit))
         else:
             operation = ChangeUnit(verb, targets)
         change = ServiceChange(verb, frozenset(targets))
@@ -232,7 +242,8 @@ class ChangeUnit(Operation[ServiceResult]):
         except ProbeError as problem:
             error = done.error or str(problem)
             # The script prints the line `@` just before the change.
-            has_started = done.left or b"\n@\n" in done.stdout
+            may_still_run = done.left
+            has_started = may_still_run or b"\n@\n" in done.stdout
             if has_started:
                 error = f"result unknown: {error}"
             return _build_outcome(done, ServiceResult(), error)
@@ -266,12 +277,14 @@ class ChangeContainer(Operation[ServiceResult]):
         return quote(container.engine, self._verb, "--", container.name.removeprefix(CONTAINER))
 
     async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
+        """Run the verb on one node, and then read the container's new state."""
         before = self._targets[node.name]
         # The pause lets a container that cannot run exit before it is read back.
         script = f"PATH=$PATH:/snap/bin; cd /; {self._format_command(before)} && sleep 1"
         done = await node.execute(Task(f"exec {portable(script)}", sudo=before.needs_sudo, timeout=CHANGE_TIMEOUT))
         error = "" if done.ok else explain_failure(done)
-        if done.exit is None or is_sudo_failure(done):
+        has_exit_status = done.exit is not None  # it has none if it did not start, or if its end was not seen
+        if not has_exit_status or is_sudo_failure(done):
             return _build_outcome(done, ServiceResult(before), error)
         try:
             after = await self._read_back(node.name)
@@ -311,6 +324,7 @@ def _explain_surprise(verb: str, after: Service) -> str:
         return f"the container exited after the {verb}"
     if verb == "stop" and after.running:
         return "the unit was started again"
+    # Expect `enabled` or `disabled`. The states `indirect`, `generated` and "" (unknown) do not tell which one it is.
     if verb in ("enable", "disable") and after.boot not in (f"{verb}d", "indirect", "generated", ""):
         return f"the unit is still {after.boot}"
     return ""

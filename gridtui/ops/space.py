@@ -2,6 +2,9 @@
 
 The node does the counting. The head of space.sh lists the lines that it sends. A raw name or path is one that comes
 from the node as it is: pass it through `clean` before it is displayed.
+
+The top directory is the one that is scanned. While the node counts, it sends the figures of that directory again and
+again, each time as a line `directory`, some lines `entry`, and the line `complete`.
 """
 
 from __future__ import annotations
@@ -50,7 +53,10 @@ CACHES = {
     r"systemd/coredump": ("core dumps", "rm {path}/*"),
     r"\.(local/state|cache)/gridtui": ("gridtui", "gridtui clean {node}, on the controller"),
 }
-"""The end of a path, with the name of the cache and the command with which its owner clears it."""
+"""A pattern for the end of a path, with the name of the cache and the command with which its owner clears it.
+
+In a command, `{half}` becomes half of the cache's size, in MiB.
+"""
 
 # The script's lines that have a number after their first word, and the rest of those lines.
 _NUMBERED_LINE = re.compile(r"(directory|entry|cache|deleted|system|end) (?P<number>\d{1,19})(?: (?P<rest>.*))?", re.S)
@@ -158,7 +164,7 @@ class SpaceReport:
     @property
     def top(self) -> Directory:
         """The scanned directory. It is empty until the node has sent its first figures."""
-        return self.directories.get(self.path) or Directory(0, 0, {})
+        return self.directories.get(self.path) or Directory(bytes=0, files=0, owners={})
 
     @property
     def is_running(self) -> bool:
@@ -185,7 +191,7 @@ class SpaceReport:
         return self.users.get(uid, str(uid))
 
     def list_owners(self, directory: Directory, by_files: bool = False) -> list[tuple[str, int, int]]:
-        """Return the name, bytes and files of each user, the largest first. Their size is in bytes, or `by_files`."""
+        """Return the name, bytes and files of each user, sorted by most bytes, or with `by_files` by most files."""
         used = directory.owners
         files = directory.file_owners
         sizes = files if by_files else used
@@ -207,7 +213,7 @@ class SpaceReport:
         if self.lacks_inodes:
             text += f" has used {self.inodes_percent:.0f} % of its inodes, and"
         text += f" is {self.percent:.0f} % full: {size(self.used)} used, {size(self.available)} free"
-        if self.reserved > self.used / 100:
+        if self.reserved > self.used / 100:  # less is not worth mentioning
             text += f", {size(self.reserved)} reserved for root"
         return text
 
@@ -227,10 +233,12 @@ class SpaceReport:
         for file in self.deleted:
             if file.pid:
                 text = f"deleted, but open in {file.program} (process {file.pid} of {file.user}): {file.path}"
-            else:
+            else:  # the sum of the smaller ones
                 text = "more deleted files that are open"
             parts.append((file.bytes, text))
 
+        # The rest of the difference is put down to unreadable directories, if there are any.
+        # Otherwise it is mentioned only if it is more than 1 % of the used space.
         unexplained = self.unexplained
         if self.unreadable_count:
             text = self.describe_unreadable()
@@ -253,7 +261,7 @@ class SpaceReport:
 def find_fullest(sample: Sample | None) -> str:
     """Return the mount point that is shortest of space or inodes, or `/`."""
     systems = sample.parts.get("filesystems") if sample else None
-    if not isinstance(systems, tuple):
+    if not isinstance(systems, tuple):  # there is no sample, or it has no list of file systems
         return "/"
     writable = [system for system in systems if not system.read_only]
     if not writable:
@@ -268,7 +276,7 @@ class SpaceReader:
     def __init__(self, report: SpaceReport, on_change: Callable[[], object]) -> None:
         self._report = report
         self._on_change = on_change
-        self._directory = Directory(0, 0, {})
+        self._directory = Directory(bytes=0, files=0, owners={})
         """The directory to which the next entries belong."""
         self._top: Directory | None = None
         """The latest figures of the scanned directory. The report gets them once they are complete."""
@@ -294,7 +302,14 @@ class SpaceReader:
         return posixpath.join(self._report.path, relative)
 
     def _read_line(self, line: str) -> None:
-        """Add one line to the report, as its first word says. Invalid lines are ignored."""
+        """Add one line to the report, as its first word says. Invalid lines are ignored.
+
+        complete                      the figures of the top directory so far are complete
+        root PATH, mount PATH         the real path of the top directory, and its mount point
+        user UID NAME
+        unreadable PATH, other PATH   a directory that was not entered; `other` is on another file system
+        growing PATH, error TEXT      why the result is partial
+        """
         report = self._report
         word, _, rest = line.partition(" ")
         if match := _NUMBERED_LINE.fullmatch(line):
@@ -311,7 +326,7 @@ class SpaceReader:
         elif word in ("unreadable", "other"):
             paths = report.unreadable if word == "unreadable" else report.other_systems
             paths.append(self._make_absolute(rest))
-            report.unreadable_count = len(report.unreadable)
+            report.unreadable_count = len(report.unreadable)  # until the line `end` brings the full count
         elif word == "growing":
             directory = clean(self._make_absolute(rest), 200)
             report.fail(Cause.FAILED, f"the result is partial: {directory} grows as fast as it is counted")
@@ -323,13 +338,18 @@ class SpaceReader:
         if self._top is None:
             return
         report = self._report
-        # The earlier figures no longer count: neither their entries, nor the lines `directory` and `complete`.
+        # The earlier figures are dropped, so they no longer count towards MAX_LINES: neither their entries, nor their
+        # two lines `directory` and `complete`.
         self._stored_lines -= len(report.top.entries) + 2
         report.directories[report.path] = self._top
         self._on_change()
 
     def _read_numbered_line(self, word: str, number: int, rest: str) -> None:
-        """Add a line of the form `WORD NUMBER REST` to the report. In most lines, the number counts blocks."""
+        """Add a line of the form `WORD NUMBER REST` to the report.
+
+        The number counts blocks, except in `system`, where it is the file system's block size, and in `end`, where it
+        counts the unreadable directories.
+        """
         report = self._report
         if word == "entry":
             self._read_entry(number * BLOCK, rest)
@@ -354,7 +374,10 @@ class SpaceReader:
             self._directory.entries.append(entry)
 
     def _read_directory(self, used: int, text: str) -> None:
-        """Begin a directory of `used` bytes. Its owners are listed like `-,1000:BLOCKS,f1000:FILES`."""
+        """Begin a directory of `used` bytes. `text` is `FILES OWNERS PATH`.
+
+        OWNERS reads like `-,1000:64,f1000:3`: the user with the uid 1000 has 64 blocks in 3 files.
+        """
         match = _DIRECTORY.fullmatch(text)
         if not match:
             return
@@ -373,13 +396,13 @@ class SpaceReader:
             self._report.directories[self._make_absolute(match["path"])] = self._directory
 
     def _read_deleted_file(self, used: int, text: str) -> None:
-        """Add a deleted file of `used` bytes that is still open."""
+        """Add a deleted file of `used` bytes that is still open. `text` is `PID USER PROGRAM/PATH`."""
         match = _DELETED.fullmatch(text)
         if not match:
             return
 
         def read_field(name: str) -> str:
-            return clean(match[name].removesuffix(" (deleted)"), 500)
+            return clean(match[name].removesuffix(" (deleted)"), 500)  # /proc appends this to a deleted file's name
 
         file = DeletedFile(used, int(match["pid"]), read_field("user"), read_field("program"), read_field("path"))
         self._report.deleted.append(file)
@@ -399,7 +422,7 @@ class SpaceReader:
         inodes = int(match["inodes"])
         used_inodes = inodes - int(match["free_inodes"])
         report.inodes_percent = 100 * used_inodes / max(1, inodes)
-        report.is_root = match["uid"] == "0"
+        report.is_root = match["uid"] == "0"  # the uid under which the script runs
         report.type = clean(match["type"], 40)
 
 
@@ -435,6 +458,7 @@ class MeasureSpace(Operation[SpaceReport]):
         self._on_change = on_change
 
     async def inspect_all(self, batch: NodeBatch[SpaceReport]) -> Sequence[Outcome[SpaceReport]]:
+        """Measure all nodes. Without a path, first take a sample of each, to find its fullest file system."""
         exams = {} if self._path else await batch.examine()
         for node in batch.nodes:
             self.reports.setdefault(node.name, self._create_report(node.name, exams.get(node.name)))
@@ -450,7 +474,8 @@ class MeasureSpace(Operation[SpaceReport]):
 
     async def inspect(self, node: NodeHandle) -> Outcome[SpaceReport]:
         report = self.reports[node.name]
-        if report.cause is None:  # a login that was just rejected is not repeated
+        # The report already has a cause if the sample has shown that the node is down. Do not try to log in again then.
+        if report.cause is None:
             await self._measure(node, report)
         report.status = choose_status(report.cause) if report.cause else Status.OK
         self._announce(report)
@@ -461,10 +486,11 @@ class MeasureSpace(Operation[SpaceReport]):
         reader = SpaceReader(report, lambda: self._announce(report))
         # The script starts in the home directory, so `~/data` becomes `./data`.
         path = re.sub(r"^~(/+|$)", "./", report.path)
+        # The script recognises possible caches by their last name. It gets these as `huggingface/pip/uv/...`.
         cache_names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
         done = await node.run(
             read_script(Path(__file__).with_suffix(".sh")),
-            "gridtui-du",
+            "gridtui-du",  # only a name for `ps`
             path,
             cache_names,
             root=self.needs_root,
@@ -477,14 +503,14 @@ class MeasureSpace(Operation[SpaceReport]):
         if done.cause is Cause.TIMEOUT:
             fix = "fix: measure a smaller directory"
             report.fail(done.cause, f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; {fix}")
-        elif done.cause is Cause.FAILED:
+        elif done.cause is Cause.FAILED:  # the error output may tell a more exact cause
             report.fail(parse_cause(done.stderr.decode(errors="replace")) or Cause.FAILED, done.error)
         elif done.cause:
             report.fail(done.cause, done.error)
         elif not report.error and not reader.has_ended:
             report.fail(Cause.FAILED, "incomplete reply from the node")
 
-        # The script names only the caches below the scanned directory, which may be one itself.
+        # The script names only the caches below the scanned directory. That directory may be a cache too.
         cache = identify_cache(node.name, report.path, report.top.bytes)
         if cache:
             report.caches.append(cache)

@@ -5,6 +5,11 @@ updates.sh does the work on the node, and replies in named sections. `upgrades.p
 NVIDIA's driver needs a kernel module that fits both its own version and the kernel. So drivers change only together
 with a reboot, and a new kernel is held back if it would lack that module. `kernels.py` has the rules. A "kmod" is a
 prebuilt module in an rpm package. A package is `held` by the administrator, or `kept-back` by the package manager.
+Otherwise it is `pending`, or `phased` if Ubuntu has not released it to this node yet. A package's `old` and `new` are
+its versions.
+
+The role `updates` is the Ansible role that sets up automatic updates. Its variables list which packages are kernels
+and which are GPU drivers.
 """
 
 from __future__ import annotations
@@ -47,6 +52,7 @@ _DNF_TABLE = re.compile(r"^(\w[\w ]*):\n((?: .*\n)+)", re.M)
 _DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$", re.M | re.A)
 """The name and the new version in a row such as ` app noarch 2-1 baseos 6 k`."""
 _KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
+"""The name of a prebuilt NVIDIA module, such as `kmod-nvidia-latest`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +108,7 @@ class NodeUpdates:
     last: Upgrade | None = None
     failed_units: tuple[str, ...] = ()
     held_kernels: tuple[str, ...] = ()
-    """New kernels that wait, because their NVIDIA module cannot be installed without more."""
+    """New kernels that are held back, because a plain upgrade would not bring their NVIDIA module."""
     kernel_without_gpu: str = ""
     """The kernel that boots next, if it lacks a GPU's module that the running one has."""
     needs_kmod: bool = False
@@ -122,7 +128,7 @@ class NodeUpdates:
         """Whether there is nothing to install, and no reason to doubt that."""
         if self.pending is None or self._describe_obstacle():
             return False
-        return self.pending.count().get("updates") == 0
+        return self.pending.count().get("updates") == 0  # the count is missing if a 0 could be wrong
 
     @property
     def packages(self) -> tuple[PackageUpdate, ...]:
@@ -144,7 +150,10 @@ class NodeUpdates:
         return sum(package.state == state for package in self.packages)
 
     def format_count(self, metric: str) -> str:
-        """Return the number of `updates` or `updates.security`, with `?` if there may be more."""
+        """Return the number of `updates` or `updates.security`, as `metric` says.
+
+        That is `3`, or `3?` if there may be more, or `?` if it is unknown. It is "" if the node could not be asked.
+        """
         if self.pending is None:
             return ""
         count = self.pending.count().get(metric)
@@ -160,7 +169,7 @@ class NodeUpdates:
         age = self.pending.system.age
         if age is None:
             return "none"
-        number_and_unit = duration(age).split()[:2]
+        number_and_unit = duration(age).split()[:2]  # a second, smaller unit may follow
         return " ".join(number_and_unit)
 
     def describe(self) -> str:
@@ -259,6 +268,7 @@ def _build_library() -> str:
     reboot = read_script(shipped() / "roles/reboot/files/reboot.sh")
     kernels = read_script(shipped() / "roles/updates/files/kernels.sh")
     own = read_script(Path(__file__).with_suffix(".sh"))
+    # reboot.sh is a whole program. It becomes a function that runs in a subshell.
     return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{own}"
 
 
@@ -342,7 +352,14 @@ class Updater:
         self._node = node
 
     async def _run(self, verb: str, *word_lists: Iterable[str], timeout: float = 400) -> bytes:
-        """Run a verb of updates.sh, and return its output. Each list of words becomes one argument."""
+        """Run a verb of updates.sh, and return its output. Each list of words becomes one argument.
+
+        list                                  print the node's updates and its last upgrade
+        refresh                               download the package lists
+        plan KEEP WANTED                      simulate an upgrade of WANTED that leaves the packages KEEP as they are
+        start KEEP WANTED DRIVERS CONTINUES   start it; CONTINUES is 1 if it continues the last upgrade, or else empty
+        blame UNITS                           add the failed units, apart from these, to the last upgrade's outcome
+        """
         script = _build_script()
         if verb == "start":
             # The node stores this text, and runs it outside the login's session.
@@ -362,7 +379,7 @@ class Updater:
             return failure
 
         output = reply.decode("utf-8", "replace")
-        if re.search("^(E|Error): ", output, re.M):
+        if re.search("^(E|Error): ", output, re.M):  # how apt and dnf begin an error
             return GridtuiError(find_error(output))
         return None
 
@@ -409,6 +426,7 @@ class Updater:
             simulation = await self._simulate(before, wanted, keep=gpu_names)
 
         held_kernels = simulation.held_kernels
+        # With a kmod, if the simulation was told to keep any packages, the new kernels are among them.
         if kmod_kernels and simulation.kept:
             held_kernels = _list_kernel_versions(package for package in kmod_kernels if package in wanted)
         driver_hold = ""
@@ -431,14 +449,18 @@ class Updater:
     ) -> tuple[_Simulation, bool]:
         """Simulate an upgrade that includes the GPU's packages, as far as the next kernel then has its module.
 
-        Return the simulation to use, and whether the driver must be held back.
+        Return the simulation to use, and whether the driver must be held back. `gpu_names` are the names of the GPU's
+        packages that have an update.
         """
         simulation = await self._simulate(before, wanted, keep=())
         kmod_kernels = _select_kmod_kernels(before)
         if kmod_kernels and _leaves_out_kmod(before.packages, simulation.install):
+            # A new kernel may need the kmod that is left out, so leave out the kernels too.
             kernel_names = tuple(package.name for package in kmod_kernels)
             simulation = await self._simulate(before, wanted, keep=kernel_names)
 
+        # The driver is held if the next kernel would have no module for it, or if apt itself keeps it back.
+        # `has_module_driver` looks for the driver that Ubuntu's prebuilt modules depend on.
         loses_module = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
         has_prebuilt_modules = bool(simulation.kernels.packages)
         wants_driver = has_module_driver(package for package in wanted if package.state != "held")
@@ -446,8 +468,8 @@ class Updater:
         is_driver_held = loses_module or is_kept_back
 
         if is_driver_held or simulation.held_kernels:
-            # Given the choice, apt prefers the new driver, and then drops the modules for the installed one.
-            # So see what is possible without that choice.
+            # If apt may install the new driver, it prefers that, and drops the modules for the installed one.
+            # So simulate again with the old driver. Use that plan if the first is unsafe, or if it installs more.
             with_old_driver = await self._simulate(before, wanted, keep=gpu_names)
             further_packages = set(with_old_driver.install) - set(simulation.install)
             if loses_module or further_packages:
@@ -458,7 +480,9 @@ class Updater:
         """Simulate an upgrade of the `wanted` packages that leaves those named in `keep` as they are."""
         assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
-        if list_held_metapackages(before.packages):  # the new module would pull in the kernel that is held
+        # A metapackage depends on the package of the newest kernel or module. If the kernel's is held, leave out the
+        # module's too, because the new module would pull in the new kernel.
+        if list_held_metapackages(before.packages):
             possible = [name for name in possible if not is_module_metapackage(name)]
         sections = split_sections(await self._run("plan", keep, possible))
         kernels = parse_kernels(sections, before.pending.system.manager)
@@ -471,12 +495,16 @@ class Updater:
         If it `continues` the last upgrade, its outcome includes what that one has changed.
         """
         keep = () if drivers else plan.drivers
+        # Name only the packages that are installed already. The new ones come as their dependencies.
         wanted = [package.name for package in plan.install if package.old and package.name not in keep]
         continuation = ["1"] if continues else []
         await self._run("start", keep, wanted, plan.drivers, continuation)
 
     async def blame(self, before: NodeUpdates) -> None:
-        """Add the units that have failed since `before` to the last upgrade, so that the next run stops too."""
+        """Record on the node that the units which have failed since the report `before` are the last upgrade's fault.
+
+        While they are down, the next run does not upgrade further nodes either.
+        """
         await self._run("blame", before.failed_units)
 
     async def wait(self) -> NodeUpdates:
@@ -487,16 +515,17 @@ class Updater:
         script = _build_script()
         loop = asyncio.get_running_loop()
         failed_attempts = 0
-        deadline = 0.0
+        deadline = 0.0  # set anew at the first failure in a row
 
         def on_lines(_: str, stream: str, lines: Sequence[bytes]) -> None:
             nonlocal failed_attempts
-            failed_attempts = 0
+            failed_attempts = 0  # any output shows that the node is back
             for line in lines:
                 if line.startswith(b"step "):
                     self._node.report(clean(line.removeprefix(b"step "), 200))
 
         while True:
+            # The verb `wait` prints `step TEXT` for each step, and returns when the upgrade has ended.
             done = await self._node.run(
                 script, "gridtui-updates", "wait", check=False, timeout=None, limit=4096, on_lines=on_lines
             )
@@ -519,7 +548,11 @@ class Updater:
 
 
 def _build_report(node: str, sections: Mapping[str, str], pending: PendingUpdates) -> NodeUpdates:
-    """Return a node's report from its reply to `list`, whose `pending` updates are already parsed."""
+    """Return a node's report from its reply to `list`, whose `pending` updates are already parsed.
+
+    The section `kmod` is present if the NVIDIA module is a kmod; all new kernels are then held. `failing` lists the
+    units that are down, `reboot` says why the node needs one, and `no_gpu` names a next kernel that lacks the module.
+    """
     needs_kmod = "kmod" in sections
     if needs_kmod:
         held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
@@ -551,13 +584,15 @@ def _list_left_out(
     """Return the wanted updates that the simulation does not install.
 
     One that only waits for a GPU driver keeps the state `pending`. The other pending ones become `kept-back`.
+    `manager` is `apt` or `dnf`. `waits_for_reboot` says that the drivers are left out because no reboot was asked for.
     """
     planned_names = {package.name for package in simulation.install}
     left_out = []
     for package in wanted:
         if package.name in planned_names:
             continue
-        # apt has already marked what it keeps back, so the rest needs a driver. dnf has not.
+        # apt's list already has the state `kept-back`, so what is still pending must wait for a driver.
+        # dnf's list does not, so there only the packages that we have told it to keep are known to wait.
         needs_driver = waits_for_reboot and (manager == "apt" or package.name in simulation.kept)
         if package.state == "pending" and not needs_driver:
             left_out.append(replace(package, state="kept-back"))
@@ -573,7 +608,19 @@ def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[Package
 
 
 def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
-    """Read the last upgrade from a node's reply to `list`. Return None if gridtui has never started one there."""
+    """Read the last upgrade from a node's reply to `list`. Return None if gridtui has never started one there.
+
+    These sections describe it:
+    started   its start, in seconds since the epoch
+    running   its current step, only while it runs
+    status    its exit status, only if it has reached its end
+    failure   why it has failed
+    changes   the packages that have changed
+    kept      the new versions of edited configuration files
+    units     the units that have failed during it
+    stopped   the services that ran before it, but not afterwards
+    failing   the units that are down now
+    """
     started = re.match(r"\d{1,11}", sections.get("started", ""))
     if not started:
         return None

@@ -1,4 +1,11 @@
-"""The outcome of an upgrade as people and `updates --apply --json` see it, and the text of its plan."""
+"""The outcome of an upgrade as people and `updates --apply --json` see it, and the text of its plan.
+
+A package's `old` and `new` are its versions: `old` is empty for a new package, and `new` for a removed one. A plan's
+`before` is what the node reported before the upgrade, and `before.reboot` is why it already needs a reboot, or "".
+
+NVIDIA's driver needs a kernel module that fits both its own version and the kernel. So GPU drivers change only together
+with a reboot, and a new kernel is held if it would lack that module. A "kmod" is such a module in an rpm package.
+"""
 
 from __future__ import annotations
 
@@ -57,9 +64,10 @@ class UpgradeResult:
 
     @classmethod
     def from_outcome(cls, outcome: UpgradeOutcome) -> UpgradeResult:
+        """Convert an outcome. A node that only reboots has the status `ok`, because it installs nothing."""
         state = outcome.value
         status = outcome.status.value
-        if state is None:
+        if state is None:  # the node has no plan
             return cls(outcome.node, status, outcome.message)
         if outcome.status is Status.PLANNED and not state.plan.has_work:
             status = "ok"
@@ -75,7 +83,7 @@ class UpgradeResult:
         """What the node has recorded of this upgrade; empty if none has ended."""
         if self.after and self.after.last:
             return self.after.last
-        return Upgrade(0.0, "ok")
+        return Upgrade(time=0.0, state="ok")
 
     @property
     def ok(self) -> bool:
@@ -93,7 +101,11 @@ class UpgradeResult:
         return self.status == "planned" or (self.status == "ok" and self.may_reboot)
 
     def summarize(self) -> str:
-        """Return the status for a count of nodes. It is `ok` or `upgraded` only if nothing is left undone."""
+        """Return the words under which the node is counted, as in `3 nodes: 2 upgraded, 1 failed`.
+
+        They are `ok` or `upgraded` only if nothing is left undone. With these two statuses, an error can only mean that
+        the package lists could not be refreshed.
+        """
         if self.ok or self.status not in ("ok", "upgraded"):
             return self.status
         undone = "not rebooted" if self.reboot and not self.reboot.ok else "not refreshed"
@@ -102,7 +114,8 @@ class UpgradeResult:
     def describe(self) -> str:
         """Return one line about the node: what it will get, or what has happened there."""
         if self.status == "planned" and self.plan:
-            return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
+            # A plan without packages to count is the repair of an unfinished upgrade.
+            return _count_packages(self.plan.install, upgrade="upgrade", install="install") or "finish the last upgrade"
         parts = [self._describe_status(), *self._list_surprises(), self._describe_reboot()]
         return "; ".join(part for part in parts if part)
 
@@ -127,6 +140,7 @@ class UpgradeResult:
             if change.new and planned_version not in (None, change.new):
                 yield f"got {change.name} {change.new}, not the planned {planned_version}"
 
+        # If the user has edited a configuration file, its new version is put beside it, at `path`.
         for path in outcome.kept_files:
             edited_path = path.rpartition(".")[0]  # without a suffix such as .dpkg-dist
             yield f"kept your {edited_path} (new: {path})"
@@ -137,6 +151,7 @@ class UpgradeResult:
                 yield f"removed {change.name}"
 
     def _describe_reboot(self) -> str:
+        """Say whether the node was rebooted, or still needs that. Return "" if neither, or after a failure."""
         if self.status == "failed":
             return ""
         if self.reboot is None:
@@ -145,7 +160,8 @@ class UpgradeResult:
 
 
 def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) -> str:
-    counts = _count_packages(changes, "upgraded", "installed")
+    """Say what an upgrade has done, given its plan and the packages that have really changed."""
+    counts = _count_packages(changes, upgrade="upgraded", install="installed")
     if counts:
         return counts
     if plan.is_repair:
@@ -190,7 +206,8 @@ def list_plan_lines(result: UpgradeResult) -> list[PlanLine]:
 
 
 def _describe_package(package: PackageUpdate) -> str:
-    if not package.new:
+    """Return a package's line in a plan, such as `openssl 3.0.2 → 3.0.13 (security)`."""
+    if not package.new:  # a plan removes only NVIDIA modules, together with their driver
         return f"{package.name} {package.old} (removed: it needs the old GPU driver)"
     versions = f"{package.old} → {package.new}" if package.old else f"{package.new} (new)"
     kind = " (security)" if package.security else ""
@@ -199,12 +216,12 @@ def _describe_package(package: PackageUpdate) -> str:
 
 def _explain_held_kernels(plan: UpgradePlan) -> str:
     """Return why the NVIDIA module of the held kernels cannot come with this upgrade."""
-    metapackage = plan.kernels.find_missing_metapackage()
+    metapackage = plan.kernels.find_missing_metapackage()  # it would bring the module of each new kernel
     if metapackage:
         return f"no installed package brings that module; fix: apt install {metapackage}"
     if plan.waits_for_reboot:
         return "only --reboot upgrades the GPU driver"
-    if plan.driver_hold:
+    if plan.driver_hold:  # the new driver is left out in spite of --reboot
         return "it waits with the driver" if plan.before.needs_kmod else "there is none for the installed driver"
     return "that module cannot be installed"
 
@@ -212,13 +229,14 @@ def _explain_held_kernels(plan: UpgradePlan) -> str:
 def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
     """Yield what the user should know about a plan, apart from its packages."""
     before = plan.before
-    if before.broken:
+    if before.broken:  # packages that an interrupted upgrade has left unconfigured
         yield f"finishes configuring {', '.join(before.broken)}"
     if before.last and before.last.state != "ok" and plan.has_work:
         yield f"last upgrade: {before.last.describe()}"
     yield from _list_omissions(plan)
 
     is_reboot_refused = result.reboot is not None and not result.may_reboot
+    # The note on a refused reboot, further down, has its own reason.
     if before.kernel_without_gpu and not is_reboot_refused:
         yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
     if before.pending and before.pending.system.has_old_lists:
@@ -253,5 +271,6 @@ def _describe_planned_reboot(result: UpgradeResult, reboot: RebootResult, plan: 
         return ""
     if not result.may_reboot:
         return f"no reboot: it {reboot.error}"
+    # Usually the node is in use now, and may be free later: `no reboot while it is in use: ...`.
     missing = "no reboot and no GPU driver" if plan.drivers else "no reboot"
     return f"{missing} while it is {reboot.describe()}"

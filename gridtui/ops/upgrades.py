@@ -2,6 +2,11 @@
 
 GPU drivers are installed only directly before a reboot, because GPU programs may fail in between. A unit is blamed on
 an upgrade if it went down with that upgrade, and is still down. `updates.py` has the steps on a single node.
+
+The outcome of `inspect` is called a node's plan, and its value holds the `UpgradePlan`. That plan's `before` is the
+node's report from before the upgrade. In a report, `last` is the last upgrade, and `reboot` is why the node needs one,
+or "". A plan `has_only_drivers` if it has no other work, also if it has none at all. A gateway is a node through which
+others, its dependents, are reached. A node has the turn while it is the one that may reboot.
 """
 
 from __future__ import annotations
@@ -46,7 +51,9 @@ class InstallUpdates(Operation[UpgradeState]):
         self._security = security
         self._refresh = refresh
         self._reboot = Reboot(is_upgrading=True) if reboot else None
+        """None if no reboot was asked for."""
         self._refreshed: dict[str, NodeUpdates] = {}
+        """Each node's report after its package lists were downloaded."""
         self._dependents: Mapping[str, set[str]] = {}
 
     # The plan
@@ -54,7 +61,7 @@ class InstallUpdates(Operation[UpgradeState]):
     async def inspect_all(self, batch: NodeBatch[UpgradeState]) -> Sequence[UpgradeOutcome]:
         """Plan the upgrades. While a node still suffers from its last upgrade, skip all others."""
         if self._reboot:
-            invocation.find_ansible()
+            invocation.find_ansible()  # the reboot is a playbook; this raises UsageError if Ansible is not installed
         if self._refresh or not batch.is_dry_run:
             outcomes = await batch.include(RefreshUpdates())
             self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
@@ -83,9 +90,9 @@ class InstallUpdates(Operation[UpgradeState]):
         if _is_upgrading(before) and not node.is_dry_run:
             node.report("waiting for the upgrade that is already running")
             before = await updater.wait()
-        if before.pending is None:
+        if before.pending is None:  # the node could not be asked
             return Outcome(node.name, before.status, before.cause, before.error)
-        if before.last and _is_upgrading(before):
+        if before.last and _is_upgrading(before):  # a dry run has not waited for it
             return Outcome(node.name, Status.RUNNING, Cause.IN_USE, before.last.text)
 
         plan = await updater.plan(before, security=self._security, drivers=self._reboot is not None)
@@ -116,12 +123,13 @@ class InstallUpdates(Operation[UpgradeState]):
     # The upgrade
 
     async def apply_all(self, batch: NodeBatch[UpgradeState]) -> None:
+        """Upgrade all nodes of the batch at once, and then reboot those on which that has worked, one at a time."""
         await batch.apply(self.apply, is_last=False)
         await batch.apply(self._reboot_if_needed)
 
     async def apply(self, node: NodeHandle, plan: UpgradeOutcome) -> UpgradeOutcome:
         """Install all but the GPU drivers, and check the node's health."""
-        state = replace(plan.require_value(), reboot=None)
+        state = replace(plan.require_value(), reboot=None)  # so far, that field has held only the plan of the reboot
         if state.plan.has_only_drivers:
             return _build_outcome(node, Status.OK, state)
         problems_before = await node.list_problems()
@@ -145,7 +153,7 @@ class InstallUpdates(Operation[UpgradeState]):
         if self._reboot is None or not needs_reboot:
             return upgraded
 
-        latest = upgraded
+        latest = upgraded  # `install_drivers` replaces it, if it runs
 
         async def install_drivers() -> None:
             nonlocal latest
@@ -162,10 +170,12 @@ class InstallUpdates(Operation[UpgradeState]):
         state = replace(state, reboot=reboot, needs_reboot=state.needs_reboot and not reboot.ok)
 
         if reboot.has_failed or reboot.status is Status.RUNNING:
+            # Record on the node which units have gone down, so that the next run stops too.
             with suppress(GridtuiError):  # the outcome already says that it is unreachable
                 await Updater(node).blame(plan.before)
             return Outcome(node.name, reboot.status, reboot.cause, reboot.message, state)
-        has_changed = reboot.ok or state.after is not None
+        has_installed = state.after is not None
+        has_changed = reboot.ok or has_installed
         return _build_outcome(node, Status.CHANGED if has_changed else Status.OK, state)
 
     # What people read
@@ -213,7 +223,11 @@ def _has_gone_wrong(report: NodeUpdates) -> bool:
 
 
 async def _find_culprit(plans: Sequence[UpgradeOutcome]) -> UpgradeOutcome | None:
-    """Return the outcome of a node that still suffers from its last upgrade, and that no new one would repair."""
+    """Find a node that still suffers from its last upgrade, and return its outcome with an explanation, or None.
+
+    That is a node with blamed units that gets no further packages, which might repair them, or a node that has not
+    answered since its upgrade went wrong.
+    """
     lost: set[str] = set()
     if any(plan.status is Status.UNREACHABLE for plan in plans):
         lost = await asyncio.to_thread(_find_lost_nodes)
@@ -236,14 +250,15 @@ def _find_lost_nodes() -> set[str]:
     """
     lost: set[str] = set()
     for record in audit.read_records(AUDIT_TAIL):
-        results = record.results
-        if record.kind == "updates" and "apply" in record.what.split():
+        results = record.results  # the names of the nodes, by status
+        is_upgrade = record.kind == "updates" and "apply" in record.what.split()
+        if is_upgrade:
             for status, names in results.items():
                 if status not in ("ok", "skipped"):
                     lost.update(names)
-        elif record.kind == "updates":
+        elif record.kind == "updates":  # a refresh of the package lists; a node on which it `failed` has answered too
             lost.difference_update(results.get("ok", ()), results.get("failed", ()))
-        elif record.kind == "sleep":  # release 0.4 has logged only the request
+        elif record.kind == "sleep":  # entries of gridtui 0.4 have the status `requested`
             lost.difference_update(results.get("ok", ()), results.get("requested", ()))
         elif record.kind in ("exec", "playbook", "reboot"):
             lost.difference_update(results.get("ok", ()), results.get("changed", ()))
@@ -263,15 +278,16 @@ async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> U
     node.raise_if_stopped()
     updater = Updater(node)
     has_started = False
+    has_installed_before = state.after is not None  # the drivers may follow the other packages
     try:
-        await updater.start(state.plan, drivers=drivers, continues=state.after is not None)
+        await updater.start(state.plan, drivers=drivers, continues=has_installed_before)
         has_started = True
         after = await node.until_stopped(updater.wait())
     except GridtuiError as error:
         may_run = has_started or error.cause.is_connection
         message = f"{error.message}; {_SEE_OUTCOME}" if may_run else error.message
         return Outcome(node.name, choose_status(error.cause), error.cause, message, state)
-    if after is None:
+    if after is None:  # the user has stopped the run
         return Outcome(node.name, Status.RUNNING, Cause.STOPPED, f"it goes on; {_SEE_OUTCOME}", state)
 
     state = replace(state, needs_reboot=bool(after.reboot), after=after)
@@ -295,13 +311,17 @@ def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool
     left = [package.name for package in after.packages if package.name in unchanged]
     if is_complete and left:
         return f"still not upgraded: {', '.join(left)}"
-    if after.kernel_without_gpu not in ("", plan.before.kernel_without_gpu):
+    has_lost_gpu_module = after.kernel_without_gpu not in ("", plan.before.kernel_without_gpu)
+    if has_lost_gpu_module:
         return f"upgraded, but it {describe_missing_module(after.kernel_without_gpu)}"
     return ""
 
 
 async def _find_new_problem(node: NodeHandle, state: UpgradeState, before: Collection[str]) -> str:
-    """Describe the lasting problems that the node did not have `before` its upgrade, or return ""."""
+    """Describe the lasting problems that the node did not have `before` its upgrade, or return "".
+
+    `before` has the keys of its earlier problems. Blamed units count too, if a new report still shows them.
+    """
     problems = select_new_problems(await node.list_problems(), before)
     for pause in SETTLE:
         if not problems:
@@ -317,7 +337,10 @@ async def _find_new_problem(node: NodeHandle, state: UpgradeState, before: Colle
 
 
 def _warn_of_drivers(reboot: RebootOutcome, state: UpgradeState) -> RebootOutcome:
-    """Add to a reboot that did not happen what that means for the GPU drivers."""
+    """Return the outcome of a reboot that did not succeed, with a warning about the GPU drivers that were planned.
+
+    Either they are installed and wait for a reboot, or they were not upgraded.
+    """
     last = state.after.last if state.after else None
     changed = {change.name for change in last.changes} if last else set()
     left = [package for package in state.plan.install if package.name not in changed]
