@@ -137,8 +137,10 @@ class Stage:
                     self._remember_manifest(source, manifest)
                 self._digests.save()
                 return manifest
-        except BaseException:  # also a cancellation; later callers must not get this task
-            self._scans.pop(source, None)
+        except BaseException:  # also a cancellation
+            # Later callers must not get this task. But if it has started, the entry may be that of a later scan.
+            if self._scans.get(source) is asyncio.current_task():
+                del self._scans[source]
             raise
 
     def _remember_manifest(self, source: InputSource, manifest: Manifest) -> None:

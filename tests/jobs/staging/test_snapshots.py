@@ -257,3 +257,28 @@ async def test_to_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         f"input {large} was changed after the job was submitted (files over 64 MiB are not copied);"
         " submit the job again, or use --late-inputs"
     )
+
+
+async def test_a_failed_scan_does_not_fail_the_next_one(tmp_path, monkeypatch):
+    (tmp_path / "a").write_text("a")
+    inputs = (Input(str(tmp_path / "a"), "a"),)
+    has_started = threading.Event()
+    may_fail = threading.Event()
+
+    def fail_once(*arguments):
+        if has_started.is_set():
+            return scan_inputs(*arguments)
+        has_started.set()
+        may_fail.wait(60)
+        raise InputError("a has vanished")
+
+    monkeypatch.setattr(scanner, "scan_inputs", fail_once)
+    async with Stage(SshSettings(config="none")) as stage:
+        first = asyncio.create_task(stage.manifest(inputs))
+        await asyncio.to_thread(has_started.wait, 60)
+        second = asyncio.create_task(stage.manifest(inputs))
+        await asyncio.sleep(0)  # it now waits for the first
+        may_fail.set()
+        with pytest.raises(InputError, match="vanished"):
+            await first
+        assert len((await second).entries) == 1
