@@ -64,6 +64,7 @@ class TcpTransport:
         self.queue_overflows = 0
         """How often the process was out of file descriptors."""
         self.dropped = 0
+        """Always 0. For ICMP, it counts the replies that overflowed the receive buffer."""
 
     def launch(self, target: PingTarget, port: int, timeout: float, key: Any, deliver: EchoCallback) -> None:
         """Start a handshake as soon as a file descriptor is free. `deliver` is called later, never from this call."""
@@ -90,7 +91,7 @@ class TcpTransport:
             self._pending[sock.fileno()] = attempt
             self._loop.add_writer(sock, self._on_connected, attempt)
             self._wheel.add(sent + timeout, self._expire, sock.fileno(), attempt)
-        elif status in _ANSWERED:
+        elif status in _ANSWERED:  # the reply has come at once
             kernel_rtt = read_handshake_rtt(sock) if status == 0 else None
             sock.close()
             self._deliver_soon(deliver, key, kernel_rtt or time.monotonic() - sent, "")
@@ -136,13 +137,13 @@ class TcpTransport:
                 return  # it was queued again, because the process is out of file descriptors
 
     def abandon(self) -> None:
-        """Finish all pending handshakes with `SUSPENDED`."""
+        """End all pending and queued handshakes after this machine was suspended. Their reason is `SUSPENDED`."""
         for attempt in list(self._pending.values()):
             self._close(attempt)
             run_callback(self._loop, attempt.deliver, attempt.key, None, SUSPENDED)
         waiting = list(self._waiting)
         self._waiting.clear()
-        for *_, key, deliver in waiting:
+        for _target, _port, _timeout, key, deliver in waiting:
             run_callback(self._loop, deliver, key, None, SUSPENDED)
 
     def drain(self) -> None:

@@ -159,11 +159,11 @@ def _set_up(sock: socket.socket, family: int, method: PingMethod) -> None:
         _set_up_on_linux(sock, family, method)
         return
 
-    # Linux's numbers would mean other options here.
+    # Other systems get only a larger buffer. The numbers of Linux's options would mean something else there.
     with contextlib.suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
     if method is PingMethod.ICMP and sys.platform != "darwin":
-        sock.bind(("", 0))
+        sock.bind(("", 0))  # the port that the kernel picks is the id of our echoes; macOS keeps our own id instead
 
 
 def _set_up_on_linux(sock: socket.socket, family: int, method: PingMethod) -> None:
@@ -286,6 +286,10 @@ _MAX_REPLIES_PER_READ: Final = 4096
 _MAX_ERRORS_PER_READ: Final = 256
 _PACKET_BYTES: Final = 2048
 """The buffer for one received packet."""
+_TIMESTAMP_BUFFER_BYTES: Final = 128
+"""The buffer for the ancillary data of a reply, which has its arrival time."""
+_ERROR_BUFFER_BYTES: Final = 512
+"""The buffer for the ancillary data of an entry in the error queue."""
 
 
 class EchoCallback(Protocol):
@@ -306,6 +310,7 @@ class PendingEcho:
     """The same moment on the monotonic clock."""
     timeout: float
     key: Any
+    """Any value of the caller. `deliver` gets it back with the result."""
     deliver: EchoCallback
 
 
@@ -347,6 +352,7 @@ class IcmpTransport:
         self._unread = 0
         """How many requests were sent since the replies were last read."""
         self._draining = False
+        """Whether `drain` is running."""
         self._reading = False
         """Whether the event loop watches the socket."""
         self.queue_overflows = 0
@@ -376,8 +382,12 @@ class IcmpTransport:
         self._launch(target, timeout, key, deliver, self._loop.time() + timeout)
 
     def _launch(self, target: PingTarget, timeout: float, key: Any, deliver: EchoCallback, deadline: float) -> None:
-        """Send an echo request. If there is no room for it now, keep trying until the loop time `deadline`."""
-        if self._unread >= _BURST:
+        """Send an echo request, and note it as pending until its reply or its timeout.
+
+        If there is no room for it now, keep trying until the loop time `deadline`. Any other failure to send is passed
+        to `deliver` as a lost echo.
+        """
+        if self._unread >= _BURST:  # make room, or the replies could overflow the receive buffer
             self.drain()
         if len(self._pending) > _MAX_PENDING:
             self._retry(_DelayedEcho(target, timeout, key, deliver, deadline), "too many echoes in flight")
@@ -397,6 +407,7 @@ class IcmpTransport:
                     continue
                 break
 
+            # The request is sent.
             echo = PendingEcho(sequence, target.host, wall_clock_ns, monotonic_clock, timeout, key, deliver)
             low = sequence & 0xFFFF
             self._unread += 1
@@ -404,6 +415,7 @@ class IcmpTransport:
             self._wheel.add(monotonic_clock + timeout, self._expire, low, echo)
             return
 
+        # The request could not be sent.
         if error in _QUEUE_FULL:
             self.queue_overflows += 1
             self._retry(_DelayedEcho(target, timeout, key, deliver, deadline), os.strerror(error))
@@ -421,7 +433,8 @@ class IcmpTransport:
     def _was_about_earlier_echo(self, error: int) -> bool:
         """Whether an errno from sendto may belong to an earlier echo, so that sending again is worthwhile.
 
-        An unprivileged socket reports such errors there too. They are also in its error queue, which this processes.
+        On an unprivileged socket, an ICMP error about one echo makes the next sendto fail. That error is also in the
+        socket's error queue. This method reads the queue, and so reports those earlier echoes as lost.
         """
         if self._raw or error in _QUEUE_FULL:
             return False
@@ -467,12 +480,13 @@ class IcmpTransport:
         """Read and handle the waiting packets. Their number is limited, so that a flood cannot block the loop."""
         for _ in range(_MAX_REPLIES_PER_READ):
             try:
-                data, ancillary, _flags, address = self._sock.recvmsg(_PACKET_BYTES, 128)
+                data, ancillary, _flags, address = self._sock.recvmsg(_PACKET_BYTES, _TIMESTAMP_BUFFER_BYTES)
             except BlockingIOError:
                 return
             except OSError as error:
                 if error.errno == errno.EBADF:
                     return  # closed by a callback
+                # An unprivileged socket raises an error here when an entry is waiting in its error queue.
                 if not self._raw:
                     self._read_errors()
                 continue
@@ -481,7 +495,7 @@ class IcmpTransport:
             sequence = self._codec.parse_reply(data)
             if sequence is not None:
                 self._handle_reply(sequence, source, ancillary)
-            elif self._raw:
+            elif self._raw:  # a raw socket receives ICMP errors as ordinary packets
                 failure = self._codec.parse_error(data, source)
                 if failure:
                     self._fail_echo(*failure)
@@ -506,7 +520,9 @@ class IcmpTransport:
         has_errors = False
         for _ in range(_MAX_ERRORS_PER_READ):
             try:
-                request, ancillary, _flags, destination = self._sock.recvmsg(_PACKET_BYTES, 512, socket.MSG_ERRQUEUE)
+                request, ancillary, _flags, destination = self._sock.recvmsg(
+                    _PACKET_BYTES, _ERROR_BUFFER_BYTES, socket.MSG_ERRQUEUE
+                )
             except OSError:
                 break
             has_errors = True
@@ -529,7 +545,8 @@ class IcmpTransport:
                 self._fail_echo(*failure)
             return
 
-        # The error comes from this machine.
+        # The error comes from this machine, so its errno is the reason. It is ignored if the request is too short to
+        # identify, or if it has the type of an ICMP error all the same.
         if len(request) >= ICMP_HEADER_BYTES and not describe_icmp_error(self._codec.family, icmp_type, icmp_code):
             low = int.from_bytes(request[6:8], "big")  # the last field of the header
             self._fail_echo(low, destination[0], _describe_send_error(error_number))
@@ -566,6 +583,7 @@ def _compute_rtt(sent_ns: int, sent_monotonic: float, arrived_ns: int | None) ->
         return elapsed  # the wall clock was stepped
 
     rtt = (arrived_ns - sent_ns) * 1e-9
+    # A round trip must be positive, and cannot be longer than the time since the request was sent.
     return rtt if 0 < rtt <= elapsed + _CLOCK_STEP else elapsed
 
 

@@ -55,10 +55,11 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT, port: int
 
     shown = clean(host, _MAX_NAME_LENGTH)
     addresses = await _look_up(name, port, timeout, shown)
+    # Try all addresses, and keep the first that accepts. If none does in time, keep their order.
     if port and len(addresses) > 1:
         with contextlib.suppress(OSError):  # this includes TimeoutError
             async with time_limit(_RACE_TIMEOUT):
-                sock, winner = await lookup.connect_first(addresses, set_half_open)
+                sock, winner = await lookup.connect_first(addresses, prepare=set_half_open)
             sock.close()
             addresses = [winner]
 
@@ -69,7 +70,10 @@ async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT, port: int
 
 
 async def _look_up(name: str, port: int, timeout: float, shown: str) -> list[lookup.ResolvedAddress]:
-    """Return the family and socket address for each of a name's addresses. Raises ResolveError about `shown`."""
+    """Return the family and socket address for each of a name's addresses.
+
+    Raises ResolveError. Its message calls the host `shown`, which is the name made safe to print.
+    """
     if not name or len(name) > _MAX_NAME_LENGTH or "\0" in name:
         raise ResolveError(f"invalid host name {shown!r}")
     try:
@@ -80,6 +84,7 @@ async def _look_up(name: str, port: int, timeout: float, shown: str) -> list[loo
     except socket.gaierror as error:
         if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
             raise ResolveError(f"{shown}: no such host name", hint="check the name, or set ansible_host") from error
+        # EAI_AGAIN is a temporary failure of the name server, so the name itself may be right.
         error_class = NameServerError if error.errno == socket.EAI_AGAIN else ResolveError
         raise error_class(f"{shown}: {error.strerror}") from error
     except (OSError, UnicodeError) as error:
@@ -134,7 +139,10 @@ async def read_banner(host: str, port: int, timeout: float) -> str:
 
 
 async def _receive_banner(sock: socket.socket, where: str) -> str:
-    """Read up to the line that begins with `SSH-`, and return it. Raises BannerError about the server `where`."""
+    """Read up to the line that begins with `SSH-`, and return it.
+
+    Raises BannerError. Its message begins with `where`, such as `192.0.2.4 port 22`.
+    """
     buffer = b""
     skipped_bytes = 0
     first_skipped_line = b""  # an error shows it, because it may tell which other service this is
@@ -158,7 +166,10 @@ async def _receive_banner(sock: socket.socket, where: str) -> str:
 
 
 async def _receive_more(sock: socket.socket, where: str, received: bytes) -> bytes:
-    """Return the next bytes from a server. If it has closed the connection, raise BannerError that shows `received`."""
+    """Return the next bytes from the server that messages call `where`.
+
+    Raises BannerError if it has closed the connection. The message quotes `received`, a line that it has sent before.
+    """
     try:
         data = await asyncio.get_running_loop().sock_recv(sock, 4096)
     except OSError as error:
@@ -216,6 +227,7 @@ async def examine_banner(
     `icmp` is whether the host answers pings; if that is unknown, `pinger` sends one. Many networks filter ICMP, so it
     counts as failed only if TCP gets no reply either. A refused connection is a reply.
     """
+    # The ping runs while we connect. A pinger that uses TCP could not tell us anything about ICMP.
     echo = None
     if icmp is None and pinger is not None and pinger.method is not PingMethod.TCP:
         echo = asyncio.ensure_future(pinger.echo_with_reason(host, timeout, port))
@@ -227,7 +239,7 @@ async def examine_banner(
             rtt, reason = await echo
             icmp = rtt is not None
         return _classify_failure(error, icmp, reason)
-    except SshError as error:
+    except SshError as error:  # connected, but there is no valid banner
         return Diagnosis(Layer(error.layer), str(error))
     finally:
         if echo is not None:
@@ -253,10 +265,10 @@ def _classify_failure(error: ConnectError, icmp: bool | None, reason: str = "") 
     `icmp` is whether the host answers pings, and `reason` is why a ping was lost, if we know.
     """
     if icmp or _is_refused(error):
-        return Diagnosis(Layer.TCP, str(error), get_tcp_failure(error))
+        return Diagnosis(Layer.TCP, str(error), tcp_failure=get_tcp_failure(error))
     if reason:
         return Diagnosis(Layer.ICMP, reason)
-    return Diagnosis(Layer.ICMP, error.message, get_tcp_failure(error))
+    return Diagnosis(Layer.ICMP, error.message, tcp_failure=get_tcp_failure(error))
 
 
 def _is_refused(error: ConnectError) -> bool:

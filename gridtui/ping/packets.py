@@ -55,17 +55,17 @@ def parse_target(host: str) -> PingTarget:
     try:
         return _build_ipv4_target(socket.inet_pton(socket.AF_INET, host))
     except (OSError, ValueError):
-        pass
+        pass  # not IPv4, so try IPv6
 
     address, _, interface = host.partition("%")
     try:
         packed = socket.inet_pton(socket.AF_INET6, address)
     except (OSError, ValueError):
         raise ValueError(f"invalid IP address {host!r}") from None
-    if packed.startswith(_MAPPED):
+    if packed.startswith(_MAPPED):  # such as ::ffff:192.0.2.4
         return _build_ipv4_target(packed.removeprefix(_MAPPED))
 
-    scope = 0
+    scope = 0  # the number of the interface, which a link-local address needs
     if interface:
         try:
             scope = int(interface) if interface.isdecimal() else socket.if_nametoindex(interface)
@@ -96,6 +96,10 @@ class EchoCodec:
     __slots__ = ("_fixed_sum", "_is_raw_ipv4", "_reply_type", "_request_type", "_tail", "family", "ident", "raw")
 
     def __init__(self, family: int, raw: bool, ident: int, token: bytes) -> None:
+        """Prepare the parts that all requests share. `raw` says whether the socket is a raw one.
+
+        `ident` is the id in the header of our requests, and `token` the random bytes in their payload.
+        """
         self.family = family
         self.raw = raw
         self.ident = ident
@@ -125,7 +129,7 @@ class EchoCodec:
 
     def parse_reply(self, data: bytes) -> int | None:
         """Return the sequence number of an echo reply to one of our requests, or None for any other packet."""
-        start = 0
+        start = 0  # where the ICMP header begins
         if self._is_raw_ipv4:
             if len(data) < _IPV4_HEADER_BYTES:
                 return None
@@ -137,7 +141,7 @@ class EchoCodec:
         kind, code, checksum, ident, low, high = _HEAD.unpack_from(data, start)
         if kind != self._reply_type or code != 0 or ident != self.ident:
             return None
-        if data[tail_start:] != self._tail:
+        if data[tail_start:] != self._tail:  # a reply repeats the payload, with our token
             return None
         # With a correct checksum, the sum of all words is a multiple of 0xFFFF. The type and the code are 0 here.
         if self._is_raw_ipv4 and (checksum + self._fixed_sum + low + high) % 0xFFFF != 0:
@@ -213,7 +217,11 @@ def _unpack_ipv6(packet: bytes) -> tuple[str, bytes] | None:
 
 
 def describe_icmp_error(family: int, kind: int, code: int, ident: int = 0, low: int = 0, source: str = "") -> str:
-    """Return icmplib's description of an ICMP error, or '' for types that do not rule out a reply."""
+    """Return icmplib's description of an ICMP error, or '' for types that do not rule out a reply.
+
+    `kind` and `code` are the error's ICMP type and code. `ident` and `low` identify the request that has caused it, and
+    `source` is the address that has sent the error.
+    """
     from icmplib import ICMPReply  # takes 5 ms to import
     from icmplib.exceptions import ICMPError
 

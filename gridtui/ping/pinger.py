@@ -94,6 +94,7 @@ class Pinger:
         if method is None:
             return cls(icmp.choose_method())
         if method in (PingMethod.ICMP, PingMethod.RAW):
+            # Opening a socket tests the permission.
             icmp.open_socket(socket.AF_INET, method, setup=False).close()
         elif method is not PingMethod.TCP:
             raise PingError(f"unsupported ping method {method.value}")
@@ -109,7 +110,7 @@ class Pinger:
         self._watches.clear()
         for transport in self._list_transports():
             transport.close()
-        if self._loop is not None:
+        if self._loop is not None:  # the wheel exists only after `_start`
             self._wheel.close()
         for on_close in list(self._on_close.values()):
             on_close()
@@ -137,12 +138,12 @@ class Pinger:
             if future.done():
                 return
             if reason is SUSPENDED:  # that echo says nothing about the host, so send another
-                self.launch(target, timeout, port, None, deliver)
+                self.launch(target, timeout, port, key=None, deliver=deliver)
             else:
                 future.set_result((rtt, reason))
 
-        with self.read_promptly(lambda: deliver(None, None, CLOSED)):
-            self.launch(target, timeout, port, None, deliver)
+        with self.read_promptly(end=lambda: deliver(None, rtt=None, reason=CLOSED)):
+            self.launch(target, timeout, port, key=None, deliver=deliver)
             return await future
 
     def watch(
@@ -158,7 +159,8 @@ class Pinger:
         """Ping an IP address every `interval` seconds until `unwatch`. Replaces an earlier watch with this key.
 
         `on_echo(key, rtt)` gets seconds, or None for a loss (see `reason`). Start times are spread over the interval.
-        Echoes missed during a suspend are not lost. Raises ValueError for an invalid IP address or an interval under 40
+        Echoes missed during a suspend do not count as lost. `port` is for TCP pings. With `_together`, the watches of a
+        small fleet send in one burst per second. Raises ValueError for an invalid IP address or an interval under 40
         ms.
         """
         if interval < 2 * TICK:
@@ -169,7 +171,7 @@ class Pinger:
         watch = _PingWatch(key, parse_target(host), interval, timeout, on_echo, port)
         self._watches[key] = watch
         watch.due = self._choose_start(loop.time(), interval, _together)
-        self._wheel.add(watch.due, self._send_due, watch, None)
+        self._wheel.add(watch.due, self._send_due, first=watch, second=None)
         self._rate += 1 / interval
         self._update_read_mode()
 
@@ -181,12 +183,15 @@ class Pinger:
         """
         self._phase = (self._phase + _GOLDEN_RATIO) % 1.0
         start = now + self._phase * interval
-        if interval < 10 * _BATCH_SLOT or self.method is PingMethod.TCP:
+        is_too_short_for_slots = interval < 10 * _BATCH_SLOT
+        if is_too_short_for_slots or self.method is PingMethod.TCP:
             return start
 
         if self._rate > _BATCH_RATE:
             slot = _BATCH_SLOT
-        elif together:  # at the full second, with the other work of that second
+        elif together:
+            # Send at the full second, with the other work of that second. The start moves back by less than a second,
+            # and is rounded up below.
             start -= self._phase
             slot = 1.0
         else:
@@ -212,7 +217,7 @@ class Pinger:
     @contextmanager
     def read_promptly(self, end: Callable[[], None]) -> Iterator[None]:
         """Read replies without delay inside this block. `end` is called if the pinger is closed meanwhile."""
-        token = object()
+        token = object()  # a key that is unique to this block
         self._on_close[token] = end
         self._update_read_mode()
         try:
@@ -269,7 +274,7 @@ class Pinger:
             raise PingError(CLOSED)
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
-            self._wheel = TimerWheel(self._loop, self._drain, self._on_suspend)
+            self._wheel = TimerWheel(self._loop, before=self._drain, on_suspend=self._on_suspend)
         return self._loop
 
     def _update_read_mode(self) -> None:
@@ -286,6 +291,7 @@ class Pinger:
             transport.drain()
 
     def _on_suspend(self, seconds: float) -> None:
+        """After this machine has slept, end the pending echoes without counting them as lost, and call `on_sleep`."""
         for transport in self._list_transports():
             transport.abandon()
         if self.on_sleep is not None and self._loop is not None:
@@ -298,8 +304,10 @@ class Pinger:
 
         interval = watch.interval
         lateness = self._wheel.now() - watch.due
+        # Half an interval is allowed, but at least two ticks, and at most `_MAX_DELAY`.
         allowed_lateness = min(_MAX_DELAY, max(interval / 2, 2 * TICK))
         if lateness <= allowed_lateness:
+            # The watch is the echo's key, so `_on_echo` gets it back with the result.
             self.launch(watch.target, watch.timeout, watch.port, watch, self._on_echo)
 
         # Skip the echoes whose time has passed too, and keep the rhythm.
@@ -308,6 +316,7 @@ class Pinger:
         self._wheel.add(watch.due, self._send_due, watch, None)
 
     def _on_echo(self, watch: _PingWatch, rtt: float | None, reason: str) -> None:
+        """Pass a result on to its watch, unless the watch has stopped, or this machine slept during the echo."""
         if watch.is_active and reason is not SUSPENDED:
             watch.reason = reason
             watch.on_echo(watch.key, rtt)

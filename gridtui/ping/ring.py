@@ -37,6 +37,7 @@ class RoundTripRing:
         """The smallest of `_answered`, or None if it has to be computed again. The same holds for `_max`."""
         self._max: int | None = None
         self._last: float | None = None
+        """The newest round trip in seconds, or None if that echo was lost."""
         self._trips: RoundTrips | None = None
         """The cached result of `trips`."""
 
@@ -53,7 +54,7 @@ class RoundTripRing:
                 self._forget_oldest_answer()
 
         self._last = rtt
-        self._trips = None
+        self._trips = None  # the cached statistics are out of date
         self.count += 1
         if rtt is None:
             window.append(_LOST)
@@ -67,7 +68,7 @@ class RoundTripRing:
                 self._min = nanoseconds
             if self._max is not None and nanoseconds > self._max:
                 self._max = nanoseconds
-        else:
+        else:  # the only answer in the ring
             self._min = nanoseconds
             self._max = nanoseconds
         answered.append(nanoseconds)
@@ -106,7 +107,7 @@ class RoundTripRing:
         sent = len(self._window)
         received = len(self._answered)
         if not received:
-            return RoundTrips(method, sent, 0)
+            return RoundTrips(method, sent, received=0)
 
         if self._min is None:
             self._min = min(self._answered)

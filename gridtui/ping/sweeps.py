@@ -64,11 +64,12 @@ async def sweep(
     The result includes unreachable and unresolvable hosts. `on_echo(key, rtt)` is called per echo. Without a `pinger`,
     a temporary one is used.
     """
+    # The caller's pinger stays open. A temporary one is closed at the end.
     with nullcontext(pinger) if pinger else Pinger.open() as active:
         run = _Sweep(active, count, timeout, ports or {}, on_echo)
         await run.resolve(targets)
         default_pace = TCP_PACE if active.method is PingMethod.TCP else PACE
-        with active.read_promptly(run.end):
+        with active.read_promptly(end=run.end):
             await run.send(interval, pace or default_pace)
             await run.finished
     return {key: run.result(key, host) for key, host in targets.items()}
@@ -137,10 +138,10 @@ class _Sweep:
         """Find the IP address of each target. The sweep ends at once if there is nothing to send."""
         names: dict[str, str] = {}
         for key, host in targets.items():
-            self._rings[key] = RoundTripRing(self._count)
+            self._rings[key] = RoundTripRing(size=self._count)
             try:
                 self._targets[key] = parse_target(host)
-            except ValueError:
+            except ValueError:  # a host name, and not an IP address
                 names[key] = host
 
         if names:
@@ -161,7 +162,7 @@ class _Sweep:
         except (ResolveError, ValueError) as error:
             self._reasons[key] = str(error)
             for _ in range(self._count):
-                self._rings[key].add(None)
+                self._rings[key].add(rtt=None)
                 if self._on_echo is not None:
                     self._on_echo(key, None)
 
@@ -175,12 +176,13 @@ class _Sweep:
             limiter.begin_round()
             for key, destination in self._targets.items():
                 await limiter.wait_for_turn()
-                if self.finished.done():
+                if self.finished.done():  # the pinger was closed
                     return
                 self._launch(key, destination)
 
     def _launch(self, key: str, destination: PingTarget) -> None:
-        self._pinger.launch(destination, self._timeout, self._ports.get(key, 22), key, self._on_result)
+        port = self._ports.get(key, 22)
+        self._pinger.launch(destination, self._timeout, port, key, self._on_result)
 
     def _on_result(self, key: Any, rtt: float | None, why: str) -> None:
         """Record the result of one echo. An echo that was pending while this machine was suspended is sent again."""
@@ -191,7 +193,8 @@ class _Sweep:
             return
 
         self._rings[key].add(rtt)
-        # Routers rate-limit ICMP errors (RFC 1812, 4.3.2.8): a later timeout must not replace one.
+        # A plain timeout (`UNANSWERED`) does not replace an earlier reason, such as "host unreachable". Routers send
+        # only a few such errors (RFC 1812, 4.3.2.8), so later echoes may time out for the same cause.
         if rtt is None and (why is not UNANSWERED or key not in self._reasons):
             self._reasons[key] = why
 
@@ -212,9 +215,9 @@ class _Sweep:
         destination = self._targets.get(key)
         default_reason = "" if len(ring) else CLOSED  # only closing the pinger leaves a host without any result
         return SweepResult(
-            key,
-            str(destination.sockaddr[0]) if destination else host,
-            ring.trips(self._pinger.method),
-            tuple(ring.values()),
-            self._reasons.get(key, default_reason),
+            key=key,
+            host=str(destination.sockaddr[0]) if destination else host,
+            trips=ring.trips(self._pinger.method),
+            values=tuple(ring.values()),
+            why=self._reasons.get(key, default_reason),
         )

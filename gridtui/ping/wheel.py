@@ -58,8 +58,11 @@ class TimerWheel:
         self._ticking = False
 
     def add(self, when: float, function: Callable[..., None], first: Any, second: Any) -> None:
-        """Call `function(first, second)` at the loop's time `when`, or up to a tick later."""
-        slot = int(when / TICK) + 1
+        """Call `function(first, second)` at the loop's time `when`, or up to a tick later.
+
+        Every callback takes exactly two arguments. If it needs only one, pass None as `second`.
+        """
+        slot = int(when / TICK) + 1  # rounded up, so that the call is never early
         entries = self._slots.get(slot)
         if entries is not None:
             entries.append((function, first, second))
@@ -96,6 +99,7 @@ class TimerWheel:
         try:
             self._before()
 
+            # The loop's clock stands still while the machine sleeps. So lateness shows only SIGSTOP or a blocked loop.
             lateness = max(0.0, self._loop.time() - self._wake_at)
             slept = _measure_total_sleep() - self._slept_before
             gap = lateness + slept

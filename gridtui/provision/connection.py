@@ -2,7 +2,7 @@
 
 paramiko reads through a "wire" (`LimitedStream`), which cuts the connection once the server has used up a "budget" of
 bytes. A command "floods" if it prints `FLOOD` times more than is kept. The "preamble" is what a login shell prints
-before a command starts; it is dropped.
+before a command starts. `add_marker` makes the command print a marker first, and a `PreambleFilter` drops all up to it.
 """
 
 from __future__ import annotations
@@ -52,11 +52,13 @@ def run_command(
     limit: int = 1 << 20,
     on_stderr: StderrHandler | None = None,
 ) -> Completed:
-    """Run a shell command. Raises ConnectionLost, or ShellError (no channel, timeout).
+    """Run a shell command on the connection `contact`. Raises ConnectionLost, or ShellError (no channel, timeout).
 
-    With `on_stderr`, standard input stays open until the handler closes it.
+    The first `limit` bytes of each output are kept. With `on_stderr`, standard input stays open until the handler
+    closes it.
     """
     deadline = time.monotonic() + timeout
+    # We stop reading a command that floods. The budget also covers what is still on its way then.
     contact.wire.budget = limit * FLOOD + _WINDOW
     try:
         channel = contact.transport.open_session(timeout=min(CHANNEL_TIMEOUT, timeout))
@@ -144,6 +146,7 @@ class _RunningCommand:
                 raise EOFError("closed by the node, or no response")
 
         self._read()
+        # A filter that never saw the marker still holds text back.
         self._append(self._stdout, self._stdout_filter.end())
         self._append(self._stderr, self._stderr_filter.end())
         status = self._read_status(deadline)
@@ -200,6 +203,7 @@ def _wait_for_status(channel: paramiko.Channel, timeout: float) -> int:
     channel.status_event.wait(timeout)
     if channel.exit_status == _NO_STATUS:
         transport = channel.get_transport()
+        # The transport is paramiko's thread. If the connection has ended, give it a moment to finish.
         transport.join(_POLL_INTERVAL)
         if not transport.is_active():
             raise EOFError("closed by the node")
@@ -241,11 +245,7 @@ def await_line(
 
 
 class LoginConnection:
-    """An open connection to one node, returned by `connect`. A context manager.
-
-    `shown` and `way` are older names for `host_key` and `auth_method`. `owned` are the connections to jump hosts that
-    only this connection uses.
-    """
+    """An open connection to one node, returned by `connect`. A context manager."""
 
     def __init__(
         self,
@@ -256,10 +256,16 @@ class LoginConnection:
         way: str,
         owned: Sequence[LoginConnection],
     ) -> None:
+        """Wrap a transport that has logged in.
+
+        `shown` is the host key that the server has presented, and `way` is how we authenticated. Both are kept under
+        these older names too. `owned` are the connections to jump hosts that only this connection uses.
+        """
         self.host_key = shown
         self.shown = shown
         self.user = route.endpoint.user
         self.where = route.where
+        """How error messages name this connection."""
         self.node = route.name
         self.auth_method = way
         """`key`, `password`, `keyboard-interactive` or `none`."""

@@ -57,6 +57,8 @@ _HOUR = 3600
 _HALF_HOUR = 1800
 _SLACK = 120.0
 """Seconds by which a buffered line may be older than its writing."""
+_MAX_LAST_LINE_AGE = 5 * _SLACK
+"""Seconds by which a file's last time may precede its last change, if it is read in the node's zone or in UTC."""
 _HEAD = 100
 """The characters to search. A time further right is part of the message."""
 _MAX_ZONE_LINES = 100
@@ -72,6 +74,7 @@ def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0
     match = _find_first_time(text)
     if match is None:
         return None
+    # An optional part that the line lacks is "". A part that its format does not have is no key at all.
     parts = match.groupdict("")
     fraction = float(f"0.{parts['fraction']}")
     if "epoch" in parts:
@@ -89,14 +92,14 @@ def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0
 
     latest = written + _DAY  # allows for a wrong zone
     for year in _list_possible_years(parts.get("year", ""), latest):
-        with suppress(ValueError):
+        with suppress(ValueError):  # no such date, as February 29 in most years
             local = datetime(year, month, day, hour, minute, second, tzinfo=zone)
             when = local.timestamp()
             if when <= previous - _SLACK:
                 # The time has jumped back. If this hour occurs twice, take the second one.
                 when = local.replace(fold=1).timestamp()
             when += fraction
-            if 0 <= when <= latest:
+            if 0 <= when <= latest:  # a time in the future is wrong, so try the next year in the list
                 return when
     return None
 
@@ -142,27 +145,31 @@ def infer_zone(texts: Sequence[str], zone: tzinfo, written: float) -> tzinfo | N
     The last time in the file must be near `written`, the file's last change. The node's `zone` is preferred, then UTC.
     """
     for text in reversed(texts[-_MAX_ZONE_LINES:]):
-        as_local = parse_timestamp(text, zone, written, written)
+        as_local = parse_timestamp(text, zone, written, previous=written)
         if as_local is not None:
             return _fit_zone(text, as_local, zone, written, is_last_line=text is texts[-1])
     return None
 
 
 def _fit_zone(text: str, as_local: float, zone: tzinfo, written: float, is_last_line: bool) -> tzinfo | None:
-    """Return the zone in which the time of a line is near `written`, or None. `as_local` is that time in `zone`."""
+    """Return the zone in which the time of the line `text` is near `written`, or None.
+
+    `zone` is the node's zone, and `as_local` is the line's time when it is read in that zone.
+    """
     as_utc = parse_timestamp(text, UTC, written)
     if as_utc is None:
         return None
+    # If two different zones give the same time, the line names its own zone, and needs no guess.
     as_other_zone = parse_timestamp(text, timezone(timedelta(hours=-1)), written)
     if as_utc == as_other_zone:
-        return None  # the line names its zone
+        return None
 
     for candidate, when in ((zone, as_local), (UTC, as_utc)):
-        if -_SLACK <= written - when <= 5 * _SLACK:
+        if -_SLACK <= written - when <= _MAX_LAST_LINE_AGE:
             return candidate
 
-    # A quiet file must not fit another zone by chance. So that needs a closer match, and a line that is the very last
-    # one or would otherwise be from the future.
+    # Try any other zone, in steps of half an hour. A line that is simply old could fit one by chance. So the match must
+    # be closer, and the line must be the file's last one, or else lie in the future when it is read in the node's zone.
     difference = as_utc - written
     offset = round(difference / _HALF_HOUR) * _HALF_HOUR
     is_close = abs(difference - offset) <= _SLACK
@@ -178,6 +185,7 @@ def find_zone(link: str, offset: str, now: float) -> tzinfo:
     The zone that the `link` names knows summer time, but is used only if it agrees with the offset.
     """
     fixed_zone = _parse_offset(offset)
+    # This finds `Europe/Berlin` in `/usr/share/zoneinfo/Europe/Berlin`.
     if match := re.search(r"zoneinfo/(\w[\w/+-]*)$", link):
         with suppress(KeyError, ValueError, OSError):
             named_zone = ZoneInfo(match[1])

@@ -30,6 +30,8 @@ PING_PARTNERS = 8
 BANDWIDTH_PARTNERS = 3
 """The number of others to which each node measures its throughput."""
 _MAX_RUNNING = 64
+"""The most nodes that ping at once, and the most tests of throughput that run at once."""
+_MAX_RATE_DIGITS = 15
 
 _PING_SCRIPT = Path(__file__).with_name("ping.sh")
 _PYTHON_SCRIPT = Path(__file__).with_name("run_python.sh")
@@ -59,6 +61,7 @@ class Link:
         return 100 * (self.sent - self.received) / self.sent if self.sent else None
 
     def format_latency(self) -> str:
+        """Return a text such as `0.45 ms` or `12 ms 33% lost`. It is `lost` without a reply, `?` without a ping."""
         if self.avg is None:
             return "lost" if self.sent else "?"
         decimals = 2 if self.avg < 0.01 else 0
@@ -94,7 +97,13 @@ async def measure_links(
     timeout: float = 1.0,
     bandwidth: bool = False,
 ) -> list[Link]:
-    """Ping between the nodes, and store the latencies for placement. A failure is the `error` of its links."""
+    """Ping between the nodes, and return a link for each measured pair, in the order of `nodes`.
+
+    Each link gets `count` pings, `interval` seconds apart, with `timeout` seconds for a reply. With `bandwidth`, the
+    throughput of some links is measured too. A failure is not raised, but becomes the `error` of its links.
+
+    The latencies are also stored on disk, for choosing the nodes on which jobs run.
+    """
     by_name = {node.name: node for node in nodes}
     links = [Link(nodes[source].name, nodes[target].name) for source, target in choose_pairs(len(nodes))]
     links_by_source = await _find_addresses(pool, nodes, links)
@@ -113,6 +122,7 @@ async def measure_links(
     await asyncio.to_thread(MachineStore().update, updates)
 
     if bandwidth:
+        # `choose_pairs` orders the links in rounds, and each round gives every node one partner.
         first_rounds = links[: BANDWIDTH_PARTNERS * len(nodes)]
         await _measure_bandwidths(pool, by_name, [link for link in first_rounds if link.address])
     positions = {name: position for position, name in enumerate(by_name)}
@@ -142,6 +152,7 @@ async def _find_addresses(pool: Pool, nodes: Sequence[Node], links: Sequence[Lin
         if link.error:
             continue
         ends = [link.source, link.target]
+        # The choice depends on both ends: a network that they share is preferred.
         _, target_interface = choose_addresses([by_name[end] for end in ends], [interfaces[end] for end in ends])
         link.address = target_interface.ip
         links_by_source[link.source].append(link)
@@ -167,12 +178,13 @@ async def _ping_targets(
         lines = []
         problem = str(error)
 
-    # Each line begins with the position of its address.
+    # Each line has the position of an address, from 0, and then all of ping's output for it: `2 PING 192.0.2.4 ...`.
     outputs = {}
     for line in lines:
         number, _, output = line.partition(" ")
         outputs[number] = output
     for position, link in enumerate(links):
+        # A link without a line gets the `problem` as its error.
         _parse_ping(link, outputs.get(str(position), problem))
 
 
@@ -217,7 +229,7 @@ async def _measure_bandwidth(pool: Pool, link: Link, source: Node, target: Node)
     script = read_stripped_script(_PYTHON_SCRIPT)
     port = str(random.randrange(20000, 32000))  # noqa: S311
     rate_limits = [node.bwlimit for node in (source, target) if node.bwlimit]
-    rate_limit = min(rate_limits, default=0)
+    rate_limit = min(rate_limits, default=0)  # bytes per second; 0 is no limit
 
     async def run_on(node: Node, *arguments: str) -> tuple[bytes, str]:
         """Return the program's output, and its error or ""."""
@@ -232,12 +244,13 @@ async def _measure_bandwidth(pool: Pool, link: Link, source: Node, target: Node)
             return done.stdout, ""
         return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}"
 
+    # The receiver prints the bytes per second that have arrived. The sender prints nothing.
     receiver = run_on(target, "receive", link.address, port)
     sender = run_on(source, "send", link.address, port, str(rate_limit))
     (rate, receiver_error), (_, sender_error) = await asyncio.gather(receiver, sender)
     try:
-        link.bandwidth = max(0, int(rate[:15]))
-    except ValueError:
+        link.bandwidth = max(0, int(rate[:_MAX_RATE_DIGITS]))
+    except ValueError:  # the receiver has printed no rate
         no_connection = f"{link.source} cannot connect to {link.target}; {FIREWALL_HINT}"
         link.error = receiver_error or sender_error or no_connection
 
@@ -264,9 +277,10 @@ def build_table(links: Sequence[Link], bandwidth: bool = False) -> tuple[list[st
         worst_first = sorted(links, key=lambda link: link.bandwidth or 0)
     else:
         title = "LATENCY"
+        # The fewest replies come first, and among equals the slowest link.
         worst_first = sorted(links, key=lambda link: (link.received, -(link.avg or 0)))
     for link in worst_first:
         cell = cells[link.source, link.target]
-        if cell:
+        if cell:  # empty for a bandwidth that was not measured
             rows.append([link.source, link.target, cell])
     return ["FROM", "TO", title], rows

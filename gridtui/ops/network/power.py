@@ -3,6 +3,13 @@
 A sleeping node has a mute of the kind ASLEEP, which silences its alerts and ends when it is up again. It is woken by
 the user's own command, or by Wake-on-LAN: a "magic packet" to its network card. That packet is a broadcast, so it must
 come from the node's own network: from this machine, or from another node there, which is called a relay.
+
+`Wake` and `Sleep` are operations. For each node, `inspect` is called first, and returns a plan as the value of a
+PLANNED outcome. Unless this is a dry run, `apply` then carries out that plan.
+
+A `NodeHandle` gives access to one node. Its `entry` is the node as the inventory has it, and `reach(other)` returns a
+handle on another node or login. `entry.for_jobs()` is the same node with the login that runs jobs. A `Machine` is what
+we have last observed about a node, such as its network interfaces. The `MachineStore` keeps that on disk.
 """
 
 from __future__ import annotations
@@ -71,6 +78,7 @@ class WakePlan:
     """How a node is woken. Without `senders`, that is done by its `gridtui_wake_command`."""
 
     method: str
+    """The way in words, for messages: `gridtui_wake_command`, or `Wake-on-LAN from web1`."""
     cards: Sequence[Interface] = ()
     senders: Sequence[Node | None] = ()
     """The machines that send Wake-on-LAN. None is this one."""
@@ -93,6 +101,10 @@ class Wake(Operation[WakePlan]):
         self._started = time.monotonic()
 
     async def inspect(self, node: NodeHandle) -> Outcome[WakePlan]:
+        """Plan how the node is woken, unless it answers already.
+
+        If it cannot be woken, raise GridtuiError. Except in a dry run, it then no longer counts as asleep.
+        """
         try:
             if await node.answers():
                 return Outcome(node.name, Status.OK, message="already awake")
@@ -104,6 +116,7 @@ class Wake(Operation[WakePlan]):
         return Outcome(node.name, Status.PLANNED, message=f"would use {plan.method}", value=plan)
 
     async def _choose_method(self, node: NodeHandle) -> WakePlan:
+        """Prefer the user's own command to Wake-on-LAN. Raises GridtuiError if neither is possible."""
         if node.entry.wake_command:
             return WakePlan("gridtui_wake_command")
         cards = _list_cards(self._machines.refresh().get(node.entry))
@@ -112,16 +125,19 @@ class Wake(Operation[WakePlan]):
         return WakePlan(f"Wake-on-LAN from {names}", cards, senders)
 
     async def apply(self, node: NodeHandle, plan: Outcome[WakePlan]) -> Outcome[WakePlan]:
+        """Wake the node. If that fails, end its mute, so that it counts as down, and raise GridtuiError."""
         try:
             await self._wake(node, plan.require_value())
         except GridtuiError:
             await _clear_asleep(node)
             raise
+        # The login for jobs may have failed while the node slept. Let it try again at once.
         node.reach(node.entry.for_jobs()).reconnect()
         elapsed = time.monotonic() - self._started
         return Outcome(node.name, Status.CHANGED, message=f"awake after {duration(elapsed)}")
 
     async def _wake(self, node: NodeHandle, plan: WakePlan) -> None:
+        """Run the user's command or send magic packets, and wait for a login. Raises GridtuiError."""
         try:
             async with time_limit(self._timeout):
                 if node.entry.wake_command:
@@ -196,6 +212,7 @@ class SleepPlan:
     verb: str
     """For systemctl: `suspend` or `poweroff`."""
     method: str
+    """The way in words, for messages: `gridtui_sleep_command`, or `systemctl suspend`."""
     note: str = ""
     """Which uses of the node could not be seen. It begins with `; `, to be appended to a message."""
 
@@ -230,6 +247,7 @@ class Sleep(Operation[SleepPlan]):
         self._machines = MachineStore()
 
     async def inspect_all(self, batch: NodeBatch[SleepPlan]) -> Sequence[Outcome[SleepPlan]]:
+        """Inspect all selected nodes. They are about to sleep, so none of them can be a relay for another."""
         self._sleepers.update(node.name for node in batch.nodes)
         return await batch.inspect(self.inspect)
 
@@ -244,6 +262,8 @@ class Sleep(Operation[SleepPlan]):
                 return Outcome(node.name, Status.OK, message="already asleep")
             raise
 
+        # The lines are `busy REASON` if the CPU is in use, `deaf CARD` for each card with Wake-on-LAN off, and
+        # `suspends` if the node can suspend to memory.
         state = done.stdout.splitlines()
         machine = await _learn_cards(node, self._machines)
         note = ""
@@ -270,12 +290,15 @@ class Sleep(Operation[SleepPlan]):
                 "or WakeOnLan=magic in the card's systemd.link file"
             )
             raise GridtuiError("Wake-on-LAN is off", hint=hint)
+        # This raises GridtuiError if no machine that stays awake could send the magic packet.
         await _find_senders(node, cards, self._machines, self._sleepers)
 
     async def apply(self, node: NodeHandle, plan: Outcome[SleepPlan]) -> Outcome[SleepPlan]:
+        """Mute the node as asleep, and put it to sleep. If that fails, end the mute again, and raise GridtuiError."""
         details = plan.require_value()
         if not self._force:
-            await _require_unused(node, ())  # a slow node may have delayed the plan
+            # Check again: someone may have logged in while we waited for the plans of slower nodes.
+            await _require_unused(node, state=())
         await node.mute(MuteKind.ASLEEP)  # first, so that no monitor raises an alert
         try:
             await self._switch_off(node, details)
@@ -292,7 +315,7 @@ class Sleep(Operation[SleepPlan]):
                     await _run_command(node.entry, plan.method, node.entry.sleep_command)
                 else:
                     await _call_systemctl(node, plan)
-                with contextlib.suppress(LoginError):
+                with contextlib.suppress(LoginError):  # stop waiting if the node begins to reject our login
                     while await node.answers():  # noqa: ASYNC110 - only asking shows that it is down
                         await asyncio.sleep(1)
         except TimeoutError:
@@ -321,6 +344,7 @@ async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
     from ...playbooks.uses import read_uses
 
     uses = await _list_uses(node)
+    # A use of the kind `unseen` only says that some job files could not be read. It does not keep the node awake.
     note = "".join(f"; {use}" for use in uses if use.kind == "unseen")
     if note and node.entry.job_user:
         # The login for jobs may see what our own cannot.
@@ -349,11 +373,13 @@ async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
     """Run the plan's verb of systemctl: as root if possible, and otherwise as the login. Raises GridtuiError."""
     as_root = await _try_as_root(node, read_stripped_script(_SCRIPT), "sleep", plan.verb)
     if as_root is not None:
-        if as_root.exit == 1 and as_root.stderr:  # any other failure may mean that the node has gone down
+        # Only this is an error of systemctl. Any other failure may mean that the node has gone down, as intended.
+        if as_root.exit == 1 and as_root.stderr:
             raise GridtuiError(f"{plan.method}: {as_root.error}")
         return
     with contextlib.suppress(SshError):  # it may go down before it replies
         done = await _run_as_login(await node.connect(), "sleep", plan.verb, timeout=10)
+        # Without a positive status and a message, the node may just have gone down.
         if done.exit_status > 0 and done.stderr:
             message = f"{plan.method}: {clean(done.stderr.strip(), 200)}"
             hint = "allow it in sudoers, or set gridtui_sleep_command"
@@ -367,7 +393,7 @@ async def _try_as_root(node: NodeHandle, script: str, *arguments: str) -> ExecRe
     """
     if not node.has_sudo_password:
         return None
-    done = await node.run(script, *arguments, root=True, check=False, timeout=50)
+    done = await node.run(script, *arguments, root=True, check=False, timeout=50)  # a failure is not raised
     if done.cause is Cause.WRONG_SUDO_PASSWORD:
         raise ScriptError(done)
     return None if is_sudo_failure(done) else done
@@ -423,7 +449,8 @@ async def _find_relays(
 ) -> list[Node]:
     """Return a few other nodes that answer now, and that are on the network of one of the `cards`.
 
-    If this machine can send, only one known neighbour is asked. Otherwise, nodes whose network is unknown are too.
+    The `sleepers` are left out. With `can_send_from_here`, a relay is only a second chance, so we try just one node
+    that is known to be on that network. Otherwise we also try nodes whose network is not known yet.
     """
     networks = {card.address.network for card in cards}
 
@@ -431,6 +458,7 @@ async def _find_relays(
         return any(card.address.network in networks for card in _list_cards(machine))
 
     def is_worth_asking(other: Node) -> bool:
+        # A `ping_only` device has no login, and a `local` node is this machine.
         if other.name == node.name or other.name in sleepers or other.ping_only or other.local:
             return False
         machine = machines.get(other)
@@ -459,7 +487,7 @@ async def _find_relays(
 def _is_on_our_network(card: Interface) -> bool:
     """Return whether this machine would reach the card from an address in the card's own network."""
     source = ping.find_source_address(card.ip)
-    if not source:
+    if not source:  # there is no route, or only one over loopback
         return False
     return ip_address(source) in card.address.network
 
@@ -480,6 +508,7 @@ def _list_cards(machine: Machine) -> list[Interface]:
     cards = []
     for interface in split_interfaces(machine.interfaces):
         address = interface.address
+        # IPv6 has no broadcast, and neither have the IPv4 networks /31 and /32.
         has_broadcast = address.version == 4 and address.network.prefixlen < 31
         if not (interface.mac and has_broadcast):
             continue
@@ -495,7 +524,7 @@ def _list_cards(machine: Machine) -> list[Interface]:
 async def _run_command(node: Node, variable: str, command: str) -> None:
     """Run the user's `command` from the inventory's `variable` on this machine. Raises GridtuiError if it fails.
 
-    The shell reads it from standard input, because it may contain a password.
+    The shell reads it from standard input, because it may contain a password. It gets the node's name as `$1`.
     """
     process = await asyncio.create_subprocess_exec(
         "/bin/sh",
@@ -509,6 +538,7 @@ async def _run_command(node: Node, variable: str, command: str) -> None:
         start_new_session=True,
     )
     try:
+        # The braces make the shell read the whole command first. Its programs then get /dev/null as their input.
         _, stderr = await process.communicate(os.fsencode(f"{{\n{command}\n}} </dev/null\n"))
     finally:
         if process.returncode is None:  # we were cancelled
