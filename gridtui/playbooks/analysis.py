@@ -108,7 +108,8 @@ def _find_roles_for_folder(folder: Path) -> dict[str, Path]:
 
 def _global_role_paths() -> list[Path]:
     """Return Ansible's global role directories."""
-    places, _, base = ansible_cfg.read_setting("defaults", "roles_path", "ANSIBLE_ROLES_PATH")
+    # `places` are separated by colons, and relative ones begin at the directory `base`.
+    places, _origin, base = ansible_cfg.read_setting("defaults", "roles_path", "ANSIBLE_ROLES_PATH")
     places = places or "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles"
     return [base / os.path.expanduser(os.path.expandvars(place)) for place in places.split(":") if place]
 
@@ -148,8 +149,11 @@ def digest_files(paths: Iterable[Path]) -> str:
 
 
 def may_become(playbooks: Sequence[Playbook]) -> bool:
-    """Whether the playbooks or ansible.cfg ask for privilege escalation (`become`) anywhere."""
-    default, _, _ = ansible_cfg.read_setting("privilege_escalation", "become", "ANSIBLE_BECOME")
+    """Whether the playbooks or ansible.cfg ask for privilege escalation (`become`) anywhere.
+
+    A shipped playbook is assumed to do so, without reading it.
+    """
+    default, _origin, _base = ansible_cfg.read_setting("privilege_escalation", "become", "ANSIBLE_BECOME")
     becomes_by_default = str(default).lower() in ("true", "yes", "on", "1")
     if becomes_by_default or any(playbook.shipped for playbook in playbooks):
         return True
@@ -161,7 +165,8 @@ def may_become(playbooks: Sequence[Playbook]) -> bool:
 def find_forced_task(playbooks: Sequence[Playbook], shipped_folder: Path) -> str:
     """Return `FILE:LINE` of a task that Ansible may run for real in a dry run, because it sets `check_mode`, or "".
 
-    The shipped roles have such tasks too, but tell their scripts to change nothing.
+    The shipped roles in `shipped_folder` are not searched, even if the user's playbook uses them. They have such tasks
+    too, but tell their scripts to change nothing.
     """
     own_playbooks = [playbook.path for playbook in playbooks if not playbook.shipped]
     for path in find_files(own_playbooks):
@@ -178,7 +183,7 @@ def needs_reachable_nodes(playbook: Playbook) -> bool:
 
     That is so if its first play gathers facts over SSH. A play that gathers no facts may be meant to wake the nodes.
     """
-    if playbook.shipped:
+    if playbook.shipped:  # all of them work on the nodes over SSH
         return True
     import yaml
 
@@ -190,7 +195,7 @@ def needs_reachable_nodes(playbook: Playbook) -> bool:
         return False
 
     first_play = plays[0]
-    if not isinstance(first_play, dict) or "hosts" not in first_play:
+    if not isinstance(first_play, dict) or "hosts" not in first_play:  # such as `import_playbook`
         return False
     gathers_facts = first_play.get("gather_facts", True) is True
     return gathers_facts and first_play.get("connection") in SSH_CONNECTIONS

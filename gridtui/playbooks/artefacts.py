@@ -160,7 +160,7 @@ class RunWriter:
         self.has_plan = True
 
     def write_event(self, progress: PlaybookEvent) -> None:
-        """Append one event to events.jsonl."""
+        """Append one event to events.jsonl. With a vault, a task's message and diff are replaced by a notice."""
         if self.has_vault and isinstance(progress, TaskResult):
             text = _WITHHELD if progress.text else ""
             diff = _WITHHELD if progress.diff else ""
@@ -201,7 +201,7 @@ class RunWriter:
 
 def _withhold_messages(outcome: PlaybookOutcome) -> PlaybookOutcome:
     """Remove what a failed task has printed, because it may contain values from the vault."""
-    if outcome.failed:
+    if outcome.failed:  # the number of failed tasks
         return replace(outcome, error=_WITHHELD, evidence="")
     return outcome
 
@@ -308,7 +308,7 @@ def _read_run(folder: Path) -> StoredRun | None:
 
     try:
         statuses = None
-        if result is not None:
+        if result is not None:  # the file is missing while the run is active, and after it was killed
             statuses = {entry["node"]: str(entry["status"]) for entry in result["outcomes"]}
         return StoredRun(
             run=folder.name,
@@ -320,7 +320,7 @@ def _read_run(folder: Path) -> StoredRun | None:
             changes=tuple(plan["changes"]),
             outcomes=statuses,
             undo=plan.get("undo") is True,
-            has_started=plan.get("command") != [],
+            has_started=plan.get("command") != [],  # `write_plan` stores an empty command if Ansible never ran
         )
     except (KeyError, TypeError, ValueError):
         return None
@@ -331,7 +331,7 @@ _YIELD_EVERY = 500
 
 
 async def read_events(stored: StoredRun) -> AsyncIterator[tuple[float, PlaybookEvent]]:
-    """Yield (Unix time, event) in order; nothing if the file is missing."""
+    """Yield each stored event with its Unix time, in order. Skip damaged lines; yield nothing without the file."""
     try:
         file = (stored.folder / "events.jsonl").open(encoding="utf-8", errors="replace")
     except OSError:
@@ -360,6 +360,10 @@ def read_outcomes(stored: StoredRun) -> dict[str, PlaybookOutcome]:
 
 
 def _decode_outcome(entry: Mapping[str, Any]) -> PlaybookOutcome:
+    """Convert an entry of outcomes.json to an outcome, with texts that are safe to show.
+
+    A damaged entry raises KeyError, TypeError, ValueError or OverflowError.
+    """
     layer = entry.get("layer")
     return PlaybookOutcome(
         node=clean(str(entry["node"])),
@@ -398,11 +402,11 @@ def _decode_event(entry: Mapping[str, Any]) -> PlaybookEvent:
             )
         case "BatchStarted":
             nodes = tuple(_clean_line(name) for name in entry["nodes"])
-            return BatchStarted(int(entry["number"]), int(entry["of"]), nodes)
+            return BatchStarted(number=int(entry["number"]), of=int(entry["of"]), nodes=nodes)
         case "Said":
             return PlaybookNotice(_clean_line(entry["text"]), _clean_line(entry["node"]), alarm=entry["alarm"] is True)
         case "Guarded":
-            return GuardChanged(_clean_line(entry["node"]), GuardState(entry["state"]), float(entry["left"]))
+            return GuardChanged(_clean_line(entry["node"]), GuardState(entry["state"]), left=float(entry["left"]))
     raise ValueError("unknown event")
 
 

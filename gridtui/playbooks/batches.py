@@ -12,6 +12,7 @@ from .model import BATCHES
 
 def default(nodes: int) -> tuple[str, ...]:
     """Return the sizes for a change that may lock us out: one node, 10 % (at least ten nodes), then the rest."""
+    # `BATCHES` has 10 % as its second size. With 100 nodes or fewer, ten nodes take its place.
     return BATCHES if nodes > 100 else ("1", "10", "100%")
 
 
@@ -30,7 +31,10 @@ def parse_value(value: object) -> tuple[str, ...]:
 
 
 def split(nodes: Sequence[str], sizes: Sequence[str]) -> list[tuple[str, ...]]:
-    """Split nodes into non-empty batches. The last size repeats; no sizes give one batch. Raises UsageError."""
+    """Split nodes into non-empty batches. Raises UsageError for an invalid size.
+
+    The last size repeats: for ten nodes, `1` and `50%` give batches of 1, 5 and 4. Without sizes, there is one batch.
+    """
     shares = [_parse_size(size) for size in sizes]
     counts = compute_batch_sizes(len(nodes), shares)
     remaining = iter(nodes)

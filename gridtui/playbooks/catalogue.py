@@ -75,7 +75,7 @@ def _read_given_path(text: str) -> Playbook:
     if not path.is_file():
         raise UsageError(f"cannot find playbook {text}: no such file")
     try:
-        inputs.check_size(path.stat().st_size)
+        inputs.check_size(path.stat().st_size)  # raises OSError for a file that is too large
     except OSError as error:
         raise UsageError(f"cannot read playbook {text}: {error.strerror}") from None
     return read_one(path, name=text)
@@ -111,6 +111,7 @@ def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
 
     duplicates: dict[str, tuple[Path, ...]] = {}
     for name, playbooks in by_name.items():
+        # A file that was found twice, as through a symbolic link, is no duplicate.
         distinct_files = {os.path.realpath(playbook.path) for playbook in playbooks}
         if len(distinct_files) > 1:
             duplicates[name] = tuple(playbook.path for playbook in playbooks)
@@ -135,7 +136,10 @@ def _scan_path(location: Path, *, shipped: bool) -> Iterator[Playbook]:
 
 
 def read_one(path: Path, *, name: str = "", shipped: bool = False) -> Playbook:
-    """Read a playbook's title, description and markers. Ansible reports an unreadable file later."""
+    """Read a playbook's title, description and markers. Ansible reports an unreadable file later.
+
+    `name` is what the playbook is called, by default its file name without the suffix.
+    """
     title, comment, markers = _parse_header(analysis.read_start(path, _HEADER_BYTES))
     if not title and comment:
         title = comment.pop(0)

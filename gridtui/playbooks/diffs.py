@@ -41,7 +41,7 @@ def _iter_diff_lines(payload: Mapping[str, Any]) -> Iterator[str]:
     for item in [payload, *loop_items]:
         if not isinstance(item, dict):
             continue
-        if "censored" in item or item.get("_ansible_no_log") is True:
+        if "censored" in item or item.get("_ansible_no_log") is True:  # it may hold a secret
             continue
         diffs = item.get("diff")
         if not isinstance(diffs, list):
@@ -66,11 +66,11 @@ def _format_one_diff(diff: Mapping[str, Any], path: str) -> Iterator[str]:
         return
     old_lines = _clean_diff_lines(_format_state(diff["before"]))
     new_lines = _clean_diff_lines(_format_state(diff["after"]))
-    if old_lines == new_lines:
+    if old_lines == new_lines:  # they differed only in what cleaning removes
         return
 
-    yield "--- " + _name_side(diff.get("before_header"), path, "before")
-    yield "+++ " + _name_side(diff.get("after_header"), path, "after")
+    yield "--- " + _name_side(diff.get("before_header"), path, default="before")
+    yield "+++ " + _name_side(diff.get("after_header"), path, default="after")
     if len(old_lines) * len(new_lines) > _MAX_DIFF_COST:
         yield f"(too long to compare line by line: {len(old_lines)} and {len(new_lines)} lines)"
         return
@@ -79,7 +79,11 @@ def _format_one_diff(diff: Mapping[str, Any], path: str) -> Iterator[str]:
 
 
 def _name_side(header: Any, path: str, default: str) -> str:
-    """Name one side of a diff. Ansible names a rendered template after its temporary file, which differs per node."""
+    """Return the file name for the `---` or `+++` line of a diff: Ansible's `header`, or else `default`.
+
+    For a rendered template, the header is a temporary file below `ansible-local-...`, whose path differs for each node.
+    Then the name is `path`, the file on the node, so that equal diffs stay equal.
+    """
     name = str(header or "")
     if "/ansible-local-" in name:
         file_name = name.rpartition("/")[2]

@@ -52,11 +52,12 @@ def digest_inputs(plan: PlaybookPlan, inventory: Inventory) -> str:
 
     The whole inventory counts, because each node's firewall, mesh and bans depend on all other nodes.
     """
-    # Ansible's login would then differ from the one that reads the node's state.
+    # With `--user` or `-e ansible_...`, Ansible's login may differ from the one that reads the node's state.
     changes_login = plan.user or any(name.startswith("ansible_") for name in plan.extra)
-    if plan.is_partial or changes_login:
+    if plan.is_partial or changes_login:  # a partial run leaves out tasks, as with `--tags`
         return ""
 
+    # A scope is a node's name, groups and variables. The first has the extra variables (`-e`), which belong to no node.
     scopes: list[tuple[str, Sequence[str], Mapping[str, Any]]] = [("", (), plan.extra)]
     scopes += [(node.name, node.groups, node.vars) for node in inventory.nodes.values()]
     hasher = hashlib.sha256()
@@ -79,7 +80,8 @@ def _list_input_files(plan: PlaybookPlan, inventory: Inventory) -> list[Path]:
     """List the files of the shipped playbooks, and all files that can define variables, sorted."""
     places = [*inventory.sources, *plan.extra_files, catalogue.shipped()]
     folders = [source.parent for source in inventory.sources]
-    folders.append(Path(ansible_cfg.trusted_cwd() or "/"))
+    working_directory = ansible_cfg.trusted_cwd()  # "" if it is gone, or if everyone may write to it
+    folders.append(Path(working_directory or "/"))
     for folder in folders:
         places += [folder / "group_vars", folder / "host_vars"]
 
@@ -101,7 +103,7 @@ class Drift:
         self._path = path
         self._inputs = inputs
         self._pool = pool
-        self._secret = secret
+        self._sudo_password = secret
         self._addresses: dict[str, asyncio.Future[list[str]]] = {}
         """The lookup of each host name, which all nodes share."""
         self._digests: dict[str, str] = {}
@@ -140,6 +142,7 @@ class Drift:
 
     async def _compute_digests(self, node: Node, playbooks: Iterable[Playbook]) -> Mapping[Playbook, str]:
         """Return the current digest of each shipped playbook on a node. Omit those whose state cannot be read."""
+        # `_inputs` is empty if no playbook may be skipped in this run.
         by_role = {playbook.path.stem: playbook for playbook in playbooks if playbook.shipped}
         if not by_role or not self._inputs:
             return {}
@@ -147,7 +150,7 @@ class Drift:
         try:
             connection = await self._pool.connect(node)
             script = read_stripped_script(_STATE_SCRIPT)
-            done = await run_as_root(node, connection, self._secret, script, RECORDS, *by_role)
+            done = await run_as_root(node, connection, self._sudo_password, script, RECORDS, *by_role)
             if done.exit_status or done.truncated:
                 return {}
             async with time_limit(_LOOKUP_TIMEOUT):
@@ -157,7 +160,11 @@ class Drift:
         return {playbook: hashlib.sha256(json.dumps(state).encode()).hexdigest() for playbook, state in states.items()}
 
     async def _collect_states(self, output: str, by_role: Mapping[str, Playbook]) -> dict[Playbook, list[object]]:
-        """Return all that goes into each playbook's digest: the inputs, and an entry for each line of drift.sh."""
+        """Return all that goes into each playbook's digest: the inputs, and an entry for each line of drift.sh.
+
+        Those lines are `ROLE state DIGEST` for the state on the node, and `ROLE source PATH` or `ROLE host NAME` for
+        each file or host name that the role needs from the controller.
+        """
         states: dict[Playbook, list[object]] = {}
         for role, kind, value in _STATE_LINE.findall(output):
             if role not in by_role:

@@ -78,9 +78,9 @@ class AnsibleEventReader:
         self._part = 0
         """Which group of playbooks the current process runs."""
         self._numbers: dict[tuple[int, str, int], int] = {}
-        """The number of each task, by the part, the task's position in its file, and which start of the task it is."""
+        """The number of each task, by (`_part`, the task's `FILE:LINE`, 1 for its first start in a process, 2...)."""
         self._starts: dict[str, int] = {}
-        """How often the current process has started each task, by its position."""
+        """How often the current process has started each task, by its `FILE:LINE`."""
         self._tasks: dict[str, tuple[int, str, str]] = {}
         """The number, name and role of each task of the current process, by Ansible's UUID."""
         self._other_failures: dict[str, str] = {}
@@ -97,7 +97,10 @@ class AnsibleEventReader:
         """Ansible's output outside tasks, mainly its own errors."""
 
     def begin(self, part: int) -> None:
-        """Prepare for the next Ansible process. `part` identifies its group of playbooks."""
+        """Prepare for the next Ansible process.
+
+        A run's playbooks are split into groups, each with its own process. `part` is the number of that group.
+        """
         self._part = part
         self._tasks = {}
         self._starts = {}
@@ -117,9 +120,9 @@ class AnsibleEventReader:
         elif kind == "playbook_on_play_start":
             self.started = True
             self._playing = set()
-        elif kind == "playbook_on_no_hosts_remaining":
+        elif kind == "playbook_on_no_hosts_remaining":  # Ansible has ended the play early
             self.abandoned |= self._playing
-        elif kind in _STATES:
+        elif kind in _STATES:  # the result of a task on one host
             result = self._read_result(_STATES[str(kind)], data)
             if result.node in self._nodes:
                 self._playing.add(result.node)
@@ -127,7 +130,7 @@ class AnsibleEventReader:
                 yield result
             else:
                 yield from self._read_other_host(result)
-        elif kind == "playbook_on_stats":
+        elif kind == "playbook_on_stats":  # the final counts, after the last play
             self.stats = AnsibleStats(_parse_counts(data.get("failures")), _parse_counts(data.get("dark")))
         elif kind in ("warning", "error", "system_warning", "verbose", "deprecated"):
             yield from self._read_messages(str(kind), _strip_escapes(event.get("stdout")))
@@ -179,6 +182,7 @@ class AnsibleEventReader:
     def _read_result(self, state: TaskState, data: Mapping[str, Any]) -> TaskResult:
         """Convert the data of a result event. `state` follows from the event's kind, and is refined here."""
         node = data.get("host")
+        # The names of our own nodes stay exactly as they are. Any other name is untrusted.
         if not isinstance(node, str) or node not in self._nodes:
             node = clean(_strip_escapes(node), 100)
 
@@ -211,7 +215,9 @@ class AnsibleEventReader:
         """Add a result to its node's counts. `stdout` is what Ansible has printed for it."""
         count = self.counts[result.node]
         count.seconds += result.seconds
-        if count.unreachable:  # the play continued, so the task had `ignore_unreachable`
+        if count.unreachable:
+            # An unreachable node gets no further results, unless that task had `ignore_unreachable`. So it is no
+            # failure after all.
             count.unreachable = False
             if not count.failed:
                 count.first_failure = None
@@ -220,7 +226,7 @@ class AnsibleEventReader:
         match result.state:
             case TaskState.OK | TaskState.IGNORED:
                 count.ok += 1
-            case TaskState.CHANGED:
+            case TaskState.CHANGED:  # as in Ansible's own counts, `ok` includes these
                 count.ok += 1
                 count.changed += 1
             case TaskState.SKIPPED:
@@ -236,7 +242,10 @@ class AnsibleEventReader:
                 count.origin = clean(match[1].strip(), 300)
 
     def _read_messages(self, kind: str, stdout: str) -> Iterator[PlaybookNotice]:
-        """Yield warnings and errors, and collect the output in case nothing runs."""
+        """Yield the warnings and errors in the `stdout` of an event of this `kind`.
+
+        The lines are also added to `output`, where they can explain why Ansible has failed to start.
+        """
         lines = [clean(line.rstrip(), _MAX_WIDTH) for line in stdout.splitlines() if line.strip()]
         if len(self.output) < _MAX_OUTPUT_LINES:
             self.output += lines
@@ -251,7 +260,10 @@ class AnsibleEventReader:
 
 
 def extract_message(payload: Mapping[str, Any], state: TaskState) -> str:
-    """Return a result's error or debug message; empty for `no_log`."""
+    """Return a failed task's error, or the output of a module such as `debug`, in a limited number of lines.
+
+    For any other task, and for one with `no_log`, the result is empty.
+    """
     if "censored" in payload:
         return ""
     if state in (TaskState.FAILED, TaskState.UNREACHABLE, TaskState.IGNORED):
@@ -288,7 +300,7 @@ def _extract_loop_errors(payload: Mapping[str, Any]) -> list[str]:
     for item in items:
         if not isinstance(item, dict) or "censored" in item:
             continue
-        has_failed = True in (item.get("failed"), item.get("unreachable"))
+        has_failed = True in (item.get("failed"), item.get("unreachable"))  # either flag is set
         if has_failed:
             label = _format_label(item)
             message = _clean_lines(item.get("msg"))
@@ -357,17 +369,23 @@ def find_startup_error(output: Iterable[str]) -> str:
 
 
 def _find_first_error(output: Iterable[str]) -> tuple[str, str]:
-    """Return the text and the position of the first error in Ansible's output. Each is "" if there is none."""
+    """Return the text and the position of the first error in Ansible's output. Each is "" if there is none.
+
+    Such an error looks like this. If its first line ends with a colon, the text continues on a later line.
+
+        [ERROR]: conflicting action statements: debug, copy
+        Origin: /srv/site.yml:12:7
+    """
     error = ""
     origin = ""
     for line in output:
-        if not error:
+        if not error:  # skip all lines up to the first error
             if line.startswith(("[ERROR]: ", "ERROR! ")):
                 error = line.removeprefix("[ERROR]: ").removeprefix("ERROR! ")
         elif line.startswith("Could not find or access"):
             error = line.strip()  # it names the missing file
         elif origin:
-            continue
+            continue  # the error is complete
         elif line.startswith("Origin: "):
             origin = line.removeprefix("Origin: ").strip()
         elif error.endswith(":") and not _NOISE.match(line):

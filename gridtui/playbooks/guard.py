@@ -6,6 +6,9 @@ without the controller. To "settle" a change is to see it through to either end.
 call `run` or `change`.
 
 Every call here opens a new connection, because only a new login proves that the node is still reachable.
+
+The `verb` is the guard's command, `confirm` or `rollback`. A "layer" is the step at which a connection has failed, such
+as `tcp` or `login`.
 """
 
 from __future__ import annotations
@@ -155,10 +158,10 @@ async def settle(
 ) -> dict[str, GuardResult]:
     """Confirm a change over a new login to each node, and wait for unreachable nodes to roll back.
 
-    `window` is the longest time until the rollback, in seconds. A node that is unreachable for `window + margin` is
-    `LOCKED_OUT`. Never raises for a single node.
+    Call it at the end of the run that made the change. `window` is the longest time until the rollback, in seconds. A
+    node that is unreachable for `window + margin` is `LOCKED_OUT`. Never raises for a single node.
     """
-    return await _run_on_nodes(nodes, "confirm", run, window + margin, access, on_progress, again=True)
+    return await _run_on_nodes(nodes, "confirm", run, window + margin, access, on_progress, repeat_rollback=True)
 
 
 async def confirm(
@@ -169,8 +172,11 @@ async def confirm(
     on_progress: PlaybookCallback | None = None,
     margin: float = MARGIN,
 ) -> dict[str, GuardResult]:
-    """Confirm a change that is still armed, when the remaining window is unknown."""
-    return await _run_on_nodes(nodes, "confirm", run, margin, access, on_progress, again=False)
+    """Confirm a change that is still armed, when the remaining window is unknown.
+
+    An unreachable node is retried for `margin` seconds, and is then `LOCKED_OUT`.
+    """
+    return await _run_on_nodes(nodes, "confirm", run, margin, access, on_progress, repeat_rollback=False)
 
 
 async def rollback(
@@ -183,9 +189,10 @@ async def rollback(
 ) -> dict[str, GuardResult]:
     """Roll back an armed or confirmed change, and test that a new login still works.
 
-    A node's result is `FAILED` if the node has changed too much since.
+    A node's result is `FAILED` if the node has changed too much since. It is `LOCKED_OUT` if the node is unreachable
+    for `margin` seconds, or if the new login fails.
     """
-    results = await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, again=False)
+    results = await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, repeat_rollback=False)
 
     restored = [node for node in nodes if results[node.name].status is GuardVerdict.ROLLED_BACK]
     for failure in await _find_failed_logins(restored, access):
@@ -210,7 +217,7 @@ async def _find_failed_logins(nodes: Sequence[Node], access: GuardAccess) -> lis
         if not reply.layer:  # only a failed connection has a layer
             return reply
         await asyncio.sleep(_RETRY_DELAYS[-1])  # sshd may still be restarting
-        pool.forget(node)
+        pool.forget(node)  # or the pool would remember the failure, and not try at once
         return await _read_status(node, pool, access)
 
     async with _create_pool(access, fresh=True) as pool:
@@ -241,18 +248,22 @@ async def _run_on_nodes(
     access: GuardAccess,
     on_progress: PlaybookCallback | None,
     *,
-    again: bool,
+    repeat_rollback: bool,
 ) -> dict[str, GuardResult]:
     """Run `guard confirm` or `guard rollback` (`verb`) on all nodes at once, and return the results by node.
 
     Each node is retried for up to `seconds`.
 
-    With `again`, a rollback that has already finished is repeated. That is right at the end of a run, which may have
-    written files after the rollback. At any later time, it would take back people's edits.
+    With `repeat_rollback`, a node that has already rolled back does so once more. That is right at the end of a run,
+    which may have written files after the rollback. At any later time, it would take back people's edits.
     """
+    # A confirmation must prove that a new login works. A rollback may use any connection that is still open.
     async with _create_pool(access, fresh=verb == "confirm") as pool:
         results = await asyncio.gather(
-            *(_run_with_retries(node, verb, run, seconds, pool, access, on_progress, again=again) for node in nodes)
+            *(
+                _run_with_retries(node, verb, run, seconds, pool, access, on_progress, repeat_rollback=repeat_rollback)
+                for node in nodes
+            )
         )
     return {result.node: result for result in results}
 
@@ -266,7 +277,7 @@ async def _run_with_retries(
     access: GuardAccess,
     on_progress: PlaybookCallback | None,
     *,
-    again: bool,
+    repeat_rollback: bool,
 ) -> GuardResult:
     """Confirm or roll back on one node, and report the result. The parameters are those of `_run_on_nodes`.
 
@@ -276,9 +287,10 @@ async def _run_with_retries(
     deadline = clock() + seconds
     retries = 0
     while True:
+        # After a failed attempt, `result` is what we report if no later attempt does better.
         error: SshError | None = None
         try:
-            reply = await _confirm_or_roll_back_once(node, verb, run, pool, access, again=again)
+            reply = await _confirm_or_roll_back_once(node, verb, run, pool, access, repeat_rollback=repeat_rollback)
         except SshError as failure:
             error = failure
             result = GuardResult(node.name, GuardVerdict.LOCKED_OUT, str(error), error.layer, cause=error.cause)
@@ -291,25 +303,28 @@ async def _run_with_retries(
         seconds_left = deadline - clock()
         if seconds_left <= 0:
             break
-        if error and retries == 0 and on_progress:
+        if error and retries == 0 and on_progress:  # tell the user only once
             on_progress(PlaybookNotice(f"cannot open a new login: {error}", node.name, alarm=True))
         await asyncio.sleep(_choose_retry_delay(retries, error, seconds_left))
         retries += 1
-        pool.forget(node)
+        pool.forget(node)  # or the pool would remember the failure, and not try at once
 
     _report(result, verb, on_progress)
     return result
 
 
 async def _confirm_or_roll_back_once(
-    node: Node, verb: str, run: str, pool: Pool, access: GuardAccess, *, again: bool
+    node: Node, verb: str, run: str, pool: Pool, access: GuardAccess, *, repeat_rollback: bool
 ) -> Completed:
-    """Run `guard VERB RUN` and return its reply. With `again`, repeat a finished rollback. Raises SshError."""
-    if again and verb == "rollback":
+    """Run `guard VERB RUN` and return its reply. Raises SshError.
+
+    With `repeat_rollback`, a node that has already rolled back does so once more: `guard rollback RUN again`.
+    """
+    if repeat_rollback and verb == "rollback":
         return await _run_guard(node, ("rollback", run, "again"), pool, access)
 
     reply = await _run_guard(node, (verb, run), pool, access)
-    if again and reply.exit_status == _ALREADY_DECIDED:  # too late to confirm: the node has rolled back
+    if repeat_rollback and reply.exit_status == _ALREADY_DECIDED:  # too late to confirm: the node has rolled back
         await _run_guard(node, ("rollback", run, "again"), pool, access)
     return reply
 
@@ -318,15 +333,19 @@ def _choose_retry_delay(retries: int, error: SshError | None, seconds_left: floa
     """Return the seconds until the next attempt. `error` is why the last login failed, or None if it worked."""
     index = min(retries, len(_RETRY_DELAYS) - 1)
     delay = _RETRY_DELAYS[index]
-    if isinstance(error, LoginError) and not error.retry:
+    is_login_refused = isinstance(error, LoginError) and not error.retry
+    if is_login_refused:
         # A refused login stays refused until the rollback, and sshd penalises retries (PerSourcePenalties).
-        until_rollback = seconds_left - MARGIN
+        until_rollback = seconds_left - MARGIN  # the attempts end `MARGIN` after the rollback is due
         delay = max(delay, until_rollback, _MIN_DELAY_AFTER_REFUSAL)
     return min(delay, seconds_left)
 
 
 async def _run_guard(node: Node, arguments: Sequence[str], pool: Pool, access: GuardAccess) -> Completed:
-    """Run the guard over a new connection. Raises SshError."""
+    """Run the guard as root with these arguments. Raises SshError.
+
+    The connection is closed afterwards, so that the next call has to log in again.
+    """
     connection = await pool.connect(node)
     password = choose_password(node, access.password)
     try:
@@ -342,7 +361,10 @@ async def _run_guard(node: Node, arguments: Sequence[str], pool: Pool, access: G
 
 
 def _build_command(arguments: Sequence[str], *, has_password: bool) -> str:
-    """Return the command that runs the guard as root, through guard.sh. It works in any login shell."""
+    """Return the command that runs the guard as root, through guard.sh. It works in any login shell.
+
+    `has_password` tells that script that the sudo password follows on standard input.
+    """
     variables = f"guard_path={GUARD}\nhas_password={int(has_password)}\n"
     script = variables + read_stripped_script(Path(__file__).with_suffix(".sh"))
     # csh rejects a line break in quotes, so join the lines. A semicolon separates commands, but must not follow `then`.
@@ -365,10 +387,12 @@ def _parse_reply(node: str, reply: Completed, verb: str) -> GuardResult:
     """Convert the reply of `guard confirm` or `guard rollback` (`verb`) to a result."""
     if reply.exit_status == 0:
         verdict = GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK
+        # A rollback prints `saved DIRECTORY` if it has backed up files that someone had edited.
         saved = re.search(rb"^saved (.+)", reply.stdout, re.MULTILINE)
         backup = clean(saved[1], 300) if saved else ""
         return GuardResult(node, verdict, backup=backup)
     if reply.exit_status == _ALREADY_DECIDED:
+        # The node has rolled back already. That is a failure only if we wanted to confirm.
         cause = Cause.FAILED if verb == "confirm" else None
         return GuardResult(node, GuardVerdict.ROLLED_BACK, _last_error(reply), cause=cause)
     if reply.exit_status == _UNKNOWN_CHANGE or _is_guard_missing(reply):
@@ -406,7 +430,7 @@ def _build_notice(result: GuardResult, verb: str) -> PlaybookNotice:
             return PlaybookNotice("rolled back the change", result.node)
         case GuardVerdict.LOCKED_OUT:
             return PlaybookNotice(f"unreachable: {result.error}", result.node, alarm=True)
-        case _:
+        case _:  # FAILED
             return PlaybookNotice(f"guard {verb} failed: {result.error}", result.node, alarm=True)
 
 
@@ -462,10 +486,13 @@ _POLL_INTERVAL = 2.0
 
 
 def detect_guard_change(progress: PlaybookEvent, window: float) -> GuardChanged | None:
-    """Return the state change that a task of the role `guard` implies, if any."""
+    """Return the state change that a task of the role `guard` implies, if any.
+
+    A guard that has just been armed has the whole `window` left, in seconds.
+    """
     if isinstance(progress, TaskResult) and progress.role == "guard":
         if progress.task == _ARM_TASK and progress.state in (TaskState.OK, TaskState.CHANGED):
-            return GuardChanged(progress.node, GuardState.ARMED, window)
+            return GuardChanged(progress.node, GuardState.ARMED, left=window)
         if progress.task in _ROLLBACK_TASKS and progress.state is TaskState.CHANGED:
             return GuardChanged(progress.node, GuardState.ROLLED_BACK)
     return None
@@ -488,7 +515,7 @@ async def settle_batch(
     failed_nodes = [nodes[name] for name in failed]
     confirmations, rollbacks = await asyncio.gather(
         settle(succeeded, change, window, access, on_progress=on_progress),
-        _run_on_nodes(failed_nodes, "rollback", change, window + MARGIN, access, on_progress, again=True),
+        _run_on_nodes(failed_nodes, "rollback", change, window + MARGIN, access, on_progress, repeat_rollback=True),
     )
 
     outcomes = {result.node: _unconfirmed_outcome(result) for result in unsettled(confirmations)}
@@ -500,7 +527,10 @@ async def settle_batch(
 async def wait_for_confirmation(
     succeeded: Sequence[Node], change: str, window: float, access: GuardAccess, on_progress: PlaybookCallback
 ) -> dict[str, PlaybookOutcome]:
-    """Wait for a manual confirmation or the rollback. Return the outcomes of the unconfirmed nodes."""
+    """Wait until the user has confirmed the change on each node, or the node has rolled back.
+
+    The user confirms with a separate command, so this polls the nodes. Return the outcomes of the unconfirmed ones.
+    """
     clock = asyncio.get_running_loop().time
     deadline = clock() + window + MARGIN
     pending = {node.name: node for node in succeeded}
@@ -511,7 +541,7 @@ async def wait_for_confirmation(
         replies = await status(list(pending.values()), access)
         for name, reply in replies.items():
             result = _judge_status(reply, change, is_overdue=clock() > deadline)
-            if result is None:
+            if result is None:  # still undecided
                 continue
             del pending[name]
             if result.status is not GuardVerdict.CONFIRMED:
@@ -561,6 +591,7 @@ async def confirm_or_roll_back(
         for name, result in new_results.items():
             results[name] = _combine(results[name], result) if name in results else result
         if verb == "rollback":
+            # Go on only where nothing has failed so far. Only a failure has a cause.
             nodes = [node for node in nodes if results[node.name].cause is None]
     return results
 
@@ -576,7 +607,10 @@ _SEVERITY = (
 
 
 def _combine(first: GuardResult, second: GuardResult) -> GuardResult:
-    """Return the worse of a node's results for two changes, with the backup directories of both."""
+    """Return the worse of a node's results for two changes, with the backup directories of both.
+
+    `first` is the result of the change that was handled first.
+    """
     worse = max(first, second, key=lambda result: _SEVERITY.index(result.status))
     backups = ", ".join(result.backup for result in (first, second) if result.backup)
     if first.status is GuardVerdict.ROLLED_BACK and second.status is GuardVerdict.FAILED:
@@ -600,7 +634,7 @@ def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:
             return PlaybookOutcome(
                 result.node, PlaybookStatus.LOCKED_OUT, error=text, layer=result.layer, cause=result.cause
             )
-        case _:
+        case _:  # FAILED
             text = f"cannot confirm{reason}; the node will roll back automatically"
             return PlaybookOutcome(result.node, PlaybookStatus.FAILED, error=text, cause=result.cause)
 
@@ -622,5 +656,5 @@ def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> Playbo
             )
         case GuardVerdict.FAILED:
             return replace(failed, error=f"{failed.error}; cannot roll back: {result.error}")
-        case _:
+        case _:  # there was nothing to roll back
             return failed

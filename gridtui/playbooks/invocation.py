@@ -76,7 +76,10 @@ def choose_forks(nodes: int, wanted: int = 0) -> int:
 
 
 def read_configured_keys() -> frozenset[str]:
-    """Return the keys that the user's ansible.cfg sets. Environment variables would override them."""
+    """Return the keys that the user's ansible.cfg sets, in any section.
+
+    An environment variable overrides the file, so gridtui must not set its own defaults for these keys.
+    """
     file = ansible_cfg.find()
     if not file:
         return frozenset()
@@ -100,16 +103,20 @@ def has_vault_password() -> bool:
 
 
 def build_environment(folder: Path, run: str, ssh: SshSettings, *, strategy: str = "") -> dict[str, str]:
-    """Return the variables to add to the user's environment for one run. `folder` is the scratch directory."""
+    """Return the variables to add to the user's environment for one run. `folder` is the scratch directory.
+
+    `run` is the run's id, and `strategy` is Ansible's strategy plugin, or "" for the default.
+    """
     configured_keys = read_configured_keys()
     defaults = {name: value for name, key, value in _DEFAULTS if key not in configured_keys}
     from_user = {name: value for name, value in os.environ.items() if name.startswith("ANSIBLE_")}
 
     user_ssh_args = _read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")
+    # The socket exists only if warm/relay.py is running. Without it, our connection plugin uses plain ssh.
     warm_socket = folder / SOCKET
     # The user cannot override these: paths, host key checking and the output format.
     enforced = {
-        "ANSIBLE_SSH_CONTROL_PATH_DIR": str(folder / "s"),
+        "ANSIBLE_SSH_CONTROL_PATH_DIR": str(folder / "s"),  # short, because the path of a socket is limited
         "ANSIBLE_LOCAL_TEMP": str(folder / "t"),
         "ANSIBLE_HOST_KEY_CHECKING": "True",
         "ANSIBLE_SSH_ARGS": build_ssh_args(ssh, user_ssh_args),
@@ -134,6 +141,7 @@ def build_environment(folder: Path, run: str, ssh: SshSettings, *, strategy: str
 
 def _plugin_path(kind: str, own_folder: str) -> str:
     """Return the search path for a kind of plugin: the user's or Ansible's default, then gridtui's `own_folder`."""
+    # Relative paths in the `configured` value begin at the directory `base`.
     configured, _, base = ansible_cfg.read_setting("defaults", f"{kind}_plugins", f"ANSIBLE_{kind.upper()}_PLUGINS")
     home = _read_setting("defaults", "home", "ANSIBLE_HOME") or "~/.ansible"
     default = f"{home}/plugins/{kind}:/usr/share/ansible/plugins/{kind}"
@@ -155,6 +163,7 @@ def with_jump_hosts(folder: Path, ssh: SshSettings, masters: str = "") -> SshSet
     ssh passes `-F` on to a jump host, but not `-o`. So if there are such options, this writes them to an ssh_config in
     `folder`, and the returned settings use that file. `masters` is a ControlPath at which ssh can find masters.
     """
+    # `has_other_home` is true if $HOME is not the home directory in which ssh looks for its files.
     needs_config = ssh.known_hosts or ssh.host_keys == "accept-new" or masters or has_other_home()
     if not needs_config:
         return ssh
@@ -166,9 +175,10 @@ def with_jump_hosts(folder: Path, ssh: SshSettings, masters: str = "") -> SshSet
         lines.append("UserKnownHostsFile " + quote_path(Path(ssh.known_hosts).expanduser()))
     # With `-F`, ssh reads no other file by itself.
     files = [ssh.config] if ssh.config else ["~/.ssh/config", str(SYSTEM)]
-    included = [Path(file).expanduser() for file in files if file != "none"]
+    included = [Path(file).expanduser() for file in files if file != "none"]  # as in `-F none`: no file
     lines += [f'Include "{path}"' for path in included]
-    lines += [f"{name} {value}" for name, value in system.list_home_options({})]
+    # These name the keys and known_hosts in $HOME, if ssh would look elsewhere.
+    lines += [f"{name} {value}" for name, value in system.list_home_options(config={})]
 
     config = folder / "ssh_config"
     config.write_text("\n".join(lines) + "\n")
@@ -188,22 +198,25 @@ def share_masters(
     if not masters:
         return with_jump_hosts(folder, ssh), {}
 
+    # ssh replaces %C by a hash of the host, port and user. Each master gets a link under the name that ssh will try.
     control_path = f"{links}/%C"
     variables: dict[str, str] = {}
     for socket, (login, is_node) in masters.items():
         with contextlib.suppress(FileExistsError):
-            os.symlink(socket, query_control_path(login, ssh, control_path))
+            os.symlink(socket, query_control_path(login, ssh, template=control_path))
         if is_node:  # and not just a jump host
+            # Ansible formats this setting with the % operator of Python.
             variables["ANSIBLE_SSH_CONTROL_PATH"] = control_path.replace("%", "%%")
 
+    # The option `config` is the file that the inventory gives to ssh with `-F`.
     inventory_configs = {node.ssh_options.get("config", "") for node in nodes}
     common_config = inventory_configs.pop() if len(inventory_configs) == 1 else ""
     if not common_config:
-        return with_jump_hosts(folder, ssh, control_path), variables
+        return with_jump_hosts(folder, ssh, masters=control_path), variables
 
     # The inventory gives all nodes the same `-F`, which would replace ours. Include that file in ours, and pass ours
     # again among the extra arguments, which come last.
-    ssh = with_jump_hosts(folder, replace(ssh, config=ssh.config or common_config), control_path)
+    ssh = with_jump_hosts(folder, replace(ssh, config=ssh.config or common_config), masters=control_path)
     for key in ("ssh_extra_args", "sftp_extra_args", "scp_extra_args"):
         name = "ANSIBLE_" + key.upper()
         user_args = _read_setting("ssh_connection", key, name)
@@ -257,7 +270,7 @@ def build_arguments(
     `sources` are the inventories, `limit` is a file of host patterns, `variables` are files of extra variables, and
     `password` is a named pipe that gives the sudo password.
     """
-    arguments = list(command(ansible))
+    arguments = list(command(ansible))  # the program, which may follow its Python interpreter and options for that
     for source in sources:
         arguments += ["-i", source]
     arguments += ["--limit", f"@{limit}", "--forks", str(forks)]
@@ -279,6 +292,7 @@ def build_arguments(
 
 def list_inventory_sources(paths: Sequence[Path]) -> list[str]:
     """Return the values for Ansible's `-i`: the inventory files, or localhost if there are none."""
+    # The comma tells Ansible that this is a list of hosts, and not a file.
     return [os.path.abspath(path) for path in paths] or ["localhost,"]
 
 
@@ -296,7 +310,8 @@ def _is_safe_to_store(name: str) -> bool:
 def install_ssh_wrapper(folder: Path, environment: Mapping[str, str]) -> dict[str, str]:
     """Write ssh_wrapper.sh to `folder`, and return the environment variable that makes Ansible use it.
 
-    The result is empty if the user has chosen a program in place of ssh, or if `folder` is mounted noexec.
+    The wrapper drops what a node's login shell prints before a command's output: all up to `preamble.MARK`. The result
+    is empty if the user has chosen a program in place of ssh, or if `folder` is mounted noexec.
     """
     if SSH_EXECUTABLE in environment or "ssh_executable" in read_configured_keys():
         return {}

@@ -44,16 +44,17 @@ _NEEDS_ANSIBLE = re.compile(r"\{[{%]|<vault>")
 
 def select_roles(playbooks: Sequence[Playbook], variables: Mapping[str, Any]) -> list[str]:
     """Return what to examine: `NAME` or `undo NAME` for each shipped playbook, and `reboot` if any playbook reboots."""
+    # `gridtui_undo` undoes all playbooks of the run. A variable such as `ssh_state: absent` undoes a single one.
     is_undo = bool(variables.get("gridtui_undo"))
     roles = []
     for playbook in playbooks:
         path = playbook.path.resolve()
         if path.parent != shipped().resolve():
-            continue
+            continue  # the user's own playbook
         name = path.stem
         if is_undo or variables.get(f"{name}_state") == "absent":
             roles.append(_UNDO + name)
-        elif name != "reboot":
+        elif name != "reboot":  # that one is added below, once for all playbooks that reboot
             roles.append(name)
 
     if not is_undo and any(playbook.reboots for playbook in playbooks):
@@ -72,11 +73,15 @@ def _list_undone(roles: Sequence[str]) -> list[str]:
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
-    """Return the script for root whose output `find_losses` reads. `roles` come from `select_roles`."""
+    """Return the script for root whose output `find_losses` reads. `roles` come from `select_roles`.
+
+    It begins with losses.sh, which defines `begin_section NAME` and the functions `inspect_...`. Calls of those that
+    the roles need follow. The command `look` of a role's own script prints the node's state, and changes nothing.
+    """
     lines = [read_stripped_script(Path(__file__).with_suffix(".sh")), "exec 2>/dev/null </dev/null"]
 
     if "firewall" in roles:
-        table = str(_read_settings("firewall", variables)["table"])
+        table = str(_read_settings("firewall", variables)["table"])  # the name of gridtui's nftables table
         lines.append(_embed_role_script("firewall", "look", table))  # it prints its own sections
     if "reboot" in roles:
         lines += ["begin_section reboot", _embed_role_script("reboot", "look")]
@@ -93,7 +98,7 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
         lines += [undo_preview.read_shared_functions(), "inspect_edits " + quote(*applied)]
     lines += [f"inspect_{role}" for role in roles if role in _INSPECTED]
 
-    lines.append("begin_section end")
+    lines.append("begin_section end")  # shows that the answer is complete
     return "\n".join(lines)
 
 
@@ -129,7 +134,7 @@ def find_losses(
 
 
 def _check_edits(role: str, facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield one loss if the role would overwrite files that people have edited."""
+    """Yield one loss if the role would overwrite files that people have edited. The node has listed their paths."""
     paths = facts[f"edits_{role}"].splitlines()
     if paths:
         what = undo_preview.LOST_EDITS.format(", ".join(paths))
@@ -157,6 +162,7 @@ def find_other_firewall(variables: Mapping[str, Any], output: bytes) -> str:
     """Return the name of a firewall because of which the role `firewall` would refuse the node, or ""."""
     if tolerates_other_firewall(_read_settings("firewall", variables)):
         return ""
+    # The section `others` has a line for each other firewall that is active on the node.
     facts = _parse_sections(output)
     first_firewall = facts["others"].partition("\n")[0]
     return clean(first_firewall, 100)
@@ -218,7 +224,8 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
         else:
             value = _convert_like(default, variables.get(name, default))
 
-        if name == "ssh_users" and value is default:  # that default is a template for the grid's user
+        if name == "ssh_users" and value is default:
+            # This default is a template, which we evaluate here: the account in `gridtui_grid_user`.
             value = [str(variables.get("gridtui_grid_user", "grid"))]
         settings[short_name] = value
     return settings
@@ -255,13 +262,14 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
         raise UsageError(f"cannot undo: {preview.refusal}; nothing was changed")
 
     playbooks = ", ".join(roles)
+    # Each protection is a phrase such as "the stricter kernel settings". Only a role that was applied has given one.
     protections = undo_preview.list_protections(preview.applied)
     losses = [PlaybookLoss(node.name, playbooks, f"loses {protection}") for protection in protections]
 
     packages = ", ".join(preview.removed_packages)
     if packages:
         what = f"removes the packages {packages}, with their data and logs"
-        losses.append(PlaybookLoss(node.name, playbooks, what, "gridtui_remove_packages: false"))
+        losses.append(PlaybookLoss(node.name, playbooks, what, keep="gridtui_remove_packages: false"))
 
     for account, home in preview.removed_accounts.items():
         what = (
@@ -280,7 +288,11 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
 
 
 def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield what the role `updates` changes about the node's own updates. Raises UsageError if it would refuse."""
+    """Yield what the role `updates` changes about the node's own updates. Raises UsageError if it would refuse.
+
+    Three sections of the facts count. `systemd` is not empty if the node runs systemd, and `reboots` if apt or dnf
+    reboots it after updates. `masked` lists those of their timers that someone has masked.
+    """
     if not facts["systemd"]:
         raise UsageError("the node has no systemd for the timers")
     if facts["reboots"] and not settings["reboot_at"]:
@@ -294,9 +306,13 @@ def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
 
 
 def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield who uses the node, and why it might not come back as it was. Yield nothing if it will not reboot."""
+    """Yield who uses the node, and why it might not come back as it was. Yield nothing if it will not reboot.
+
+    The section `reboot` has lines such as `why=REASON` and `no_gpu=KERNEL`. Their values are empty if the node needs no
+    reboot, and if the next kernel has the GPU's module.
+    """
     report = facts["reboot"]
-    may_be_forced = settings["force"] or "force" in settings["unknown"]
+    may_be_forced = settings["force"] or "force" in settings["unknown"]  # only Ansible knows the value then
     has_no_reason = "why=" in report.splitlines()  # the reason for a reboot would follow the `=`
     if has_no_reason and not may_be_forced:
         return
@@ -314,6 +330,7 @@ def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iter
 
 def find_broken_packages(output: str) -> str:
     """Return a warning about half-installed packages, given the output of `reboot.sh look`; "" if there are none."""
+    # The line is `broken=PACKAGE...`, with nothing after the `=` if all is well.
     match = re.search(r"^broken=(.*\S)", output, re.M)
     if not match:
         return ""
@@ -323,6 +340,7 @@ def find_broken_packages(output: str) -> str:
 
 def find_passphrase_warning(output: str) -> str:
     """Return a warning about disks that ask for a passphrase at boot, given the output of `reboot.sh look`; or ""."""
+    # The line is `passphrase=DEVICE...`, with nothing after the `=` if there is no such disk.
     match = re.search(r"^passphrase=(.*\S)", output, re.M)
     if not match:
         return ""

@@ -1,7 +1,9 @@
 """Finds what the shipped playbook `firewall` would take away from a node: mainly the ports that it closes.
 
 `settings` are the role's variables without their prefix (see losses.py). `facts` is what the node has reported, as text
-by section. These sections come from losses.sh:
+by section. `settings["unknown"]` names the variables that only Ansible can evaluate.
+
+These sections come from losses.sh:
 
     sockets     `PROTOCOL ADDRESS:PORT INODE` for each listening socket, in hexadecimal as in /proc/net/tcp
     programs    `INODE NAME` for each program that holds such a socket
@@ -75,12 +77,14 @@ def tolerates_other_firewall(settings: Mapping[str, Any]) -> bool:
 
 def check_firewall(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield each loss, with the way to prevent it or "". Raises UsageError if the role would refuse the node."""
+    # Load the role's own filter plugin, so that we judge the node exactly as the role will.
     planner = runpy.run_path(str(shipped() / "roles/firewall/filter_plugins/gridtui_firewall.py"))
     try:
         planner["validate"]({**settings, "beside": tolerates_other_firewall(settings)}, facts)
     except planner["InvalidFirewall"] as error:
         raise UsageError(str(error)) from None
 
+    # The node has a firewall of its own, and not yet gridtui's.
     if facts["tables"] and not facts["table"]:
         other_tables = ", ".join(facts["tables"].splitlines())
         yield f"adds its rules to those of {other_tables}; a packet must pass both", ""
@@ -99,15 +103,17 @@ def _find_closed_ports(
     """Return the ports that are open now and that the role would close, by program."""
     old_rules = _extract_input_chain(facts["table"])
     new_rules = _format_wanted_rules(settings)
-    links = planner["parse_links"](facts["links"])
+    links = planner["parse_links"](facts["links"])  # pairs of an interface's name and one of its addresses
     trusted_addresses = [address.ip for interface, address in links if _is_trusted(interface, settings)]
 
     closed: dict[str, list[_Listener]] = {}
     for listener in sorted(set(_list_listeners(facts, trusted_addresses))):
         if _is_accepted(planner, new_rules, listener):
             continue
+        # With `firewall_filter_published: false`, the ports of containers stay open.
         if listener.program in _PUBLISHERS and not settings["filter_published"]:
             continue
+        # Without gridtui's table, every port counts as open.
         is_open_now = not facts["table"] or _is_accepted(planner, old_rules, listener)
         if is_open_now:
             closed.setdefault(listener.program, []).append(listener)
@@ -131,7 +137,8 @@ def _format_wanted_rules(settings: Mapping[str, Any]) -> str:
 
 
 def _is_trusted(interface: str, settings: Mapping[str, Any]) -> bool:
-    """Whether the firewall accepts all that arrives on a network interface."""
+    """Whether a network interface is exempt, so that ports on its addresses do not count as closed."""
+    # `guests` are the interfaces of the node's containers and virtual machines, such as `docker0` or `br-*`.
     patterns = (*settings["interfaces"], *settings["guests"], _MESH_INTERFACE)
     return any(fnmatch.fnmatchcase(interface, pattern) for pattern in patterns)
 
@@ -141,6 +148,7 @@ def _is_accepted(planner: _Planner, rules: str, listener: _Listener) -> bool:
     # This matches rules such as `tcp dport { 80, 8000-8010 } accept`. `th` stands for any protocol.
     pattern = "(?:" + listener.protocol + "|th) dport ([-{}0-9, ]+).*accept"
     port_lists = re.findall(pattern, rules)
+    # `includes_port` says whether a text such as `{ 80, 8000-8010 }` covers one of the given ports.
     return any(planner["includes_port"](ports, [listener.port]) for ports in port_lists)
 
 
@@ -157,7 +165,7 @@ def _list_listeners(facts: Mapping[str, str], trusted_addresses: Sequence[object
     for protocol, hex_address, hex_port, inode in _SOCKET_LINE.findall(facts["sockets"]):
         address = _parse_address(hex_address)
         port = int(hex_port, 16)
-        program = programs.get(inode, "the kernel")
+        program = programs.get(inode, "the kernel")  # no process holds this socket
         if address.is_loopback or address in trusted_addresses or str(port) in always_open[protocol]:
             continue
         # UDP has no listening state, so only the port tells a client from a server.

@@ -9,6 +9,9 @@ controller's key. `facts` is what losses.sh has reported from the node, as text 
     directory    the directory services, such as LDAP, that provide further accounts
     xauth        the path of xauth, if it is installed
 
+Some of the settings have short names: `group` is the group whose members may log in, and `users` are the accounts that
+the role adds to it. `people` are the names in `gridtui_users`. `settings` and `tuning` map keywords of sshd to values.
+
 Each check yields pairs: what is lost, and how to keep it (or "").
 """
 
@@ -115,6 +118,7 @@ def check_ssh(
 
 
 def _parse_sshd_settings(output: str) -> _Sshd:
+    """Parse the lines of `sshd -T`, such as `allowusers ann bob`. A keyword may have several lines."""
     sshd: dict[str, list[str]] = defaultdict(list)
     for keyword, value in re.findall(r"^(\w+) (.+)", output, re.M):
         sshd[keyword] += value.split()
@@ -130,14 +134,19 @@ def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator
     for line in section.splitlines():
         name, uid, shell, password, groups, keys = line.split(":")  # `password` is yes, no or locked
         is_root = uid == "0"
+        # The `logins` have the controller's key, even if the node has not listed it.
         has_key = bool(keys.strip()) or name in logins
         has_password = password == "yes" and _takes_passwords(sshd) and Path(shell).name not in NO_SHELLS  # noqa: S105
+        # Only `yes` lets root in with a password. Every value but `no` lets it in with a key.
         if is_root and sshd["permitrootlogin"] != ["yes"]:
             has_password = False
         if is_root and sshd["permitrootlogin"] == ["no"]:
             has_key = False
 
-        if not (has_key or has_password) or explain_denial(sshd, name, groups.split()):
+        if not (has_key or has_password):
+            continue
+        denial = explain_denial(sshd, name, groups.split())
+        if denial:
             continue
         yield _Account(
             name=name,
@@ -207,6 +216,7 @@ def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence
     """Yield one loss for the accounts that are locked out when sshd stops taking weak keys."""
     if sshd["requiredrsasize"] == [str(_MIN_RSA_BITS)]:
         return  # it refuses them already
+    # The `logins` are safe, because they have the controller's key.
     names = [account.name for account in accounts if account.has_only_weak_keys and account.name not in logins]
     if names:
         keep = "a new key, or ssh_settings: {RequiredRSASize: 1024}"
@@ -228,7 +238,11 @@ def _describe_lockout(names: Sequence[str], reason: str) -> str:
 
 
 def _check_directory(services: str, restricts_to_group: bool, loses_passwords: bool) -> Iterator[tuple[str, str]]:
-    """Yield one loss if the node has accounts from directory services, and the role could lock them out."""
+    """Yield one loss if the node has accounts from directory services, and the role could lock them out.
+
+    `services` has their names, such as `sss` or `ldap`. The flags say whether the role limits logins to its group, and
+    whether it turns passwords off.
+    """
     remedies = []
     if restricts_to_group:
         remedies.append('ssh_group: ""')

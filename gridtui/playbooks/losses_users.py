@@ -23,10 +23,20 @@ from typing import Any
 from ..errors import UsageError
 
 _KEEP = "change gridtui_users, and run it again"
+"""The way to avoid most losses: change single accounts instead of undoing the playbook."""
 _LEAVER_EXPIRY = 1
 """The expiry date, in days since 1970, with which the playbook locks an account."""
 
 _Record = Mapping[str, Any]
+"""What the playbook has changed about one account. Any of these keys may be missing:
+
+    created        whether it has created the account
+    uid            the account's uid, which tells whether the name still means the same account
+    joined, left   the groups that it has made the account join and leave
+    keys           the lines that it has added to authorized_keys
+    expiry         the account's earlier expiry date
+    new_password   a digest of the first password that it has set
+"""
 
 
 def check_users_undo(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, str]]:
@@ -77,7 +87,10 @@ def _check_removed_accounts(
 def _check_leavers(
     kept: Mapping[str, _Record], locked: Sequence[str], revoked: Sequence[str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the ways in which the undo lets leavers in again. `kept` has the records of the accounts that stay."""
+    """Yield the ways in which the undo lets leavers in again.
+
+    `kept` has the records of the accounts that stay. `locked` and `revoked` are the names in those sections.
+    """
     unlocked = [name for name in locked if name in kept and _was_locked_by_playbook(kept[name])]
     if unlocked:
         names = ", ".join(unlocked)
@@ -88,7 +101,10 @@ def _check_leavers(
 
 
 def _was_locked_by_playbook(record: _Record) -> bool:
-    """Whether a locked account had another expiry date before the playbook changed it. The undo restores that."""
+    """Whether the playbook has locked an account that is locked now, so that the undo unlocks it.
+
+    The undo restores the earlier expiry date. That unlocks the account, unless the earlier date had locked it too.
+    """
     return "expiry" in record and record["expiry"] != _LEAVER_EXPIRY
 
 

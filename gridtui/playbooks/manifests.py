@@ -42,17 +42,21 @@ class Manifests:
         """Compute the digests of the playbooks' files. `secret` is the sudo password."""
         self._plan = plan
         self._pool = pool
-        self._secret = secret
+        self._sudo_password = secret
         self._playbooks = _select_playbooks(plan)
 
         self._file_digests: dict[str, str] = {}
+        """The digest of each playbook's files, by the name of its manifest."""
         for playbook in self._playbooks:
             paths = [*analysis.find_files([playbook.path]), *plan.extra_files]
             self._file_digests[_manifest_name(playbook)] = analysis.digest_files(paths)
         self._latest_runs = _find_latest_runs() if self._playbooks else {}
 
     async def update(self, nodes: Sequence[Node], run: str) -> None:
-        """Write the manifests, or remove them after an undo. A failure only makes the playbook run again next time."""
+        """Write the manifests for the run with the id `run`, or remove them if that run was an undo.
+
+        A failure is ignored, because it only makes the playbook run again next time.
+        """
         if self._playbooks:
             await asyncio.gather(*(self._update_node(node, run) for node in nodes))
 
@@ -65,7 +69,7 @@ class Manifests:
         for playbook in self._playbooks:
             name = _manifest_name(playbook)
             run = run_by_manifest.get(name, "")
-            if not artefacts.RUN_ID.fullmatch(run):
+            if not artefacts.RUN_ID.fullmatch(run):  # the manifest is missing, out of date or damaged
                 return set()
             # Run ids sort by time. A later run has not updated the manifest, and may have changed the node.
             latest_run = self._latest_runs.get((name, node.name), run)
@@ -80,6 +84,7 @@ class Manifests:
             arguments += [_manifest_name(playbook), self._compute_digest(playbook, node)]
         output = await self._call(node, "compare_manifests", arguments)
 
+        # The node prints `same NAME RUN_ID` for each manifest that has our digest, and whose files are unchanged.
         run_by_manifest = {}
         for line in output.splitlines():
             if match := re.fullmatch(r"same (?P<name>\S+) (?P<run>\S+)", line):
@@ -87,6 +92,7 @@ class Manifests:
         return run_by_manifest
 
     async def _update_node(self, node: Node, run: str) -> None:
+        """Write or remove the manifests of one node, as `update` describes."""
         if self._plan.undo:
             names = [_manifest_name(playbook) for playbook in self._playbooks]
             await self._call(node, "remove_manifests", names)
@@ -106,18 +112,24 @@ class Manifests:
         return hashlib.sha256(f"{file_digest}\n{inputs}".encode()).hexdigest()
 
     async def _call(self, node: Node, function: str, arguments: Sequence[str]) -> str:
-        """Call a function of manifests.sh as root, and return its output; empty on failure."""
+        """Call a function of manifests.sh as root, and return its output; empty on failure.
+
+        The function gets the directory of the manifests, and then the `arguments`.
+        """
         script = read_stripped_script(_SCRIPT) + f'{function} "$@"'
         try:
             connection = await self._pool.connect(node)
-            done = await run_as_root(node, connection, self._secret, script, MANIFESTS, *arguments)
+            done = await run_as_root(node, connection, self._sudo_password, script, MANIFESTS, *arguments)
         except SshError:
             return ""
         return done.stdout.decode("utf-8", "replace") if done.exit_status == 0 else ""
 
 
 def _select_playbooks(plan: PlaybookPlan) -> list[Playbook]:
-    """Return the playbooks of a plan that use manifests."""
+    """Return the playbooks of a plan that use manifests: the user's own, and only with `--skip-matching`.
+
+    A manifest does not record a dry run, skipped tasks or another login, so such runs use none.
+    """
     is_unusual_run = plan.check or plan.skip_tags or plan.start_at_task or plan.user
     if is_unusual_run or not plan.skip_matching:
         return []
@@ -145,7 +157,7 @@ def _read_manifest_variable(path: Path) -> list[str]:
     if not isinstance(variables, dict):
         return []
 
-    role = path.parent.parent.name
+    role = path.parent.parent.name  # the path ends in ROLE/defaults/main.yml or ROLE/vars/main.yml
     entries = variables.get(f"{role}_manifest")
     if not isinstance(entries, list):
         return []
@@ -156,10 +168,11 @@ def _read_manifest_variable(path: Path) -> list[str]:
 def _find_latest_runs() -> dict[tuple[str, str], str]:
     """Return the id of this controller's latest run that may have changed a node, by (playbook, node)."""
     latest_runs = {}
-    for stored in artefacts.runs():
+    for stored in artefacts.runs():  # oldest first, so later runs overwrite earlier ones
+        # A dry run changes nothing, and neither does a run that never started Ansible.
         if stored.check or not stored.has_started:
             continue
-        statuses = stored.outcomes or {}
+        statuses = stored.outcomes or {}  # a killed run has none, and may have changed all its nodes
         left_alone = (PlaybookStatus.MATCHING, PlaybookStatus.SKIPPED)
         touched_nodes = [node for node in stored.nodes if statuses.get(node) not in left_alone]
         for playbook in stored.playbooks:

@@ -58,7 +58,7 @@ def check_questions(playbook: Playbook, variables: Container[str], *, can_ask: b
     """
     import yaml
 
-    if playbook.shipped:
+    if playbook.shipped:  # it comes with gridtui, and asks nothing
         return
     try:
         plays = yaml.load(read_start(playbook.path), yaml.BaseLoader)  # noqa: S506 - it builds only strings
@@ -95,11 +95,14 @@ def _runs_as_written(task: Mapping[str, Any]) -> bool:
     """Whether a task is certain to run, with no other arguments than those under its module's name."""
     if "when" in task or "args" in task or "loop" in task:
         return False
-    return "never" not in str(task.get("tags"))
+    return "never" not in str(task.get("tags"))  # Ansible skips a task with the tag `never` unless it is asked for
 
 
 def _read_pause(task: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield the task's question if it is a `pause` that waits for an answer, and not just for some time."""
+    """Yield the task's question if it is a `pause` that waits for an answer, and not just for some time.
+
+    Arguments in the form of text, as in `pause: seconds=5`, are not parsed, and yield nothing.
+    """
     for module in _PAUSE_MODULES:
         if module not in task:
             continue

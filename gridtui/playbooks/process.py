@@ -46,7 +46,10 @@ class AnsibleProcess:
         self._ended = False
 
     async def finish(self, on_event: Callable[[dict[str, Any]], None]) -> int:
-        """Run Ansible and return its exit status. `on_event` is called on the event loop, in order."""
+        """Run Ansible and return its exit status. `on_event` is called on the event loop, in order.
+
+        If this call is cancelled, it terminates Ansible, and waits until Ansible has ended.
+        """
         loop = asyncio.get_running_loop()
         done: asyncio.Future[int] = loop.create_future()
 
@@ -74,7 +77,7 @@ class AnsibleProcess:
         thread = threading.Thread(target=run_in_thread, name=f"playbook {self._ident}", daemon=True)
         thread.start()
         try:
-            return await asyncio.shield(done)
+            return await asyncio.shield(done)  # a cancellation must leave `done` for the wait below
         except asyncio.CancelledError:
             self.terminate()
             await asyncio.wait([done])
@@ -98,9 +101,9 @@ class AnsibleProcess:
         try:
             pid = int((self._folder / self._ident / supervisor.PID_FILE).read_text("ascii"))
             os.kill(pid, number)
-        except (FileNotFoundError, ValueError):
+        except (FileNotFoundError, ValueError):  # it writes that file once it is ready for signals
             asyncio.get_running_loop().call_later(_SIGNAL_RETRY_DELAY, self._signal, number)
-        except ProcessLookupError:
+        except ProcessLookupError:  # it has ended already
             return
 
     def _run(self, on_event: Callable[[dict[str, Any]], None]) -> int:
@@ -115,13 +118,14 @@ class AnsibleProcess:
         config = RunnerConfig(
             private_data_dir=str(work_directory),
             playbook="-",  # replaced below: ansible-runner supports neither several playbooks nor a password pipe
-            ident="events",
+            ident="events",  # names the directory below `artifacts`
             envvars=self._environment,
             fact_cache_type="memory",
             quiet=True,
         )
         config.prepare()
         python = [sys.executable, "-I", "-S"]  # isolated, and without site-packages
+        # The supervisor takes CONTROLLER_PID SCRATCH_DIR WORK_DIR, and then the command that it runs.
         supervisor_arguments = [str(os.getpid()), str(self._folder), str(work_directory)]
         config.command = [*python, supervisor.__file__, *supervisor_arguments, *self._arguments]
         config.cwd = os.getcwd()
@@ -161,7 +165,10 @@ def scratch_directory() -> Iterator[Path]:
 
 
 def _create_scratch() -> Path:
-    """Create a scratch directory in XDG_RUNTIME_DIR or the state directory, or in /tmp if neither is suitable."""
+    """Create a scratch directory in XDG_RUNTIME_DIR or the state directory, or in /tmp if neither is suitable.
+
+    In the first two, this also removes the scratch directories that killed runs have left behind.
+    """
     prefix = f"{PREFIX}{os.getpid()}-"
     for base in (os.environ.get("XDG_RUNTIME_DIR", ""), str(state_folder())):
         if not base.startswith("/") or not _is_short_enough(base):
@@ -176,6 +183,7 @@ def _create_scratch() -> Path:
 
 def _is_short_enough(base: str) -> bool:
     """Whether the paths of sockets would fit if the scratch directory were in `base`."""
+    # This has the longest process id, the eight random characters of mkdtemp, and `s`, the directory of ssh's sockets.
     longest_socket_directory = f"{base}/{PREFIX}1234567-abcdefgh/s"
     return len(os.fsencode(longest_socket_directory)) <= _MAX_PATH
 
@@ -187,7 +195,7 @@ def _is_writable_only_by_us(folder: str) -> bool:
 
 
 def _remove_stale(base: Path) -> None:
-    """Remove the directories of controllers that were killed."""
+    """Remove the scratch directories in `base` whose controller, the gridtui process in their name, has died."""
     for path in base.glob(f"{PREFIX}*-*"):
         pid = path.name.removeprefix(PREFIX).partition("-")[0]
         if pid.isdigit() and not platform.is_running(int(pid)):

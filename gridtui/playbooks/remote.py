@@ -97,14 +97,16 @@ async def verify_password(
             return done.stdout
 
         try:
-            secret = await asked_password.verify(node, run, "/bin/sh -c true")  # a rule may exempt a plain `true`
+            # The result is the password that sudo has taken, or None if it needs none. The test uses a shell, because
+            # a rule in sudoers may allow a plain `true` without a password.
+            secret = await asked_password.verify(node, run, program="/bin/sh -c true")
         except become.WrongPasswordError as error:
             refusals[node.name] = str(error)
             return
         except (SshError, become.NoPasswordError):
             return  # Ansible reports these, and a missing password only where a task needs it
         # A node with a password of its own in the inventory says nothing about the typed one.
-        if secret and asked_password.for_node(node) is asked_password:
+        if secret and asked_password.for_node(node) is asked_password:  # the inventory has none
             accepted = secret
 
     await asyncio.gather(*(verify(node) for node in nodes if _uses_sudo(node)))
@@ -130,12 +132,13 @@ async def run_as_root(
     # If the node uses su, the password is root's, and sudo would count it as a failed login.
     password = choose_password(node, secret) if _uses_sudo(node) else None
     if password is None:
-        sudo_command = "sudo -n"
+        sudo_command = "sudo -n"  # fail instead of asking
         password_line = b""
     else:
-        sudo_command = "sudo -S -p :"
+        sudo_command = "sudo -S -p :"  # read the password from standard input, after the prompt `:`
         password_line = f"{password}\n".encode()
 
+    # The launcher runs `$sudo_command /bin/sh -c "$@"`. Its arguments are the script, its name, and its own arguments.
     launcher = f"sudo_command={quote(sudo_command)}\n" + read_stripped_script(_FOLDER / "run_as_root.sh")
     command = portable(launcher, f"exec </dev/null\n{script}", "gridtui", *arguments)
     return await connection.run(command, input=password_line, timeout=timeout)
@@ -173,7 +176,8 @@ class Diagnosis(NamedTuple):
 async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) -> Diagnosis:
     """Look for the cause of a failure on the node, if Ansible's output (`evidence`) points to the home or to sudo.
 
-    Ansible may hide the node's own message, or show it in another language. These tests give it in English.
+    Ansible may hide the node's own message, or show it in another language. These tests give it in English. `secret` is
+    the sudo password that the user has typed.
     """
     if re.search(r"\.ansible/tmp|\.ansible_async", evidence):
         return await _diagnose_home(node, pool)
@@ -184,6 +188,7 @@ async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) ->
 
 async def _diagnose_home(node: Node, pool: Pool) -> Diagnosis:
     """Test whether Ansible can keep its temporary files in the login's home."""
+    # The script prints what is wrong, or nothing.
     problem = await _run_test(node, pool, read_stripped_script(_FOLDER / "check_home.sh"))
     if not problem:
         return Diagnosis()
@@ -197,6 +202,7 @@ async def _diagnose_sudo(node: Node, pool: Pool, secret: str | None) -> Diagnosi
         # Ansible had a password, so sudo's complaint that this test has none is not the cause.
         script += " | grep -v -e password -e authentication"
     output = await _run_test(node, pool, script)
+    # For sudo's own messages we give a known fix. Any other output is shown as it is.
     hint = find_hint(output) if output.startswith("sudo") else output
     return Diagnosis(hint, parse_cause(output))
 
@@ -214,9 +220,10 @@ async def _run_test(node: Node, pool: Pool, script: str) -> str:
 async def terminate_tasks(
     nodes: Sequence[Node], pool: Pool, run: str, grace: float, password: str | None = None
 ) -> list[tuple[str, str]]:
-    """Terminate a stopped run's processes, which survive their connection. They are found by `RUN_MARKER`.
+    """Terminate the processes that a stopped run has left on the nodes. They survive their connection.
 
-    Waits `grace` seconds, then sends SIGINT, SIGTERM and SIGKILL. Returns (node, reason) for each failure.
+    They are found by the run's id, `run`, in their variable `RUN_MARKER`. They get `grace` seconds to end, and then
+    SIGINT, SIGTERM and SIGKILL. `password` is the typed sudo password. Returns (node, reason) for each failure.
     """
     reasons = await asyncio.gather(*(_terminate_on_node(node, pool, run, grace, password) for node in nodes))
     return [(node.name, reason) for node, reason in zip(nodes, reasons, strict=True) if reason]
@@ -237,6 +244,7 @@ async def _terminate_on_node(node: Node, pool: Pool, run: str, grace: float, pas
     except SshError as error:
         return f"cannot terminate the run's processes: {error.message}"
 
+    # The script prints `left COUNT`, the number of processes that have survived all signals.
     survivors = re.search(rb"left ([0-9]+)", done.stdout)
     if not survivors or survivors[1] != b"0":
         return "a process of the stopped run is still running"

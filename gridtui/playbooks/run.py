@@ -11,6 +11,11 @@ Other terms:
     cuts       a playbook "cuts the link" if it could lock us out. Its change is "guarded": the node rolls it back
                unless it is confirmed in time (guard.py)
     touched    a node for which Ansible has reported the result of at least one task
+    check      `plan.check` is true for a dry run, and `plan.extra` has the variables of `-e`
+    stop       the user's requests to stop, as with Ctrl-C. `stop.count` is 0 without any, 1 for a graceful stop, and
+               more for an immediate one. `until_stopped(work, stop)` cancels the work at a request
+
+`_fanout.record(outcome)` finishes a node: it stores the outcome in `_outcomes`, and passes it to `on_result`.
 """
 
 from __future__ import annotations
@@ -83,7 +88,7 @@ class PlaybookRun:
 
     `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `on_progress` receives
     progress events, and `on_result` each outcome. `ask` prompts for the sudo password, and `passphrase` for a key's
-    passphrase. `around` wraps each batch if a playbook reboots nodes.
+    passphrase. `around` wraps each batch if a playbook reboots nodes. `find_losses=False` does not look for losses.
 
     Shipped playbooks are skipped only if the whole `inventory` is given. Without `confirm_losses`, losses are only
     notices. Without `confirm_pause`, a `pause` ends the run.
@@ -123,7 +128,7 @@ class PlaybookRun:
         self._inventory = inventory
         self._inventory_id = _identify_inventory(self._sources)
         self._settings = settings
-        self._hold = hold
+        self._borrow_pool = hold
         self._finds_losses = find_losses
 
         self._on_progress = on_progress
@@ -132,11 +137,12 @@ class PlaybookRun:
         self._confirm_losses = confirm_losses
         self._confirm_pause = confirm_pause
         reboots_nodes = any(playbook.reboots for playbook in plan.playbooks) and not plan.check
-        self._around = around if reboots_nodes else None
+        self._wrap_reboot_batch = around if reboots_nodes else None
+        """The caller's `around`, which lets jobs finish before a reboot. None if not given, or if nothing reboots."""
 
         self._mutes = MuteStore(self._nodes)
         self._reader = AnsibleEventReader(self._nodes)
-        self._fanout = FanOut(nodes, self._skipped_outcome, on_result=on_result, stop=stop)
+        self._fanout = FanOut(nodes, skipped=self._skipped_outcome, on_result=on_result, stop=stop)
         self._outcomes = self._fanout.results
         """The outcomes of the nodes that have finished, by name."""
         self._matching: dict[str, set[Playbook]] = {}
@@ -149,12 +155,14 @@ class PlaybookRun:
         self._refusal: GridtuiError | None = None
         """Why a question ended the current Ansible process."""
         self._is_batched = False
-        self._secret: str | None = None
+        """Whether the run has more than one batch."""
+        self._sudo_password: str | None = None
         """The sudo password that the user has typed."""
         self._warm_relay = contextlib.AsyncExitStack()
         """Holds the current batch's relay (see the package `warm`), so that a stop can close it early."""
         self._process: AnsibleProcess | None = None
         self._artefacts: RunWriter | None = None
+        """Writes the files in which this run is stored: its plan, events, output and outcomes."""
 
         self._stop = self._fanout.stop
         """Counts the user's requests to stop. The first one is graceful, the second immediate."""
@@ -170,7 +178,7 @@ class PlaybookRun:
         self._ansible = invocation.find_ansible()
         self._check_questions()
         sizes = self._choose_batch_sizes()
-        batches.split((), sizes)  # validate before prompting
+        batches.split(nodes=(), sizes=sizes)  # raise for an invalid size now, before we ask for a password
         await asyncio.to_thread(require_space)
         await until_stopped(self._get_password(), self._stop)
 
@@ -183,10 +191,10 @@ class PlaybookRun:
             self._artefacts = artefacts
             self._scratch = scratch
             try:
-                if not self._error:
+                if not self._error:  # a refused sudo password has ended the run, which is stored all the same
                     await self._run(sizes)
             finally:
-                self._outcomes = self._fanout.finish()
+                self._outcomes = self._fanout.finish()  # nodes without an outcome count as skipped
                 if not artefacts.has_plan:  # Ansible has never started
                     artefacts.write_plan(self._plan, list(self._nodes), self._sources, changes=(), command=(), env={})
                 error = str(self._error or "")
@@ -196,10 +204,13 @@ class PlaybookRun:
         return PlaybookResult(self.run, artefacts.folder, self._outcomes, error, tuple(self._losses), declined=declined)
 
     def _check_questions(self) -> None:
-        """Raise UsageError if a playbook is certain to ask a question that nobody can answer."""
+        """Raise UsageError if a playbook is certain to ask a question that nobody can answer.
+
+        Playbooks ask with `pause` and `vars_prompt`.
+        """
         plan = self._plan
         if plan.extra_files:
-            return  # an encrypted file may have the answers
+            return  # `-e @FILE` may be encrypted, and have answers that we cannot see
         for playbook in plan.playbooks:
             pauses.check_questions(playbook, plan.extra, can_ask=bool(self._confirm_pause), has_tags=plan.is_partial)
 
@@ -208,7 +219,7 @@ class PlaybookRun:
         plan = self._plan
         if plan.batches:
             return plan.batches
-        if self._around:  # nodes are rebooted
+        if self._wrap_reboot_batch:  # nodes are rebooted, and `around` must get one batch at a time
             return batches.parse_value(plan.extra.get("reboot_batch", 1))  # same as the play's `serial`
         if any(playbook.cuts for playbook in plan.playbooks) and not plan.check:
             return batches.default(len(self._nodes))
@@ -222,13 +233,14 @@ class PlaybookRun:
         if self._inventory and has_shipped and not plan.check and not plan.undo:
             inputs = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
 
-        async with self._hold() as pool:
+        async with self._borrow_pool() as pool:
             digests_file = state_folder() / f"drift-{self._inventory_id}.json"
-            self._drift = drift.Drift(digests_file, inputs, pool, self._secret)
-            self._manifests = Manifests(plan, pool, self._secret)
+            self._drift = drift.Drift(digests_file, inputs, pool, self._sudo_password)
+            self._manifests = Manifests(plan, pool, self._sudo_password)
             await until_stopped(self._precheck(pool), self._stop)
 
-            # The first node tests the guarded changes for all others, so it should skip as few as possible.
+            # The first batch tries out the guarded changes before the other nodes get them. So begin with the nodes
+            # that skip the fewest of the playbooks that cut the link.
             names = [node.name for node in self._list_unfinished()]
             names.sort(key=self._count_skipped_cuts)
             await self._run_batches(batches.split(names, sizes))
@@ -281,10 +293,11 @@ class PlaybookRun:
         if plan.undo:
             variables["gridtui_undo"] = True
         roles = losses.select_roles(plan.playbooks, variables)
-        if not roles:
+        if not roles:  # none of the playbooks is one whose losses we can foresee
             return []
 
-        # Only a single shipped playbook with known variables lets us foresee that the node will not reboot.
+        # Only a single shipped playbook with known variables lets us foresee that the node will not reboot. In all
+        # other cases, report the losses as if the reboot were forced.
         is_single_shipped = len(plan.playbooks) == 1 and plan.playbooks[0].shipped
         if plan.extra_files or not is_single_shipped:
             variables["reboot_force"] = True
@@ -292,15 +305,16 @@ class PlaybookRun:
         try:
             script = losses.build_script(roles, variables)
             connection = await pool.connect(node)
-            done = await remote.run_as_root(node, connection, self._secret, script)
+            done = await remote.run_as_root(node, connection, self._sudo_password, script)
             if done.exit_status:
                 reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
                 return [losses.describe_failure(node, roles, reason)]
             login = "" if node.local else (await pool.locate(node)).user
-            return losses.find_losses(node, roles, variables, done.stdout, [login, node.job_user or ""])
+            our_logins = [login, node.job_user or ""]  # the one that runs playbooks, and the one that runs jobs
+            return losses.find_losses(node, roles, variables, done.stdout, logins=our_logins)
         except SshError as error:
             return [losses.describe_failure(node, roles, error.message)]
-        except UsageError as error:
+        except UsageError as error:  # a playbook would refuse this node
             self._fanout.record(PlaybookOutcome(node.name, PlaybookStatus.FAILED, error=str(error)))
             return []
 
@@ -310,6 +324,7 @@ class PlaybookRun:
 
     async def _update_matching(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
         """Find out which playbooks can be skipped on these nodes, and note them in `_matching`."""
+        # None, the default, still skips shipped playbooks.
         if self._plan.skip_matching is False or self._plan.undo:
             return
 
@@ -325,8 +340,8 @@ class PlaybookRun:
     ) -> tuple[list[str], list[Playbook]]:
         """Return the nodes and the playbooks that have to run.
 
-        A node is dropped if all playbooks match there. Playbooks are dropped from the front of the list as long as
-        they match on all other nodes.
+        A node is dropped if all playbooks match there. A playbook is dropped if it matches on all remaining nodes, and
+        no playbook before it has to run: such a playbook could change what it manages.
         """
         # An earlier playbook of this run may have changed what matches.
         await until_stopped(self._update_matching(self._list_touched(names), playbooks), self._stop)
@@ -359,18 +374,20 @@ class PlaybookRun:
         return any(status in _FAILURES for status in statuses)
 
     async def _run_wrapped_batch(self, batch: Sequence[str], number: int, *, is_last: bool) -> bool:
-        """Run a batch inside the caller's `around`, and with the warm connection's relay if that is enabled.
+        """Run a batch inside the caller's `around`. Return False if the run was stopped before the batch started.
 
-        Return False if the run was stopped before the batch started.
+        With the setting `playbooks.warm`, a "relay" serves the batch. It runs Ansible's modules in a Python that stays
+        loaded on each node.
         """
         async with contextlib.AsyncExitStack() as stack:
-            if self._around:
-                await stack.enter_async_context(self._around(batch, self._emit_notice, self._stop))
-            if self._stop.count:
+            if self._wrap_reboot_batch:
+                await stack.enter_async_context(self._wrap_reboot_batch(batch, self._emit_notice, self._stop))
+            if self._stop.count:  # the request may have come while we waited for jobs to finish
                 return False
 
             if self._settings.playbooks.warm:
                 nodes = self._list_nodes(batch)
+                # The relay has an exit stack of its own, so that `_terminate_tasks` can close it before the batch ends.
                 await stack.enter_async_context(self._warm_relay)
                 await self._warm_relay.enter_async_context(
                     relay.serve(nodes, self._settings.ssh, self._passphrase, self.run, self._scratch)
@@ -379,7 +396,10 @@ class PlaybookRun:
         return True
 
     async def _run_batch(self, batch: Sequence[str], number: int, *, is_last: bool) -> None:
-        """Run each group of playbooks on the nodes of one batch, and record their outcomes."""
+        """Run each group of playbooks on the nodes of one batch, and record their outcomes.
+
+        `number` counts the batches from 1. A node that fails takes no part in the later groups.
+        """
         remaining = list(batch)  # the nodes that have not failed so far
         other_failure = ""  # the error of a host outside the run, such as localhost
         groups = _group_playbooks(_order_playbooks(self._plan))
@@ -388,11 +408,11 @@ class PlaybookRun:
             if self._stop.count:
                 self._record_stop_between_groups(remaining)
                 return
-            if not names:
+            if not names:  # every node has failed, or has nothing to do in this group
                 continue
 
             failures = await self._run_group(names, playbooks, number, part, is_last_batch=is_last)
-            if failures is None:
+            if failures is None:  # Ansible could not start, and `_error` says why
                 return
             remaining = [name for name in remaining if name not in failures]
             await self._record_failures(failures.values())
@@ -403,6 +423,7 @@ class PlaybookRun:
                 break
             await self._remember_success([name for name in names if name not in failures], playbooks)
 
+        # Note the success on the nodes, so that the next run can skip the user's own playbooks.
         if not other_failure:
             await until_stopped(self._manifests.update(self._list_touched(remaining), self.run), self._stop)
         for name in remaining:
@@ -419,18 +440,20 @@ class PlaybookRun:
         # A guarded change has the same id in all batches.
         change = f"{self.run}-{part}" if part else self.run
         if not self._plan.check:
+            # Until they have succeeded, these playbooks must not count as matching.
             await self._drift.forget(self._list_nodes(names), playbooks)
+            # A playbook that cuts the link is alone in its group.
             if playbooks[0].cuts and change not in self._changes:
                 self._changes.append(change)
 
         self._reader.begin(part)
-        status = await self._run_ansible(names, playbooks, change, f"{batch_number}.{part}")
+        status = await self._run_ansible(names, playbooks, change, ident=f"{batch_number}.{part}")
         if status and not self._reader.started and not self._stop.count:
             self._error = self._explain_exit(f"ansible-playbook exited with status {status} and no output")
             return None
 
         failures = self._find_failures(names, status)
-        if change in self._changes:
+        if change in self._changes:  # this group is guarded
             outcomes = await self._confirm_or_roll_back(names, failures, change, is_last_batch=is_last_batch)
             for name, outcome in outcomes.items():
                 failures[name] = summary.add_counts(outcome, self._reader.counts[name])
@@ -438,7 +461,8 @@ class PlaybookRun:
 
     async def _remember_success(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> None:
         """Store the state of these nodes, so that the next run can skip the shipped playbooks."""
-        # Only those after the user's last playbook count, because that may have changed what earlier ones manage.
+        # One of the user's own playbooks may have changed what an earlier shipped one manages. So only the shipped
+        # playbooks at the end of the list count.
         trailing_shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
         await until_stopped(self._drift.remember(self._list_touched(names), trailing_shipped), self._stop)
 
@@ -472,7 +496,11 @@ class PlaybookRun:
                 yield env
 
     async def _run_ansible(self, names: Sequence[str], playbooks: Sequence[Playbook], change: str, ident: str) -> int:
-        """Run ansible-playbook once and return its exit status. `ident` names the directory for its files."""
+        """Run ansible-playbook once on these nodes, and return its exit status.
+
+        `change` is the id under which the playbooks guard their change. `ident` names the directory for the files of
+        this process. After a stop, this also ends the tasks that still run on the nodes.
+        """
         plan = self._plan
         work_directory = self._scratch / ident
         work_directory.mkdir(mode=0o700)
@@ -483,7 +511,7 @@ class PlaybookRun:
         self._refusal = None
         async with (
             self._build_environment(names, work_directory) as env,
-            remote.password_pipe(work_directory, self._secret) as password_pipe,
+            remote.password_pipe(work_directory, self._sudo_password) as password_pipe,
             pauses.answer_questions(self._scratch, self._confirm_pause, self._on_refusal),
         ):
             arguments = invocation.build_arguments(
@@ -511,6 +539,7 @@ class PlaybookRun:
 
     def _write_variable_files(self, playbooks: Sequence[Playbook], change: str, folder: Path) -> list[Path]:
         """Return the files of extra variables: gridtui's, then the user's. Write those that are not files yet."""
+        # `extra_sources` has a file or a mapping for each `-e`, in order. Without any, `extra` has all variables.
         user_sources = self._plan.extra_sources or [self._plan.extra]
         sources: list[Path | Mapping[str, object]] = [self._build_variables(playbooks, change), *user_sources]
         paths = []
@@ -524,7 +553,7 @@ class PlaybookRun:
         return paths
 
     def _build_variables(self, playbooks: Sequence[Playbook], change: str) -> dict[str, object]:
-        """Return gridtui's extra variables. The user's override them."""
+        """Return gridtui's extra variables. The user's override them. `change` is the id for a guarded change."""
         ours: dict[str, object] = {"gridtui_run": change}
         if any(playbook.cuts for playbook in playbooks):
             # gridtui forms the batches and confirms the change, so the playbook must do neither.
@@ -538,6 +567,7 @@ class PlaybookRun:
 
     def _build_limit(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> list[str]:
         """Return the host patterns for Ansible's `--limit`, to run the playbooks on these nodes."""
+        # Plays for `localhost` would run again in each batch, and shipped playbooks have none.
         if self._is_batched or all(playbook.shipped for playbook in playbooks):
             return list(names)
 
@@ -546,16 +576,16 @@ class PlaybookRun:
             left_out = self._nodes.keys() - names
             exclusions = [f"!{name}" for name in left_out]
             return ["all", "localhost", *exclusions]
-        if self._plan.with_localhost:
+        if self._plan.with_localhost:  # the user has asked for those plays, although only some nodes are selected
             return [*names, "localhost"]
         return list(names)
 
     async def _terminate_tasks(self, names: Sequence[str]) -> None:
         """End the processes that a stopped Ansible has left on these nodes, and report where that fails."""
         await self._warm_relay.aclose()
-        async with self._hold() as pool:
+        async with self._borrow_pool() as pool:
             grace = 0.0 if self._stop.count > 1 else STOP_GRACE
-            failures = await remote.terminate_tasks(self._list_nodes(names), pool, self.run, grace, self._secret)
+            failures = await remote.terminate_tasks(self._list_nodes(names), pool, self.run, grace, self._sudo_password)
             for name, reason in failures:
                 self._emit(PlaybookNotice(reason, name, alarm=True))
 
@@ -570,21 +600,22 @@ class PlaybookRun:
         tried, and for those where the change was not confirmed.
         """
         plan = self._plan
-        if self._stop.count > 1:
+        if self._stop.count > 1:  # an immediate stop leaves no time for either
             self._emit_notice(f"nodes will roll back unconfirmed changes within {plan.window:g} s")
             return {}
 
         # A node that has completed no task has nothing to roll back.
         half_done = {name: outcome for name, outcome in failures.items() if self._reader.counts[name].ok}
         succeeded = [self._nodes[name] for name in names if name not in failures]
-        access = guard.GuardAccess(self._settings.ssh, self._secret, self._passphrase)
+        access = guard.GuardAccess(self._settings.ssh, self._sudo_password, self._passphrase)
         if plan.confirm:
             return await guard.settle_batch(succeeded, half_done, self._nodes, change, plan.window, access, self._emit)
 
         outcomes = {}
         if half_done:
+            # With no nodes to confirm, this only rolls back the failed ones.
             outcomes = await guard.settle_batch([], half_done, self._nodes, change, plan.window, access, self._emit)
-        if is_last_batch or not succeeded:
+        if is_last_batch or not succeeded:  # no further batch follows, so we need not wait
             reminder = f"to keep the change, run `gridtui playbook confirm {self.run}` within {plan.window:g} s"
             self._emit(PlaybookNotice(reminder, alarm=True))
         else:
@@ -618,7 +649,7 @@ class PlaybookRun:
             is_unreachable = count.unreachable
             has_failed = bool(count.failed)
         else:
-            is_unreachable = bool(final_stats.dark.get(name))
+            is_unreachable = bool(final_stats.dark.get(name))  # `dark` is Ansible's word for unreachable
             has_failed = bool(final_stats.failures.get(name))
 
         if is_unreachable:
@@ -649,16 +680,22 @@ class PlaybookRun:
             self._fanout.record(outcome)
 
     def _explain_exit(self, default: str) -> GridtuiError:
-        """Return why the last Ansible process has exited by itself, before the end of its plays."""
+        """Return why the last Ansible process has exited by itself, before the end of its plays.
+
+        That is a question that went unanswered, or else the error in its output, or else the text `default`.
+        """
         return self._refusal or GridtuiError(find_startup_error(self._reader.output) or default)
 
     async def _record_failures(self, outcomes: Collection[PlaybookOutcome]) -> None:
-        """Record failed outcomes. Test the nodes first, for causes that Ansible hides or gives in another language."""
-        diagnoses = [remote.Diagnosis() for _ in outcomes]
+        """Record the outcomes of failed nodes, each with a hint from a test on the node.
+
+        The test finds causes that Ansible hides, or gives in another language. After a stop, it is skipped.
+        """
+        diagnoses = [remote.Diagnosis() for _ in outcomes]  # empty ones, which add nothing
         if outcomes and not self._stop.count:
-            async with self._hold() as pool:
+            async with self._borrow_pool() as pool:
                 tests = [
-                    remote.diagnose(self._nodes[outcome.node], pool, self._secret, outcome.evidence)
+                    remote.diagnose(self._nodes[outcome.node], pool, self._sudo_password, outcome.evidence)
                     for outcome in outcomes
                 ]
                 diagnoses = await asyncio.gather(*tests)
@@ -731,7 +768,7 @@ class PlaybookRun:
             if event == "runner_on_start":
                 configured = str(self._merge_variables(node).get("reboot_seconds"))
                 seconds = int(configured) if configured.isdecimal() else REBOOT_TIMEOUT
-                mutes.add(mutes.build_mutes([node], MuteKind.REBOOTING, seconds, ""))
+                mutes.add(mutes.build_mutes([node], MuteKind.REBOOTING, seconds, comment=""))
             elif event in ("runner_on_ok", "runner_on_skipped"):
                 # The mute is ended but not removed: it covers this outage until each monitor has seen the recovery.
                 reboot_mutes = [mute for mute in mutes.get(name) if mute.kind is MuteKind.REBOOTING]
@@ -745,22 +782,26 @@ class PlaybookRun:
     # Password, lock and stop
 
     async def _get_password(self) -> None:
-        """Ask for the sudo password once, if the plan says so or a node needs it. Raises UsageError."""
+        """Ask for the sudo password once, if the plan says so or a node needs it, and test it. Raises UsageError.
+
+        Passwords from the inventory are tested too. `become` is Ansible's word for running as root.
+        """
         plan = self._plan
         ask = self._ask
         nodes = list(self._nodes.values())
         if plan.become_password:
-            self._secret = await self._require_password()
-            ask = become.answer_with(self._secret)
+            self._sudo_password = await self._require_password()
+            ask = become.answer_with(self._sudo_password)  # repeats that answer instead of prompting again
         else:
             has_stored_password = any(become.find_password(node) for node in nodes)
             if not ask and not has_stored_password:
-                return
+                return  # there is no password to test, and no way to get one
             all_may_use_sudo = plan.become or await asyncio.to_thread(analysis.may_become, plan.playbooks)
             if not all_may_use_sudo:
                 nodes = [node for node in nodes if self._merge_variables(node).get("ansible_become")]
 
         # Ansible prefers a password among the extra variables, so then there is nothing to verify.
+        # `find_password` reads a node's variables, so it gets a copy of the node that has only the extra ones.
         nodes = [node for node in nodes if not become.find_password(replace(node, vars=plan.extra))]
         await self._verify_password(nodes, ask)
 
@@ -778,16 +819,17 @@ class PlaybookRun:
         A typed password is tried on one node first, because a typo sent to the whole fleet could lock the account.
         If that node refuses it, the whole run ends.
         """
-        async with self._hold() as pool:
+        async with self._borrow_pool() as pool:
+            # `accepted` is the typed password if any node took it. `refusals` has the error of each node that refused.
             accepted, refusals = await remote.verify_password(nodes, pool, ask)
-        self._secret = accepted or self._secret
+        self._sudo_password = accepted or self._sudo_password
 
         # A node without a password in the inventory has refused the typed one.
         if accepted is None and any(not become.find_password(self._nodes[name]) for name in refusals):
             first_node = next(iter(refusals))
             message = f"sudo: the password was refused on {first_node}; not tried on other nodes"
             self._error = GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
-            self._secret = None
+            self._sudo_password = None
             return
 
         for name, error in refusals.items():
@@ -828,7 +870,7 @@ def _identify_inventory(sources: Sequence[str]) -> str:
 
 
 def _order_playbooks(plan: PlaybookPlan) -> Sequence[Playbook]:
-    """Keep the given order, but undo `base` last: the others need its user and packages."""
+    """Keep the given order. In an undo, the playbook `base` goes last: the others need its user and packages."""
     if not plan.undo:
         return plan.playbooks
     base = [playbook for playbook in plan.playbooks if playbook.shipped and playbook.path.stem == "base"]

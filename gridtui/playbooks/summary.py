@@ -112,7 +112,11 @@ _HINTS = (
 def explain_outcome(
     node: Node, count: TaskCounts, status: PlaybookStatus, *, error: str = "", cause: Cause | None = None
 ) -> PlaybookOutcome:
-    """Build a node's outcome. If it has failed, add the cause, the reason and a fix, taken from its first failure."""
+    """Build a node's outcome from its task counts.
+
+    If the node is unreachable or has failed, its first failed task gives the cause, the reason and a fix. For a failed
+    node, a given `error` takes precedence.
+    """
     outcome = add_counts(PlaybookOutcome(node.name, status, error=error, cause=cause), count)
     failure = count.first_failure
     if failure and status is PlaybookStatus.UNREACHABLE:
@@ -127,12 +131,13 @@ def _explain_unreachable(outcome: PlaybookOutcome, node: Node, message: str) -> 
     lines = [line for line in message.splitlines() if line]
     lines = lines[-_MAX_EVIDENCE_LINES:]
     if _SSH_OUTPUT in message:
-        # Remove Ansible's words from the line that has them.
+        # Keep only ssh's own messages: `Failed to connect to the host via ssh: TEXT` becomes `TEXT`.
         ssh_lines = [line.partition(_SSH_OUTPUT)[2] or line for line in lines]
         ssh_error = translate_ssh_error(node, deque(ssh_lines))
         error = str(ssh_error).removeprefix(f"{node.name}: ")
         return replace(outcome, error=error, evidence=message, layer=ssh_error.layer, cause=ssh_error.cause)
 
+    # The message is not from ssh, so its last line has to do as the reason.
     last_line = lines[-1] if lines else "no response"
     outcome = replace(outcome, error=_strip_prefixes(last_line), evidence=message, cause=parse_cause(message))
     return add_hint(outcome, find_hint(message))
@@ -166,12 +171,14 @@ def add_counts(outcome: PlaybookOutcome, count: TaskCounts) -> PlaybookOutcome:
 
 def _pick_reason(lines: list[str]) -> str:
     """Return the line that explains a failure: the first one, or the command's own error if the first is generic."""
-    if not lines:
+    if not lines:  # Ansible withholds the message of a task with `no_log`
         return "failed; details hidden by no_log"
     first_line = lines[0]
     if not _strip_prefixes(first_line).startswith(_GENERIC_ERRORS):
         return first_line
 
+    # Among the later lines, prefer one that calls itself an error. Warnings and Ansible's pointer to the output say
+    # nothing.
     details = [line for line in lines[1:] if not line.lower().startswith(("warning", "see stdout/stderr"))]
     for line in details:
         if _ERROR.match(line):

@@ -41,6 +41,7 @@ class _Terminated(Exception):
 
 
 def _on_sigterm(number: int, frame: FrameType | None) -> None:
+    """Interrupt `main` with `_Terminated`. A second SIGTERM is ignored, so that it cannot disturb the cleanup."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     raise _Terminated
 
@@ -48,10 +49,11 @@ def _on_sigterm(number: int, frame: FrameType | None) -> None:
 def main(arguments: list[str]) -> int:
     """Run PROGRAM and return its exit status in the form of a shell's `$?`."""
     controller = int(arguments[0])
-    folder = arguments[1]
+    scratch_directory = arguments[1]
     work_directory = arguments[2]
     program = arguments[3:]
 
+    # Neither signal may end us before we have cleaned up. SIGINT is forwarded as soon as PROGRAM runs.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
@@ -71,8 +73,8 @@ def main(arguments: list[str]) -> int:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         _terminate_all()
-        if os.getppid() != controller:
-            shutil.rmtree(folder, ignore_errors=True)
+        if os.getppid() != controller:  # it has died, and cannot remove the directory itself
+            shutil.rmtree(scratch_directory, ignore_errors=True)
     return status
 
 
@@ -144,7 +146,7 @@ def _terminate_all() -> None:
     """Terminate all descendants, including new ones, and kill those that outlast the grace period."""
     deadline = time.monotonic() + _GRACE
     signalled: set[int] = set()
-    while _reap():
+    while _reap_and_check_for_children():
         is_late = time.monotonic() > deadline
         for pid in list_descendants(os.getpid()):
             if pid in signalled and not is_late:
@@ -157,7 +159,7 @@ def _terminate_all() -> None:
         time.sleep(0.02)
 
 
-def _reap() -> bool:
+def _reap_and_check_for_children() -> bool:
     """Collect the children that have ended, and return whether any children remain.
 
     A scan of /proc could not tell that: it would miss a process that is just getting a new parent.
@@ -165,15 +167,16 @@ def _reap() -> bool:
     try:
         while True:
             ended_pid, _ = os.waitpid(-1, os.WNOHANG)
-            if not ended_pid:
+            if not ended_pid:  # there are children, and all of them still run
                 return True
-    except ChildProcessError:
+    except ChildProcessError:  # there is no child at all
         return False
 
 
 def _list_parents() -> list[tuple[int, int]]:
     """List each live process as its own id and its parent's id."""
     if not _LINUX:
+        # Without /proc, ask ps for lines of `PID PARENT`. The `=` leaves out the heading.
         with os.popen("exec /bin/ps -A -o pid= -o ppid=") as table:  # noqa: S605
             return [(int(pid), int(parent)) for pid, parent in map(str.split, table)]
 

@@ -125,7 +125,10 @@ class UndoPreview:
     """Why the undo would not start, or ""."""
 
     def list_losses(self) -> list[tuple[str, str]]:
-        """Return what the node loses besides packages and accounts, each with the way to keep it, or with ""."""
+        """Return what the node loses besides packages and accounts, each with the way to keep it, or with "".
+
+        Each loss is a phrase that fits after "removes".
+        """
         templates = (
             (self.edited, LOST_EDITS),
             (self.referring, "a file that is named in your own {}, which may then fail to load"),
@@ -160,7 +163,8 @@ def read_shared_functions() -> str:
 
 def build_script(playbooks: Sequence[str], variables: Mapping[str, Any]) -> str:
     """Return the script for root whose output `parse_preview` reads."""
-    arguments = quote("1" if removes_packages(variables) else "0", *playbooks)
+    removes_packages_flag = "1" if removes_packages(variables) else "0"
+    arguments = quote(removes_packages_flag, *playbooks)
     preview_script = read_stripped_script(Path(__file__).with_suffix(".sh"))
     return "\n".join([f"set -- {arguments}", read_shared_functions(), preview_script])
 
@@ -199,7 +203,7 @@ def _parse_accounts(lines: Sequence[str]) -> dict[str, str]:
 
 
 def _parse_settings(lines: Sequence[str]) -> _Settings:
-    """Parse the lines that `sshd -T` has printed."""
+    """Parse the lines that `sshd -T` has printed, such as `allowusers ann bob`. A missing keyword reads as []."""
     settings: dict[str, list[str]] = defaultdict(list)
     for line in lines:
         keyword, _, value = line.partition(" ")
@@ -233,8 +237,9 @@ def _is_stricter(keyword: str, old: Sequence[str], new: Sequence[str]) -> bool:
     The two values must differ.
     """
     if keyword in _ENABLED:
-        return "yes" in old
-    if keyword in _DEMANDED and not _UNSET.issuperset(new):
+        return "yes" in old  # the values differ, so the new one is no
+    has_new_value = not _UNSET.issuperset(new)
+    if keyword in _DEMANDED and has_new_value:
         return True
     if keyword in _OFFERED:
         withdrawn = _split_lists(old) - _split_lists(new) - _UNSET
@@ -252,13 +257,14 @@ def _is_stricter(keyword: str, old: Sequence[str], new: Sequence[str]) -> bool:
     if keyword == "ListenAddress":
         new_hosts = _list_hosts(new)
         if new_hosts & _ANY_ADDRESS:
-            return False
+            return False  # sshd will listen on all addresses
         return not _list_hosts(old).issubset(new_hosts)
     return False
 
 
 def _is_root_login_stricter(old: Sequence[str], new: Sequence[str]) -> bool:
     """Whether the new value of PermitRootLogin is the stricter one. If both are unknown, assume that it is."""
+    # Go from the strictest value to the most lenient. The side whose value comes first is the stricter one.
     for value in _ROOT_LOGINS:
         if value in old:
             return False

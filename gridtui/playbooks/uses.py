@@ -54,15 +54,19 @@ def parse_uses(output: str) -> list[NodeUse]:
         uses.add(NodeUse(name, kind, clean(text, 200)))
 
     lines = output.splitlines()
-    if not lines or lines[-1] != "end":
+    if not lines or lines[-1] != "end":  # the script of `build_script` prints that last
         uses.add(NodeUse("", "unknown", "cannot tell who uses the node: its answer is incomplete"))
     return sorted(uses, key=lambda use: (use.user == "", use))
 
 
 @cache
 def _build_command(sudo: bool) -> str:
-    """Return the command that runs the script. With `sudo`, it runs as the login only if sudo fails."""
-    # $1 is the text of the script, and gridtui-uses becomes its name.
+    """Return the command that runs the script.
+
+    With `sudo`, it first tries as root without a password (`sudo -n`), and falls back to the login's own rights.
+    """
+    # `portable` passes the text of the script as $1. The script's name is gridtui-uses, and its argument is the login's
+    # state directory.
     command = '/bin/sh -c "$1" gridtui-uses "${XDG_STATE_HOME:-$HOME/.local/state}"'
     if sudo:
         command = f"sudo -n {command} || {command}"

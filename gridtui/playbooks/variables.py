@@ -49,7 +49,11 @@ def parse_extra(texts: Iterable[str]) -> tuple[dict[str, object], tuple[Path | M
 
 
 def parse_value(name: str, text: str) -> object:
-    """Parse the right side of `name=value`. Raises UsageError."""
+    """Parse the right side of `name=value`. Raises UsageError.
+
+    Booleans, lists and mappings are read as YAML. So are numbers and null, but only for a variable of a shipped
+    playbook. All else is text, which loses its outer quotes, and whose escape sequences are decoded.
+    """
     if not name.isidentifier():
         raise UsageError(f"invalid variable {name!r}", hint="use name=value")
 
@@ -69,7 +73,7 @@ def _decode_escape(match: re.Match[str]) -> str:
 def _parse_text(text: str) -> dict[str, object]:
     """Parse one `-e` that is not a file: a JSON or YAML mapping, or `name=value` pairs. Raises UsageError."""
     if _COLLECTION.match(text):
-        return _require_mapping(_parse_yaml(text, "-e"), "-e")
+        return _require_mapping(_parse_yaml(text, what="-e"), what="-e")
     starts_with_pair = re.match(r"\s*[^\s=]+=", text)
     if not starts_with_pair:
         raise UsageError(f"invalid variable {text!r}", hint="use name=value, JSON or @file")
@@ -123,18 +127,19 @@ def _read_file(path: Path) -> dict[str, object]:
     try:
         text = documents.read_text(path)
         is_encrypted = text.startswith(documents.VAULT_HEADER)
-        document = None if is_encrypted else documents.parse_yaml(text, path, lambda _warning: None)
+        document = None if is_encrypted else documents.parse_yaml(text, path, warn=lambda _warning: None)
     except InventoryError as error:
         raise UsageError(str(error)) from None
 
     if is_encrypted and not has_vault_password():
         raise UsageError(f"cannot decrypt {path}: no vault password", hint="add -J, or --vault-password-file FILE")
-    if document is None:
+    if document is None:  # encrypted or empty
         return {}
     return _require_mapping(document, str(path))
 
 
 def _require_mapping(document: object, what: str) -> dict[str, object]:
+    """Return parsed YAML as variables. Unless it is a mapping, raise UsageError, where `what` names its source."""
     if not isinstance(document, dict):
         raise UsageError(f"invalid variables in {what}: expected a mapping", hint='write {"name": "value"}')
     return {str(name): value for name, value in document.items()}
@@ -145,5 +150,6 @@ def _list_shipped_names() -> frozenset[str]:
     """Return the names of the shipped roles' variables: their defaults, and each `gridtui_...` that these mention."""
     names: set[str] = set()
     for path in shipped().glob("roles/*/defaults/main.yml"):
+        # This matches a key at the start of a line, such as `ssh_group:`, and any word that begins with `gridtui_`.
         names.update(re.findall(r"^\w+(?=:)|\bgridtui_\w+", path.read_text("utf-8"), re.M))
     return frozenset(names)

@@ -27,6 +27,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]
         _ask({"variable": str(varname)})
 
     def v2_runner_on_ok(self, result: Any) -> None:
+        """Ansible calls this after each successful task. If that was a `pause` for an answer, ask gridtui's user."""
         task = getattr(result, "task", None) or result._task  # public from ansible-core 2.19 on
         module = task.action.rpartition(".")[2]  # without a prefix such as `ansible.builtin.`
         if module != "pause":
@@ -34,6 +35,7 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]
         waits_for_answer = task.args.get("seconds") is None and task.args.get("minutes") is None
         if waits_for_answer:
             prompt = task.args.get("prompt") or task.get_name()
+            # With `register`, the playbook reads the typed answer. gridtui cannot supply that, and refuses.
             _ask({"prompt": str(prompt), "register": bool(task.register)})
 
 

@@ -6,6 +6,9 @@ through ssh as usual.
 
 Ansible sends a module as a Python script on standard input. That script contains the module's "archive": a ZIP file in
 base64, with the module and all that it imports.
+
+A `request` from the plugin has the `command`, sudo's `password`, and Ansible's options for the login, such as `host`,
+`port` and `ssh_args`. A `link` is the relay's state for one node: its connection and its workers.
 """
 
 from __future__ import annotations
@@ -71,15 +74,17 @@ def parse_command(command: str) -> tuple[str, str] | None:
     """Split one of Ansible's commands into the user for sudo ("" without sudo) and the shell text to run.
 
     Return None if the command has an unknown form.
+
+    `/bin/sh -c '/usr/bin/python3 && sleep 0'` gives `("", "/usr/bin/python3")`. Ansible itself appends the `sleep 0`.
     """
     text = _unwrap(command).removesuffix(" && sleep 0")
     if not text:
         return None
-    if "BECOME-SUCCESS-" not in text:
+    if "BECOME-SUCCESS-" not in text:  # Ansible has this mark in each command that changes the user
         return "", text
 
     sudo = _SUDO.fullmatch(text)
-    if not sudo:
+    if not sudo:  # another program, such as su, or sudo with other options
         return None
     inner = _AFTER_SUDO.fullmatch(_unwrap(sudo["command"]))
     if not inner:
@@ -91,6 +96,7 @@ def _unwrap(command: str) -> str:
     """Return the TEXT of `/bin/sh -c TEXT`, or "" for any other command."""
     with contextlib.suppress(ValueError, IndexError):
         text = shlex.split(command)[2]
+        # Building the command again proves that it has exactly this form.
         if command == quote("/bin/sh", "-c", text):
             return text
     return ""
@@ -115,7 +121,9 @@ class WarmWorker:
     """A worker.py that runs on a node. The SSH channel calls `received`, `received_stderr` and `closed`."""
 
     def __init__(self, password: str) -> None:
+        """Prepare a worker. `password` is for sudo, and empty if there is none."""
         self.busy = True
+        """Whether it is starting, or running a command."""
         self.wrong_password = False
         self.ended = asyncio.Event()
         self._password = password
@@ -136,6 +144,7 @@ class WarmWorker:
         start_python = quote(python, "-c", _BOOT)
         arguments = ["/bin/sh", "-c", f"{mark} exec {start_python}"]
         if user:
+            # With a password, sudo prints our prompt and reads the answer from its input (-S). Without, it fails (-n).
             prompt_options = ["-p", _PROMPT] if self._password else ["-n"]
             arguments = ["sudo", "-H", "-S", *prompt_options, "-u", user, *arguments]
         command = "exec " + portable("exec " + quote(*arguments))
@@ -144,6 +153,7 @@ class WarmWorker:
             async with time_limit(START_TIMEOUT):
                 self._channel = await connection.open(command, self)
                 self.received_stderr(b"")  # sudo may have asked already
+                # `_BOOT` prints the first line when it is ready for worker.py, and that prints the second when it runs.
                 await self._output.readuntil(b"gridtui-worker\n")
                 self._channel.write(_SOURCE)
                 await self._output.readuntil(b"gridtui-ready\n")
@@ -166,7 +176,7 @@ class WarmWorker:
         self._bytes_received = 0
         self._channel.write(_encode_message(request))
         try:
-            return await _read_message(self._output, 3)
+            return await _read_message(self._output, count=3)
         except (EOFError, ValueError):
             self.close()
             raise self._error or ConnectionLost("Python on the node ended or sent an invalid reply") from None
@@ -179,6 +189,7 @@ class WarmWorker:
             self._channel.write_eof()
 
     def received(self, data: bytes) -> None:
+        """Pass the worker's output on to the waiting reader. Too much output counts as a lost connection."""
         self._bytes_received += len(data)
         if self._bytes_received > MAX_OUTPUT:
             self.closed(ConnectionLost("a module's output is larger than 1 GiB"))
@@ -224,9 +235,11 @@ class WarmRelay:
     """Answers the plugin's requests for one batch of nodes."""
 
     def __init__(self, nodes: Sequence[Node], pool: Pool, settings: SshSettings, run: str, folder: Path) -> None:
+        """Prepare a relay. `run` is the id of the playbook run, and `folder` its private directory."""
         self._pool = pool
         self._settings = settings
         self._mark = f"{invocation.RUN_MARKER}={run}"
+        """The environment variable by which the processes of a stopped run are found on a node."""
         self._ssh_programs = ("ssh", str(folder / "ssh"))
         """ssh and gridtui's wrapper for it. The relay cannot stand in for any other program."""
         self._links: dict[str, list[_NodeWorkers]] = {}
@@ -262,14 +275,16 @@ class WarmRelay:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Read one request from the plugin, and send the reply."""
         with contextlib.closing(writer), contextlib.suppress(EOFError, ValueError, OSError):  # Ansible was stopped
-            header, data = await _read_message(reader, 2)
+            header, data = await _read_message(reader, count=2)
             reply = await self._answer(json.loads(header), data)
             writer.write(_encode_message(reply))
             await writer.drain()
 
     async def _answer(self, request: Mapping[str, str], data: bytes) -> Reply:
         """Run a request's command with `data` as its input, or decline it."""
-        if not request["command"]:  # reset_connection, reboot, wait_for_connection: the playbook wants new logins
+        if not request["command"]:
+            # Ansible resets the connection, as for reset_connection, reboot and wait_for_connection. The playbook wants
+            # new logins, so leave this host to ssh from now on.
             for workers in self._links.get(request["host"], ()):
                 workers.cold = True
             return _DECLINED
@@ -286,6 +301,7 @@ class WarmRelay:
         try:
             return await self._run(link, sudo_user, password, command, data)
         except SshError as error:
+            # The command may have run, so it must not be declined and sent again. The plugin reports a lost connection.
             link.cold = True
             return b"lost", b"", error.message.encode()
 
@@ -313,7 +329,10 @@ class WarmRelay:
         return None
 
     async def _connect(self, link: _NodeWorkers) -> bool:
-        """Log in to the node if that has not been tried yet. Return whether it has a usable connection."""
+        """Log in to the node if that has not been tried yet. Return whether it has a usable connection.
+
+        A node stays cold, and is left to ssh, if the login fails, or if its ssh options ask for forwarding.
+        """
         if not link.connection and not link.cold:
             link.cold = True  # until the login has succeeded, so that there is no second one
             with contextlib.suppress(SshError):
@@ -327,7 +346,11 @@ class WarmRelay:
         return link.connection.is_open
 
     async def _run(self, link: _NodeWorkers, user: str, password: str, command: str, data: bytes) -> Reply:
-        """Run a command in the worker for sudo's `user`, and start that worker if needed. Raises SshError."""
+        """Run a command in the worker for sudo's `user`, and start that worker if needed. Raises SshError.
+
+        `user` is empty without sudo, and `data` is the command's input. The command is declined if the worker is busy,
+        or cannot be started.
+        """
         assert link.connection
         python, archive = _find_module(command, data)
         key = (user, password)
@@ -381,7 +404,10 @@ async def serve(
 ) -> AsyncIterator[None]:
     """Run a relay for these nodes during the block. It listens on a socket in the run's private directory, `folder`.
 
-    It opens new connections. The dashboard's can be days old, and still have the groups and limits of that login.
+    `run` is the run's id, and `ask` prompts for a key's passphrase.
+
+    The relay opens new connections. Those of the dashboard can be days old, and still have the groups and limits of
+    that login.
     """
     async with Pool(settings, ask=ask, sends_environment=True) as pool:
         relay = WarmRelay(nodes, pool, settings, run, folder)

@@ -101,6 +101,7 @@ class Importer(importlib.abc.SourceLoader):
         return importlib.util.spec_from_loader(name, self)
 
     def get_filename(self, name: str) -> str:
+        """Return the path under `ARCHIVE_ROOT` for an import: `a.b` gives `a/b/__init__.py`, or else `a/b.py`."""
         path = ARCHIVE_ROOT + name.replace(".", "/")
         package_file = path + "/__init__.py"
         return package_file if package_file in self.files else path + ".py"
@@ -111,12 +112,16 @@ class Importer(importlib.abc.SourceLoader):
         return self.files[path]
 
     def get_code(self, name: str) -> Any:
+        """Return the compiled code for an import, and note which version of the file was imported."""
         path = self.get_filename(name)
         self.imported[path] = self.files[path]
         return compile_once(self.files[path], path)
 
     def prepare(self, archive: bytes) -> bool:
-        """Load what a module needs. Return False if it has to run in a Python of its own instead."""
+        """Make a module's archive the current one, import Ansible's common parts from it, and compile the rest.
+
+        Return False if the module cannot run from memory, and needs a Python process of its own.
+        """
         try:
             files = unpack(archive)
             if any(is_read_from_disk(path) for path in files) or self.conflicts_with_imported(files):
@@ -142,7 +147,10 @@ class Importer(importlib.abc.SourceLoader):
 
 
 def is_read_from_disk(path: str) -> bool:
-    """Whether a file of an archive shows that its module reads data from the archive on the disk."""
+    """Whether a file of an archive shows that its module needs the archive on the disk.
+
+    That is so for data files, and for the files of Ansible's mechanism that embeds them (`_embed`, embed.py).
+    """
     return not path.endswith(".py") or "/_embed/" in path or path.endswith("/embed.py")
 
 
@@ -176,6 +184,7 @@ def needs_new_worker(change_times: list[float], command: bytes, is_module: bool)
     """Whether the node has changed since `change_times` were read, or a module asks for another Python."""
     if read_change_times() != change_times:
         return True
+    # For a module, the command is only the path of the Python that should run it.
     return is_module and not is_this_python(os.fsdecode(command))
 
 
@@ -243,7 +252,7 @@ def communicate(child: int, data: bytes, stdin: int, stdout: int, stderr: int) -
         for pipe in readable:
             chunk = os.read(pipe, 1 << 16)
             output[pipe] += chunk
-            if not chunk:
+            if not chunk:  # the end of this output
                 open_outputs.remove(pipe)
                 os.close(pipe)
         if writable:
@@ -300,10 +309,11 @@ def serve() -> bytes:
                 is_warm = importer.prepare(archive)
                 sys.stdout.flush()  # or the child would inherit what an import has printed
 
+            # A "warm" child runs the wrapper in this Python. Any other becomes a shell, and reads `data` as its input.
             child, pipes = fork_with_pipes()
             if child == 0:
                 if not is_warm:
-                    exec_shell(command)
+                    exec_shell(command)  # never returns
                 return data
             child_input = b"" if is_warm else data
             send_reply(replies, *communicate(child, child_input, *pipes))

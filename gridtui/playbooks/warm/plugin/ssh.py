@@ -83,6 +83,7 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
     """Offers commands and small files to gridtui's relay, and leaves the rest to Ansible's own `ssh` connection."""
 
     def exec_command(self, cmd: str, in_data: bytes | None = None, sudoable: bool = True) -> Any:
+        """Run a command through the relay, or else through ssh. Return its exit status, output and error output."""
         # ssh gives such commands (raw, script, async) a terminal, which the relay cannot do.
         needs_terminal = sudoable and not in_data
         if not needs_terminal:
@@ -92,6 +93,7 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         return super().exec_command(self._mark(cmd), in_data=in_data, sudoable=sudoable)
 
     def put_file(self, in_path: str, out_path: str) -> Any:
+        """Copy a local file to the node: a small one through the relay. If that fails, Ansible copies it as usual."""
         if os.path.isfile(in_path) and os.path.getsize(in_path) <= MAX_FILE_BYTES:
             with open(in_path, "rb") as file:
                 content = file.read()
@@ -104,16 +106,19 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         return super().put_file(in_path, out_path)
 
     def reset(self) -> None:
-        self._offer(None, b"")
+        self._offer(command=None, data=b"")
         super().reset()
 
     def _mark(self, command: str) -> str:
-        """Add the variable by which a stopped run's processes are found: sshd, sudo and su may each drop it."""
-        mark = os.environ.get("GRIDTUI_RUN_MARK")
+        """Return the command with the variable by which the processes of a stopped run are found on the node.
+
+        It is set in the command itself, and again after sudo or su, because sshd, sudo and su may each drop it.
+        """
+        mark = os.environ.get("GRIDTUI_RUN_MARK")  # `NAME=VALUE`
         if not mark or not command.startswith(_SHELL):
             return command
         if self.become and self.become.success:
-            # This `echo` is the first thing that runs after sudo or su.
+            # `success` is a text that Ansible prints with `echo`, as the first thing after sudo or su.
             after_become = f"echo {self.become.success} ;"
             command = command.replace(after_become, f"{after_become} export {mark} ;")
         return f"env {mark} {command}"
@@ -124,7 +129,7 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         Return the exit status, the output and the error output; or None if the command was not run.
         """
         is_another_plugin = type(self) is not Connection  # one that extends this class
-        if not _SOCKET or is_another_plugin or self.get_option("password"):
+        if not _SOCKET or is_another_plugin or self.get_option("password"):  # a login with a password is left to ssh
             return None
 
         request = {name: str(self.get_option(name) or "") for name in _LOGIN_OPTIONS}
@@ -133,6 +138,7 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         header = json.dumps({**request, "command": command}).encode()
         status, stdout, stderr = _ask_relay(_SOCKET, header, data)
 
+        # The status is the command's exit status, or a word for another result. It is empty if the relay has ended.
         if status == b"declined":
             return None
         if status == b"password":
