@@ -5,6 +5,9 @@ is *blamed* on it, and raises no alert. The *controller* is the machine on which
 parent of all nodes that it cannot reach through its own fault.
 
 A node's *route* is the controller's local address from which it is reached, or '' if there is no route.
+
+A *verdict* is a node's state, with a *reason* for each problem. A *soft* reason is not confirmed yet. The rule `REACH`
+fails if a node is down, and the rule `PROBE` if it delivers no samples.
 """
 
 from __future__ import annotations
@@ -111,7 +114,9 @@ def estimate_skew(clocks: Collection[float]) -> float:
 def find_lost_routes(
     silent: frozenset[str], names: Iterable[str], route: Callable[[str], str | None]
 ) -> dict[str, list[str]]:
-    """Return the routes on which all nodes are `silent`, each with its nodes. A route needs at least `MIN_NODES`.
+    """Return the routes on which all nodes are silent, each with its nodes. A route needs at least `MIN_NODES`.
+
+    `names` are all nodes. `silent` are those that are down and do not even answer pings.
 
     `route` gives the local address that is used to reach a node. It gives '' if there is no route, and None for a local
     node or one behind a gateway.
@@ -141,8 +146,8 @@ def evaluate_controller(
 ) -> Verdict:
     """Return the verdict about the controller itself. `before` is the previous one.
 
-    `lost` has the nodes of each lost route. `behind` is the result of `estimate_skew`, and `clock` the rule for it.
-    Each of `outages` describes a failed source of samples.
+    `lost` has the nodes of each lost route. `behind` is the seconds by which the controller's clock is behind the
+    nodes, and `clock` has the thresholds for that. Each of `outages` describes a failed source of samples.
     """
     # A problem that continues keeps its start time. `min` is for a clock that was set back.
     starts = {}
@@ -162,7 +167,8 @@ def evaluate_controller(
     if clock_state is not State.OK:
         direction = "behind" if behind > 0 else "ahead of"
         distance = duration(abs(behind))
-        reasons.append(build_reason("clock", clock_state, f"the clock is {distance} {direction} the nodes", -behind))
+        text = f"the clock is {distance} {direction} the nodes"
+        reasons.append(build_reason("clock", clock_state, text, value=-behind))  # as for nodes, positive is ahead
 
     state = worst(*(reason.state for reason in reasons))
     since = now

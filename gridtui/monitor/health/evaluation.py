@@ -9,6 +9,11 @@ An *observation* is what was seen of a node at one moment. The *verdict* is the 
   shown, but does not affect the state. The first observation counts immediately.
 - A node's state is that of its worst trigger. The node *flaps* if that state changes too often.
 - A *gap* is a pause between two observations that is so long that the earlier counts no longer mean anything.
+- Two levels are about the whole node. `reach` has its critical trigger on while the node is down. `probe` has its
+  warning trigger on while a node that is not down delivers no samples.
+- A trigger's `count` is the number of samples in a row that contradict it so far.
+- A *relapse* is a short failure that ended before it was confirmed (see `relapses.py`).
+- The *boot clock* counts the seconds since this machine has booted, and cannot be set. It is 0 if it is unknown.
 """
 
 from __future__ import annotations
@@ -50,7 +55,7 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
     This is only a shortcut, and gives the same result. It runs for nearly every sample, so it calls few functions and
     reuses the verdict object.
     """
-    # The rules must be the same as last time. This also excludes a state that was read from a file.
+    # The rules must be the same as last time, which `source_rules` remembers. A state from a file lacks that field.
     verdict = health.verdict
     if health.source_rules is not rules.metrics or verdict.maintenance != rules.maintenance:
         return None
@@ -70,7 +75,7 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
     if not observation.reach.up or metrics is None or len(metrics) <= len(MEASURED_BY_MONITOR):
         return None
 
-    # Each value must be acceptable, and its metric must have been measured before.
+    # Each value must lie in its zone, where no threshold alerts. Its metric must have a level from an earlier sample.
     levels = health.levels
     get_value = metrics.get
     for metric, (low, high) in rules.zones.items():
@@ -80,7 +85,7 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
 
     if len(history) < FLAP_WINDOW:
         history = (*history, int(State.OK))
-    pace = max(_PACE_DECAY * health.pace, pause)
+    pace = max(_PACE_DECAY * health.pace, pause)  # the usual interval, as in `_advance_time`
     return HealthState(
         verdict,
         observation.time,
@@ -114,9 +119,12 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
 def _apply_observation(
     health: HealthState, observation: Observation, rules: Rules, now: float, pause: float
 ) -> HealthState:
-    """Return the state with updated triggers, relapses and history. Its verdict is still the old one."""
+    """Return the state with updated triggers, relapses and history. Its verdict is still the old one.
+
+    `pause` is the seconds since the previous observation.
+    """
     reach = observation.reach
-    if reach.pending:
+    if reach.pending:  # the attempt to reach the node has not finished
         return replace(health, probe=update_probe(health.probe, "not checked in time", rules, now))
 
     reach_level = update_reach(health.reach, observation, rules.reach, now, is_first=not health.seen)
@@ -126,9 +134,11 @@ def _apply_observation(
     levels = health.levels
     probe = health.probe
     relapses = health.relapses
+    # A node that answers again still counts as down until that is confirmed. Its metrics are ignored until then.
     if reach.up and not is_down and metrics is not None:
         levels = update_metrics(levels, observation, metrics, rules, now)
         relapses = track_relapses(relapses, health.levels, levels, rules, now, pause)
+        # `MEASURED_BY_MONITOR` are the ping statistics. Comparing the lengths first is only faster.
         has_only_pings = len(metrics) <= len(MEASURED_BY_MONITOR) and metrics.keys() <= MEASURED_BY_MONITOR
         is_silent = has_only_pings and not rules.ping_only
         probe = update_probe(probe, "reachable, but sends no samples", rules, now) if is_silent else INACTIVE
@@ -142,8 +152,9 @@ def _extend_history(
 ) -> tuple[int, ...]:
     """Return the recent states of a node, for flap detection, with the state of this observation at the end."""
     failed_layer = observation.reach.failed
-    if observation.setup and failed_layer is Layer.LOGIN:
-        return history  # a rejected login is no flapping: cron and the user may have different keys
+    is_login_rejected = observation.setup and failed_layer is Layer.LOGIN  # `setup` is an error that the user must fix
+    if is_login_rejected:
+        return history  # that is no flapping: cron and the user may have different keys
 
     # One failure counts at once. With debouncing, a node that answers every second time would stay healthy.
     if failed_layer:
@@ -165,12 +176,16 @@ def _build_unknown_verdict(before: Verdict, error: str, rules: Rules, now: float
 
 
 def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) -> Verdict:
-    """Derive a new verdict from the updated triggers of `health`, which still has the previous verdict."""
+    """Derive a new verdict from the updated triggers of `health`, which still has the previous verdict.
+
+    `reach` is what the latest observation has found, whereas `health.reach` is the debounced level.
+    """
     before = health.verdict
     is_down = health.reach.crit.on
     flaps = rules.flapping and is_flapping(health.history, before.flapping)
 
     reasons = _list_reach_reasons(health.reach, reach, rules.reach)
+    # That a node which is down sends no samples needs no reason. That it was not checked in time (`pending`) does.
     if health.probe is not INACTIVE and (not is_down or reach.pending):
         reasons += _list_probe_reasons(health.probe)
     if not is_down:  # the metrics of a node that is down are out of date
@@ -187,7 +202,15 @@ def _build_verdict(health: HealthState, reach: Reach, rules: Rules, now: float) 
     failed_layer = None
     if is_down:
         failed_layer = reach.failed or before.layer  # a node that answers again counts as down until that is confirmed
-    return Verdict(before.node, state, since, failed_layer, tuple(reasons), flaps, rules.maintenance)
+    return Verdict(
+        before.node,
+        state,
+        since,
+        layer=failed_layer,
+        reasons=tuple(reasons),
+        flapping=flaps,
+        maintenance=rules.maintenance,
+    )
 
 
 def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule) -> list[Reason]:
@@ -198,7 +221,7 @@ def _list_reach_reasons(level: RuleState, reach: Reach, rule: Rule) -> list[Reas
         return [Reason(REACH, State.CRITICAL, text, trigger.since, phase=ReasonPhase.RECOVERING)]
     if trigger.on:
         return [Reason(REACH, State.CRITICAL, f"down: {level.text}", trigger.since)]
-    if trigger.count:
+    if trigger.count:  # it has failed, but too few times to count as down
         return [Reason(REACH, State.CRITICAL, level.text, trigger.since, soft=True)]
     return []
 
@@ -211,7 +234,11 @@ def _list_probe_reasons(level: RuleState) -> list[Reason]:
 
 
 def _list_metric_reasons(key: str, level: RuleState) -> list[Reason]:
-    """Return the confirmed reason of a problem, if it has one, and a soft reason if it is about to get worse."""
+    """Return the confirmed reason of a problem, if it has one, and a soft reason if it is about to get worse.
+
+    `key` names the problem, such as `disk:/boot`. `level.warn_state` is WARNING, or UNKNOWN for a custom check that
+    reports that.
+    """
     metric, name = split_key(key)
     build_reason = partial(Reason, metric, text=level.text, value=level.value, object=name, phase=level.phase)
     if level.crit.on:
@@ -235,7 +262,8 @@ def _rank_reason(reason: Reason) -> tuple[bool, int, float]:
 def has_changed(before: Verdict | None, after: Verdict) -> bool:
     """Whether the state, layer, confirmed reasons, blame or muting changed.
 
-    State changes are ignored while a node flaps. A first verdict is a change unless it is OK.
+    A node is *blamed* on the gateway or controller whose failure makes it unreachable. While a node flaps, only the
+    start or end of blame or muting counts. A first verdict (`before` is None) is a change unless it is OK.
     """
     if before is None:
         return after.state is not State.OK
@@ -266,7 +294,7 @@ def _is_muted(verdict: Verdict) -> bool:
 def is_flapping(history: Sequence[int], before: bool) -> bool:
     """Whether a node's state changes too often. `before` says whether it was flapping at the previous observation."""
     if len(set(history)) < 2:
-        return False
+        return False  # the state has never changed
     rate = _compute_flap_rate(history)
     return rate >= FLAP_END if before else rate > FLAP_START
 
@@ -293,7 +321,7 @@ def _build_flapping_reason(history: Sequence[int], before: Verdict, now: float) 
     since = earlier_starts[0] if earlier_starts else now
     changes = sum(state != next_state for state, next_state in pairwise(history))
     text = f"flapping: {changes} changes in {len(history)} observations"
-    return Reason(FLAPPING, State.WARNING, text, since, float(changes))
+    return Reason(FLAPPING, State.WARNING, text, since, value=float(changes))
 
 
 # ---- time ----
@@ -302,16 +330,22 @@ def _build_flapping_reason(history: Sequence[int], before: Verdict, now: float) 
 def _measure_pause(health: HealthState, now: float, boot_clock: float) -> float:
     """Return the seconds since the last observation.
 
-    A forward jump of the clock does not count. The result is negative if the clock was set back.
+    A forward jump of the wall clock (`now`) does not count, because the boot clock does not show it. The result is
+    negative if the wall clock was set back.
     """
     pause = now - health.time
-    if 0 < health.boot_clock <= boot_clock:  # else it is unknown, or the controller has rebooted
+    is_boot_clock_usable = 0 < health.boot_clock <= boot_clock  # not if it is unknown, or this machine has rebooted
+    if is_boot_clock_usable:
         return min(pause, boot_clock - health.boot_clock)
     return pause
 
 
 def _advance_time(health: HealthState, now: float, boot_clock: float) -> HealthState:
-    """Return the state with its time set to `now`, handling clock jumps and long pauses."""
+    """Return the state with its time set to `now`, handling clock jumps and long pauses.
+
+    This also updates `pace`, the usual interval between observations. It follows a longer interval at once, and a
+    shorter one only slowly.
+    """
     if not health.time:  # the first observation
         return replace(health, time=now, boot_clock=boot_clock, verdict=replace(health.verdict, since=now))
 
@@ -361,7 +395,8 @@ def _reset_after_gap(health: HealthState) -> HealthState:
 
     def reset_level(level: RuleState) -> RuleState:
         if level.state is State.OK:
-            return INACTIVE
+            return INACTIVE  # the problem was not confirmed
+        # `missing` counts the samples without this metric. Some problems end after enough of them; now one is enough.
         return replace(level, warn=reset_trigger(level.warn), crit=reset_trigger(level.crit), missing=SATURATED)
 
     return replace(
@@ -380,8 +415,9 @@ def _reset_after_gap(health: HealthState) -> HealthState:
 def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
     """Drop the levels of rules that were removed or changed, so that new thresholds apply immediately."""
     if health.source_rules is rules.metrics:
-        return health
+        return health  # the state was evaluated with these very rules
 
+    # `limits` has the thresholds of each metric as text, such as `90/95`. The state has those that it was made with.
     kept_levels = {}
     for key, level in health.levels.items():
         metric, _ = split_key(key)
@@ -396,13 +432,14 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
 def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.0) -> HealthState:
     """Prepare a remembered state for a monitor that starts: the first value of each metric counts at once.
 
-    Rules with longer counts keep them, or each start would confirm the peaks that their user wants to ignore.
+    That does not apply to a rule that needs more bad samples in a row than the default, `LIVE_COUNT`. Otherwise, each
+    start would confirm the peaks that its user wants to ignore.
     """
     health = _reset_changed_rules(health, rules)
     health = _advance_time(health, now, boot_clock)
 
-    # A metric without a level looks as if it was never measured, so its first value counts at once. Only those keep
-    # their levels that have a problem or a longer count.
+    # A metric without a level looks as if it was never measured, so its first value counts at once. So drop all levels,
+    # except those of the metrics that have a problem or such a rule.
     kept_metrics = {split_key(key)[0] for key, level in health.levels.items() if level is not INACTIVE}
     for rule in (*rules.metrics.values(), *rules.objects.values()):
         if rule.raise_after > LIVE_COUNT:
@@ -429,6 +466,7 @@ def _prime_trigger(trigger: Trigger) -> Trigger:
 
 def drop_unmeasured(health: HealthState, keys: Container[str]) -> HealthState:
     """End the problems in `keys`, if they are no longer measured. The verdict follows at the next observation."""
+    # `missing` counts the latest samples in a row that had no value for the level.
     levels = {key: level for key, level in health.levels.items() if not (level.missing and key in keys)}
     if len(levels) == len(health.levels):
         return health

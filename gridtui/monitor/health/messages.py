@@ -39,7 +39,10 @@ def format_metric(metric: str, value: float) -> str:
 
 
 def describe_violation(metric: str, value: float, name: str = "", parts: Mapping[str, Any] = NOTHING) -> str:
-    """Describe a violated threshold. `name` is the file system or sensor. `parts` add the top process."""
+    """Describe a violated threshold, as in `/ is 96 % full`. `name` is the file system or sensor.
+
+    For memory and CPU, add the process that uses most of it, if `parts["top"]` names one for that resource.
+    """
     text = _describe_value(metric, value, clean(name, _MAX_NAME_LENGTH), parts)
     resource = TOP_RESOURCES.get(metric)
     top_process = parts.get("top", {}).get(resource)
@@ -102,12 +105,16 @@ def _describe_updates(metric: str, value: float, shown: str, parts: Mapping[str,
 
 
 def _describe_broken_packages(count: float, packages: object) -> str:
-    """Say what an upgrade has left behind, and how to fix it. `packages` is the sample's part of that name."""
-    broken = getattr(packages, "broken", None) or ()
+    """Say what an upgrade has left behind, and how to fix it.
+
+    `count` is the value of the metric `packages.broken`. `packages` is the result of the probe of that name, if any.
+    """
+    broken = getattr(packages, "broken", None) or ()  # the names of the packages that dpkg has not configured
     if getattr(packages, "has_failed_upgrade", False) and not broken:
         return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
 
     names = _join_names(broken) or _pluralise(count, "package", "packages")
+    # A node may have dpkg beside dnf. `gridtui updates` then uses dnf, which does not repair dpkg's packages.
     uses_dnf = getattr(packages, "manager", "") == "dnf"
     fix = "run `sudo dpkg --configure -a` on the node" if uses_dnf else "gridtui updates --apply"
     return f"dpkg has left {names} unconfigured; fix: {fix}"
@@ -126,7 +133,7 @@ def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str
             return f"intrusion detection has not reported for {shown}"
         case "ids.changed.age":
             return f"files were not compared with the baseline for {shown}"
-        case "posture.drift":
+        case "posture.drift":  # the number of regressions since the previous security scan; the part lists them
             if not value:
                 return "no posture drift"
             regressions = _join_names(parts.get("posture", ()))
@@ -140,8 +147,8 @@ def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str
 
 def describe_outage(reach: Reach) -> str:
     """Say in everyday words how a node is down. An unusual error is quoted."""
-    layer = reach.failed
-    failure = reach.tcp_failure
+    layer = reach.failed  # the first layer that fails; ICMP means that neither ping nor TCP is answered
+    failure = reach.tcp_failure  # None unless the connection was refused or got no reply
     if failure and not failure.is_refused:
         if layer is Layer.ICMP:
             return "no reply to ping or SSH"
@@ -155,7 +162,9 @@ def describe_outage(reach: Reach) -> str:
 def describe_recovery(metric: str, value: float | None, was: str, count: int, needed: int) -> str:
     """Explain why a problem lasts although its value has recovered. `was` is the text of the problem.
 
-    `count` good samples in a row were seen, of the `needed` ones. It is 0 while the value is within the margin.
+    For example: `back to 80 %, 1 of 5 times in a row (was: / is 96 % full)`. `value` is None if it is not to be shown.
+    `count` good samples in a row were seen, of the `needed` ones. It is 0 while the value is still too close to the
+    threshold to count as good.
     """
     recovery = "fine again" if value is None else f"back to {format_metric(metric, value)}"
     why = f"{count} of {needed} times in a row" if count else "still close to the threshold"
@@ -225,7 +234,7 @@ def _format_number(value: float) -> str:
 
 
 def get_clock_error(parts: Mapping[str, Any]) -> float:
-    """Return the error bound of the clock offset in seconds; 0 if unknown."""
+    """Return by how many seconds the measured offset of the node's clock may be wrong; 0 if that is unknown."""
     bound = getattr(parts.get("clock"), "error", None)
     if isinstance(bound, int | float) and math.isfinite(bound) and bound > 0:
         return float(bound)

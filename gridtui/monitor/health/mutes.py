@@ -11,6 +11,10 @@ A *mute* suppresses a node's alert, but does not change its state. There are thr
 
 A problem is named by its *key*: a rule such as `disk`, or a rule and an object such as `disk:/boot`. `Mute.rules` has
 the keys and states that a mute covers. There, a bare rule covers all its objects.
+
+A mute expires at `until`, or never if that is None. `ended` is set when a user ends it, or when the problems of an
+acknowledgement are resolved. A *verdict* is a node's state, with a *reason* for each problem. A *soft* reason is not
+confirmed yet. A node is *blamed* if its gateway or this machine is the reason why it is down.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ def get_location(node: Node) -> str:
     """Return the address and port, which distinguish nodes of the same name."""
     if node.local:
         return "local"
+    # `public` gives `<vault>` for a value that is encrypted in the inventory, so that no secret is stored.
     address = node.public("address")
     port = node.public("port") or 22
     return f"{address}:{port}"
@@ -122,7 +127,7 @@ def is_active(mute: Mute, now: float) -> bool:
     """Whether a mute can have an effect at this time.
 
     A mute with a duration expires by the wall clock, or by the time that has really passed if the clock was set back.
-    It does not count if it begins in the future, except within a short lead.
+    Such a mute does not count if it begins further in the future than its own duration, or than `MAX_LEAD`.
     """
     if mute.until is None:
         # An acknowledgement that has ended still covers the old alert, for a check that has not seen its end.
@@ -140,7 +145,7 @@ def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
     """Return what stays stored of mutes that a user ends.
 
     A silence or maintenance stays as a period in the past, because it still covers a reboot that is noticed later.
-    Nothing stays of the other kinds.
+    That period is at most `RETENTION` long, and `ended == until` marks it. Nothing stays of the other kinds.
     """
     expired = []
     for mute in mutes:
@@ -161,7 +166,7 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
     starts = {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
     for mute in mutes:
         if not mute.rules:
-            continue
+            continue  # a silence or maintenance, which names no problems
         for key, state in get_violations(verdict).items():
             if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
@@ -179,7 +184,9 @@ def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
         return False  # the problem has got worse
     if mute.ended is None:
         return True
-    return since <= mute.ended - measure_setback(mute)  # a problem that began later is a new one
+    # An acknowledgement that has ended covers only the old problem. One that began after the end is a new one.
+    ended_by_current_clock = mute.ended - measure_setback(mute)
+    return since <= ended_by_current_clock
 
 
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
@@ -190,12 +197,13 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     active = [mute for mute in mutes if is_active(mute, now)]
     covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active)
-    if len(acknowledged) == len(get_violations(verdict)):
+    are_all_acknowledged = len(acknowledged) == len(get_violations(verdict))
+    if are_all_acknowledged:
         covering += acknowledged.values()
 
     if not covering:
         if verdict.mute is None and verdict.acknowledged == acknowledged.keys():
-            return verdict
+            return verdict  # it is up to date
         return replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
 
     strongest = min(covering, key=lambda mute: _STRONGEST_FIRST.index(mute.kind))
@@ -206,7 +214,7 @@ def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
 def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
     """Return the keys of the problems that a mute covers, and that the verdict no longer has."""
     if mute.ended is not None or mute.kind is MuteKind.REBOOTING:
-        return set()
+        return set()  # it has ended already, or is a planned reboot, which a healthy verdict does not end
     if is_unobserved(verdict):
         return set()  # while a node is down, its metrics are unknown
     if mute.kind is MuteKind.ASLEEP:
@@ -216,21 +224,23 @@ def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
 
     covered_keys = {key for key, _ in mute.rules}
     present_keys = get_violations(verdict).keys()
-    present_rules = {split_key(key)[0] for key in present_keys}
+    present_rules = {split_key(key)[0] for key in present_keys}  # `disk` is not resolved while `disk:/boot` lasts
     return covered_keys - present_keys - present_rules
 
 
 def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
     """Split an acknowledgement in two: one for the problems that continue, and one for those that have ended.
 
-    `ended` has the time at which each problem ended, by key. A part without problems is left out.
+    `ended` has the time at which each problem ended, by key. A part without problems is left out. The mute stays as it
+    is if it has ended already, is a planned reboot, or covers none of these problems.
     """
     resolved = tuple((key, state) for key, state in mute.rules if key in ended)
     continuing = tuple((key, state) for key, state in mute.rules if key not in ended)
     if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not resolved:
         return [mute]
 
-    # The clock may have been set back, and an end in the future would cover new problems.
+    # The ended part gets times by the current clock. If that was set back, the old start may lie in the future. The end
+    # would then lie there too, and would cover new problems.
     since = min(mute.since - measure_setback(mute), time.time())
     last_end = max(ended[key] for key, _ in resolved)
     ended_part = replace(mute, since=since, rules=resolved, ended=max(since, last_end), clock=ClockMark.take())
@@ -251,12 +261,15 @@ def _is_obsolete(mute: Mute, now: float) -> bool:
     if mute.kind not in _SELECTIVE_KINDS:
         return False  # maintenance without an end
     if mute.ended is None:
-        return now - mute.since > MAX_ACK_AGE
+        return now - mute.since > MAX_ACK_AGE  # an acknowledgement or sleep that is still open
     return now - mute.ended > RETENTION
 
 
 def to_json(mutes: Iterable[Mute], before: Any = None) -> dict[str, Any]:
-    """Serialise mutes. Keys and entries of the previous document, `before`, stay if this version cannot read them."""
+    """Return the JSON document for these mutes. `before` is the document that it replaces.
+
+    Its unknown keys, and the mutes in it that this version cannot read, are kept. A newer release may have added them.
+    """
     if not isinstance(before, dict):
         before = {}
     entries = [_write_mute(mute) for mute in mutes]
@@ -298,9 +311,9 @@ def _read_mute(item: Any) -> Mute | None:
     """Read a mute that `_write_mute` has written; None if it is invalid."""
     if not isinstance(item, dict):
         return None
-    kind = _read_kind(item.get("hush"))
+    kind = _read_kind(item.get("hush"))  # the stored name of `kind`
     node = item.get("node")
-    place = item.get("place")
+    place = item.get("place")  # see `get_location`
     since = read_number(item.get("since"))
     if kind is None or since is None or not isinstance(node, str) or not isinstance(place, str):
         return None
@@ -328,6 +341,7 @@ def _read_mute(item: Any) -> Mute | None:
         ended=read_number(item.get("ended")),
         place=place,
         clock=ClockMark.from_json(item.get("clock")),
+        # Earlier releases lack this key. Only their comment says that the node itself had scheduled the reboot.
         is_scheduled=item.get("scheduled", is_scheduled_reboot(why)) is True,
     )
 

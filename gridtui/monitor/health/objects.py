@@ -52,6 +52,7 @@ def read_objects(
     `value` is the metric's value for the whole node. `is_watched` says whether an object has thresholds. `failing` are
     the objects that were bad when they were last measured.
     """
+    # Most rules get finished readings with the sample. Those of gauges and units are built here from other parts.
     readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     if metric in _GAUGES:
         readings = _read_gauge(metric, parts) or None
@@ -63,12 +64,16 @@ def read_objects(
 def _read_units(
     failed_count: float, parts: Mapping[str, Any], is_watched: Callable[[str], object], failing: Container[str]
 ) -> dict[str, Reading]:
-    """Return a reading for each failed systemd unit. Each value is the number of watched units that have failed."""
+    """Return a reading for each failed systemd unit. Each value is the number of watched units that have failed.
+
+    `failed_count` is the number of units that systemd lists as failed. `read_objects` explains the other arguments.
+    """
     failed = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
 
     # systemd no longer lists a unit after a reboot, or while it runs again. Its problem lasts until it has succeeded.
-    unproven = dict.fromkeys(parts.get("awaited_units", ()), "has failed, and has not succeeded since the reboot")
-    running = parts.get("unfinished")
+    failed_before_reboot = parts.get("awaited_units", ())
+    unproven = dict.fromkeys(failed_before_reboot, "has failed, and has not succeeded since the reboot")
+    running = parts.get("unfinished")  # the units whose current run has no result yet; no tuple if that is unknown
     if isinstance(running, tuple):
         unproven |= dict.fromkeys(running, "has failed and is running again")
     still_failing = {name: text for name, text in unproven.items() if name in failing and name not in failed}
@@ -80,7 +85,7 @@ def _read_units(
 
 
 def _list_items(parts: Mapping[str, Any], part: str, name_attribute: str) -> list[tuple[str, Any]]:
-    """Return the name and the value of each item in one part of a sample; nothing if that part was not measured."""
+    """Return each item in one part of a sample with its name, as `(name, item)`; nothing if it was not measured."""
     items = parts.get(part)
     if not isinstance(items, tuple):
         return []
@@ -104,7 +109,7 @@ def _read_gauge(metric: str, parts: Mapping[str, Any]) -> dict[str, Reading]:
             continue  # read-only images are normally full; the metric ignores them too
 
         if gauge.part == "gpus":
-            key = str(index)
+            key = str(index)  # cards of the same model share a name
             title = f"GPU {index} ({name})"
         else:
             key = name
@@ -144,7 +149,7 @@ def find_stored_objects(rule: str, text: str) -> list[str]:
 
     first_name = match[1]
     other_names = text[match.end() :]
-    other_names = re.sub(r"^ \(also (.*)\)$", r"\1", other_names)
+    other_names = re.sub(r"^ \(also (.*)\)$", r"\1", other_names)  # ` (also a, b)` becomes `a, b`
     other_names = re.sub(r" and \d+ more$", "", other_names)
     names = [first_name, *other_names.split(", ")]
     return [re.sub(r"^GPU (\d+) .*", r"\1", name) for name in names if name]  # `GPU 0 (A100)` becomes `0`

@@ -1,6 +1,9 @@
 """Alert policies: judge a group by how many of its nodes have a problem, instead of node by node.
 
 With a policy, single failed nodes no longer raise alerts. There is one alert when too many have failed.
+
+A *verdict* is a node's state, with a *reason* for each problem. A *soft* reason is not confirmed yet. A node that is
+down is *blamed* on the gateway, or on the *controller* (this machine), whose failure explains that.
 """
 
 from __future__ import annotations
@@ -84,7 +87,10 @@ class PolicyResult:
 
 
 def parse_policy(name: str, table: object) -> Policy:
-    """Parse a table of the setting `policies`. Raises SettingsError."""
+    """Parse a table of the setting `policies`, such as `{nodes = "@render", warn = 2, crit = "10%"}`.
+
+    By default, a policy counts which of all nodes are down. Raises SettingsError.
+    """
     name = clean(name, _MAX_TEXT_LENGTH)
     where = f"policies.{name}"
     if not isinstance(table, dict) or not ("warn" in table or "crit" in table):
@@ -105,12 +111,15 @@ def parse_policy(name: str, table: object) -> Policy:
             raise SettingsError(f"{where}.{key}: {error.message}", hint=error.hint) from None
         limits.append((state, limit, is_percentage))
 
-    nodes = str(table.get("nodes", "@*"))
+    nodes = str(table.get("nodes", "@*"))  # `@*` selects all nodes
     return Policy(name, nodes, rule, tuple(limits))
 
 
 def _parse_problem(text: str, where: str) -> str:
-    """Turn the setting `problem` of the policy `where` into `Policy.rule`. Raises SettingsError."""
+    """Turn a policy's setting `problem`, such as `down` or `disk:/home`, into `Policy.rule`.
+
+    `where` names the policy in errors. Raises SettingsError.
+    """
     rule, object_name = split_key(text.strip())
     rule = rule.lower()
     problem = join_key(rule, object_name)
@@ -135,7 +144,7 @@ def evaluate_policies(members: Mapping[Policy, Iterable[str]], verdicts: Mapping
         state_without_mutes = policy.evaluate(len(affected), total)
         is_muted = state is not state_without_mutes
         is_unknown = not all(verdict.known for verdict in checked)
-        results.append(PolicyResult(policy, state, matching, total, is_muted, is_unknown))
+        results.append(PolicyResult(policy, state, matching, total, muted=is_muted, unknown=is_unknown))
     return results
 
 
@@ -144,8 +153,8 @@ def _is_counted(verdict: Verdict, verdicts: Mapping[str, Verdict]) -> bool:
     if verdict.maintenance or verdict.mute or verdict.blamed == CONTROLLER:
         return False
     # A node behind a failed gateway is lost to the group, so it counts, unless that gateway is muted.
-    gateway = verdicts.get(verdict.blamed or "")
-    return gateway is None or gateway.alert
+    gateway = verdicts.get(verdict.blamed or "")  # None if the node is blamed on nobody
+    return gateway is None or gateway.alert  # `alert` is false for a muted node
 
 
 def find_covered(results: Iterable[PolicyResult], verdicts: Mapping[str, Verdict]) -> set[tuple[str, str]]:
@@ -172,6 +181,7 @@ def bind_policies(settings: Settings, inventory: Inventory) -> tuple[dict[Policy
             selection = select(policy.nodes)
         except SelectionError as error:
             raise SettingsError(f"policies.{policy.name}.nodes: {error.message}", hint=error.hint) from None
+        # `needs` is the live data for a condition such as `disk>90`. `fields` is what its conditions test.
         if selection.needs or "state" in selection.fields:
             raise SettingsError(
                 f"policies.{policy.name}.nodes cannot depend on live values", hint="use names, groups and labels"

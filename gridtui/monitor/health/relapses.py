@@ -33,7 +33,8 @@ def track_relapses(
 ) -> dict[str, Relapses]:
     """Return the `known` short failures of each problem, updated for one more sample.
 
-    That sample came after a `pause` in seconds, and has turned the levels `before` into `after`.
+    That sample came after a `pause` in seconds, and has turned the levels `before` into `after`. A level without a
+    problem is `INACTIVE`, or absent. Problems that have been calm for long enough are left out.
     """
     tracked = {}
     for key, old in known.items():
@@ -44,23 +45,26 @@ def track_relapses(
     for key, level in before.items():
         if _is_unconfirmed(level) and after.get(key, INACTIVE) is INACTIVE:  # a short failure has just ended
             earlier = tracked.get(key) or Relapses(count=0, since=now, text="")
-            tracked[key] = Relapses(earlier.count + 1, earlier.since, level.text)
+            tracked[key] = Relapses(count=earlier.count + 1, since=earlier.since, text=level.text)
 
     return {key: relapses for key, relapses in tracked.items() if _is_tracked(key, rules)}
 
 
 def _is_unconfirmed(level: RuleState) -> bool:
     """Whether the latest sample showed a problem that is not confirmed yet."""
+    # `state` stays OK until the problem is confirmed. `missing` counts the latest samples that lacked the metric.
     return level is not INACTIVE and level.state is State.OK and not level.missing
 
 
 def _is_tracked(key: str, rules: Rules) -> bool:
     """Whether short failures of this problem should raise an alert."""
     metric, name = split_key(key)
-    if not rules.flapping or metric not in FAULT_RULES or rules.is_off(key):
+    detects_flapping = rules.flapping
+    if not detects_flapping or metric not in FAULT_RULES or rules.is_off(key):
         return False
     rule = rules.find(metric, name)
-    return rule is not None and rule.raise_after <= LIVE_COUNT  # a longer count says that short failures are expected
+    # A user who demands more bad samples in a row than the default, `LIVE_COUNT`, expects short failures.
+    return rule is not None and rule.raise_after <= LIVE_COUNT
 
 
 def list_relapse_reasons(tracked: Mapping[str, Relapses]) -> list[Reason]:
@@ -69,5 +73,6 @@ def list_relapse_reasons(tracked: Mapping[str, Relapses]) -> list[Reason]:
     for key, relapses in tracked.items():
         if relapses.count >= MIN_FAILURES:
             text = f"flapping: {relapses.count} short failures, last: {relapses.text}"
-            reasons.append(Reason(FLAPPING, State.WARNING, text, relapses.since, float(relapses.count), object=key))
+            count = float(relapses.count)
+            reasons.append(Reason(FLAPPING, State.WARNING, text, relapses.since, value=count, object=key))
     return reasons

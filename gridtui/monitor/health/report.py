@@ -2,6 +2,9 @@
 
 A *verdict* is a node's state with a *reason* for each problem. A *soft* reason is not confirmed yet. A node is *blamed*
 on the gateway or the *controller* (the machine on which gridtui runs) whose failure makes it unreachable.
+
+`Verdict.alert` says that a node is unhealthy, and neither muted nor blamed. `Verdict.known` says that it was checked.
+A *policy* raises one alert for a group of nodes, and so *covers* the problems of the single nodes that it counts.
 """
 
 from __future__ import annotations
@@ -92,6 +95,7 @@ class NodeReport:
         """Whether the node was not checked in time."""
         if self.verdict.state is not State.UNKNOWN:
             return False
+        # A node that was checked can be UNKNOWN too, for example if it sends no samples. It has a reason and a reach.
         return not self.verdict.reasons or self.reach is None or self.reach.pending
 
     @property
@@ -169,7 +173,7 @@ def _find_uncovered_state(verdict: Verdict, covered: set[tuple[str, str]]) -> St
         if (verdict.node, reason.key) not in covered and reason.key not in verdict.acknowledged
     ]
     if len(uncovered) == len(confirmed):
-        return verdict.state
+        return verdict.state  # nothing is left out, and a node can be UNKNOWN without any reason
     return worst(*(reason.state for reason in uncovered))
 
 
@@ -185,7 +189,7 @@ def _categorise(node: NodeReport) -> str:
     if verdict.blamed is not None:
         return "blamed"
     if verdict.mute is not None:
-        return verdict.mute.kind.value
+        return verdict.mute.kind.value  # such as `silenced`, `acknowledged` or `rebooting`
     return "down" if node.down else verdict.state.name.lower()
 
 
@@ -224,12 +228,12 @@ def _rank_alert(alert: Alert) -> tuple[bool, int, bool, float]:
     """Return a sort key: the controller first, as it may explain the rest. Then worst, down and newest first."""
     verdict = alert.verdict
     is_node = alert.node != CONTROLLER
-    is_reachable = verdict.layer is None
+    is_reachable = verdict.layer is None  # only a node that is down has a failed layer
     return (is_node, _WORST_FIRST.index(verdict.state), is_reachable, -verdict.problem_since)
 
 
 def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
-    """Return one alert per unhealthy node, with blamed nodes under their parent.
+    """Return one alert per unhealthy node. A blamed node gets none, but is listed in that of the node it is blamed on.
 
     Nodes that are asleep or not checked yet are skipped.
     """
@@ -243,7 +247,7 @@ def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
         else:
             unhealthy[verdict.node] = verdict
 
-    # A parent may recover just before its children; they are then in no entry.
+    # A gateway may recover just before the nodes behind it. They are then in no alert.
     alerts = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
     alerts.sort(key=_rank_alert)
     return AlertGroups(

@@ -92,6 +92,7 @@ class Range:
     def clears(self, value: float, margin: float | None = None) -> bool:
         """Whether `value` is acceptable by at least `margin`, in the metric's unit (default: 5 % of the edge).
 
+        An alert ends only then, so that a value near the threshold does not raise it again and again.
         An edge at 0 has no margin, because `0:90` only means "up to 90". The margin is limited to a quarter of the
         range, so some value always clears it.
         """
@@ -126,7 +127,10 @@ def _compute_margin(edge: float, margin: float | None) -> float:
 
 
 def _parse_number(text: str, unit: str, range_text: str) -> float:
-    """Parse one number of the range `range_text`. Raises ValueError, which names the range if there is more to it."""
+    """Parse `text`, one number of the range `range_text`.
+
+    Raises ValueError. Its message also quotes the range, unless that consists of this number only.
+    """
     try:
         return parse_quantity(text, unit) + 0.0  # avoids -0.0
     except UsageError as error:
@@ -207,7 +211,11 @@ class Rules:
         )
 
     def find(self, metric: str, name: str) -> Rule | None:
-        """Return the rule for the object `name` of a metric; None if it has no thresholds."""
+        """Return the rule for the object `name` of a metric; None if it has no thresholds.
+
+        The last object rule whose pattern matches wins, and otherwise the metric's own rule. A pattern may have
+        wildcards, and may omit the `.service` of a unit.
+        """
         rule = self.metrics.get(metric)
         for key, object_rule in self.objects.items():
             if object_rule.metric != metric:
@@ -224,9 +232,9 @@ class Rules:
         """Whether no rule or custom check looks for the problem `key`. If such a problem ends, it was not repaired."""
         metric, name = split_key(key)
         if metric in ("", REACH, PROBE, FLAPPING):
-            return False  # these need no threshold
+            return False  # these need no threshold; '' is the key of a bad state without a reason
         if metric == CHECK and all(check.name != name for check in self.checks):
-            return True
+            return True  # the custom check was removed
         return self.find(metric, name) is None
 
     def __post_init__(self) -> None:
@@ -274,7 +282,7 @@ def _find_acceptable_zone(rules: Iterable[Rule]) -> tuple[float, float]:
 
 
 def _default(metric: str, warn: str = "", crit: str = "", clear: float | None = None) -> Rule:
-    """Build one of `DEFAULT_RULES`. An empty text means that the rule lacks that threshold."""
+    """Build one of `DEFAULT_RULES`. An empty text means that the rule lacks that threshold. `clear` is its margin."""
     warn_range = Range.parse(warn) if warn else None
     crit_range = Range.parse(crit) if crit else None
     return Rule(metric, warn_range, crit_range, clear)
@@ -369,7 +377,7 @@ def rules_for(
     """
     count = LIVE_COUNT if live else _CHECK_COUNT
     rules = {name: replace(rule, raise_after=count, clear_after=count) for name, rule in DEFAULT_RULES.items()}
-    # The live monitor already confirms in three ways that a node is unreachable.
+    # The live monitor confirms by itself that a node is unreachable, so one observation is enough there.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
 
@@ -381,16 +389,17 @@ def rules_for(
     reach = rules.pop(REACH)
     object_rules = {key: rule for key, rule in rules.items() if ":" in key}
     metric_rules = {key: rule for key, rule in rules.items() if ":" not in key}
-    watched = {rule.metric for rule in rules.values() if rule.warn or rule.crit}
+    watched = {rule.metric for rule in rules.values() if rule.warn or rule.crit}  # the metrics that have a threshold
     if not node.checks:
-        watched.discard(CHECK)
+        watched.discard(CHECK)  # the rule for custom checks
 
-    limits_updates = not UPDATE_COUNTS.isdisjoint(watched)
-    if limits_updates:
-        # Old package lists would pass any limit on the number of updates. So would a count that is missing.
+    has_update_threshold = not UPDATE_COUNTS.isdisjoint(watched)
+    if has_update_threshold:
+        # Old package lists would pass any limit on the number of updates. So would a count that is missing. So both of
+        # these get a warning, unless the user has set a rule for them.
         for metric, limit in (("updates.age", MAX_LISTS_AGE), ("updates.unknown", 0)):
             if metric not in metric_rules:
-                metric_rules[metric] = Rule(metric, Range(0, limit), raise_after=count, clear_after=count)
+                metric_rules[metric] = Rule(metric, warn=Range(0, limit), raise_after=count, clear_after=count)
                 watched.add(metric)
 
     return Rules(
@@ -404,7 +413,7 @@ def rules_for(
         checks=node.checks,
         sudo=settings.posture.sudo,
         ping_only=node.ping_only,
-        counts_updates=live or limits_updates,
+        counts_updates=live or has_update_threshold,  # counting takes seconds, so a check avoids it
     )
 
 
@@ -424,6 +433,7 @@ def _read_configured_overrides(node: Node, settings: Settings) -> tuple[list[_Ov
             if key == FLAPPING:
                 detects_flapping = _parse_bool(value, f"{where}.{key}")
                 continue
+            # `reach` is valid, but no metric. It and `flapping` are passed on as suggestions for a misspelt key.
             problem = None if key == REACH else _find_key_problem(key, REACH, FLAPPING)
             if problem:
                 raise SettingsError(f"{where}: {problem.message}", hint=problem.hint)
@@ -432,7 +442,10 @@ def _read_configured_overrides(node: Node, settings: Settings) -> tuple[list[_Ov
 
 
 def _list_option_overrides(option: str, limits: Mapping[str, Range | None]) -> list[_Override]:
-    """Express the values of the option `warn` or `crit` as the tables that the settings would have."""
+    """Express the values of the option `warn` or `crit` as the tables that the settings would have.
+
+    `--warn disk=80` becomes `{"warn": "80"}` for the key `disk`. A limit of None switches that threshold off.
+    """
     overrides = []
     for key, limit in limits.items():
         table = {option: str(limit) if limit else None}
@@ -448,7 +461,7 @@ def _apply_overrides(rules: dict[str, Rule], overrides: Iterable[_Override], cou
         without_thresholds = Rule(metric, raise_after=count, clear_after=count)
         metric_rule = rules.setdefault(metric, without_thresholds)
         inherited = rules.get(key, metric_rule)
-        rules[key] = _parse_rule(inherited, value, where) or without_thresholds
+        rules[key] = _parse_rule(inherited, value, where) or without_thresholds  # None means `off`
 
 
 def rules_by_node(
@@ -508,7 +521,7 @@ def _find_key_problem(key: str, *other_names: str) -> _KeyProblem | None:
         metrics_with_objects = ", ".join(sorted(OBJECT_RULES))
         return _KeyProblem(f"{metric} has no objects", f"these have: {metrics_with_objects}")
     lacks_mount_point = metric.startswith("disk") and not name.startswith(("/", "*"))
-    if not name or name.startswith(" ") or lacks_mount_point:
+    if not name or name.startswith(" ") or lacks_mount_point:  # as in `disk:`, `disk: /boot` or `disk:boot`
         return _KeyProblem(f"invalid object in {key!r}", "write it as in disk:/boot or units.failed:backup.service")
     return None
 
@@ -544,7 +557,7 @@ def _parse_rule(rule: Rule, value: Any, where: str) -> Rule | None:
             raise SettingsError(f"{where}: cannot disable this rule", hint="use `gridtui_maintenance: true` instead")
         return None
 
-    if isinstance(value, str) and rule.metric != REACH:
+    if isinstance(value, str) and rule.metric != REACH:  # `reach` has no thresholds, only counts
         warn, slash, crit = value.partition("/")
         if not slash:
             hint = "write `warn/crit` as in 80/90, a table, or off"
@@ -606,6 +619,6 @@ def _parse_range(item: Any, metric: str, where: str) -> Range:
 def _parse_margin(item: Any, metric: str, where: str) -> float:
     """Parse a margin, which is written like the end of a range: `2`, `2%`, `512M`. Raises SettingsError."""
     limit = _parse_range(item, metric, where)
-    if limit.start != 0 or limit.inside or math.isinf(limit.end):
+    if limit.start != 0 or limit.inside or math.isinf(limit.end):  # a plain number N gives the range `0:N`
         raise SettingsError(f"{where}: invalid margin {item!r}; use a number of 0 or more")
     return limit.end

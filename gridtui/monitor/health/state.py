@@ -1,6 +1,7 @@
 """An observation of a node, the health state that is kept between observations, and that state's JSON form.
 
-A *level* (`RuleState`) is the state of one rule for one object, such as the rule `disk` for /boot.
+A *level* (`RuleState`) is the state of one rule for one object, such as the rule `disk` for /boot. Its *key* is
+`disk:/boot`, or just the rule's name if there is no object. `clean` sanitises a text for display.
 
 Stored state may be old or damaged. Unreadable parts are dropped, because a fresh evaluation is better than a failed
 check. So the `_read_…` functions take any JSON value, and return None or an empty value if it is invalid.
@@ -207,7 +208,8 @@ class HealthState:
 
         levels = _read_dict(document.get("levels"))
         limits = _read_dict(document.get("limits"))
-        login_has_failed = document.get("layer") == Layer.LOGIN  # older versions did not write `setup`
+        # Older versions did not write `RuleState.setup`. For them, a failed login counts as a setup error.
+        login_has_failed = document.get("layer") == Layer.LOGIN
         return cls(
             verdict=verdict,
             time=time,
@@ -302,7 +304,7 @@ def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
         last_bad_text=_read_text(item.get("was")),
         setup=item.get("setup", default_setup) is True,
         unknown=item.get("unknown") is True,
-        phase=read_phase(item.get("phase"), text),
+        phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
     )
     return INACTIVE if level.is_inactive else level
 
@@ -317,6 +319,7 @@ def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
         elif level is not None:
             metric, _ = split_key(key)
             levels.setdefault(metric, INACTIVE)  # notes that the metric has been measured
+            # For an old level, these are the objects that its text names. Otherwise it is [''], which keeps the key.
             for name in find_stored_objects(key, level.text):
                 levels[join_key(key, name)] = level
     return levels
@@ -327,6 +330,7 @@ def _read_relapses(entries: dict[str, Any]) -> dict[str, Relapses]:
     relapses = {}
     for key, entry in entries.items():
         match entry:
+            # The guard rejects a count of 0, a boolean, and an integer that is too large for a float.
             case [int(count), since, str(text), calm_seconds, int(calm_samples)] if read_number(count):
                 relapses[clean(key)] = Relapses(
                     count=count,
@@ -370,7 +374,7 @@ def _read_reason(item: Any) -> Reason | None:
         value=read_number(item.get("value")),
         soft=item.get("soft") is True,
         object=_read_text(item.get("object")),
-        phase=read_phase(item.get("phase"), text),
+        phase=read_phase(item.get("phase"), text),  # earlier releases stored none; it then follows from the text
     )
 
 
@@ -386,6 +390,7 @@ def _read_reasons(items: Any) -> tuple[Reason, ...]:
         if reason.object:
             reasons.append(reason)
         else:
+            # These are the objects that the text names, or [''] for a reason about the whole node.
             reasons += [replace(reason, object=name) for name in find_stored_objects(reason.rule, reason.text)]
     return tuple(reasons)
 

@@ -9,6 +9,9 @@ threshold, which *confirms* the problem. It turns off after `clear_after` sample
 margin. Its `count` is the number of samples in a row that contradict it so far. The first sample counts immediately.
 
 A *blind spot* is something that a rule should watch but cannot see, for example because a tool fails.
+
+A *reading* is the value of one object in one sample. `parts` are the detailed results of a sample, by name. A level's
+`missing` counts the latest samples in a row that had no value for it.
 """
 
 from __future__ import annotations
@@ -54,18 +57,21 @@ def _update_trigger(trigger: Trigger | None, is_bad: bool, rule: Rule, now: floa
 
 
 def update_reach(old: RuleState, observation: Observation, rule: Rule, now: float, is_first: bool) -> RuleState:
-    """Return the next level of the rule `reach`. Its critical trigger is on while the node counts as down."""
+    """Return the next level of the rule `reach`. Its critical trigger is on while the node counts as down.
+
+    `is_first` says that this is the node's first observation, which counts at once.
+    """
     reach = observation.reach
     has_failed = reach.failed is not None
-    if old.setup:
-        rule = replace(rule, clear_after=1)  # one success shows that the user has fixed the setup
+    if old.setup:  # the last failure was one that the user must fix, such as a rejected login
+        rule = replace(rule, clear_after=1)  # one success shows that it is fixed
 
     crit = _update_trigger(None if is_first else old.crit, has_failed, rule, now)
     if not (crit.on or crit.count):
         return INACTIVE
     if has_failed:
         return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup)
-    return replace(old, crit=crit)
+    return replace(old, crit=crit)  # it answers again, but that is not confirmed yet
 
 
 def update_probe(old: RuleState, problem: str, rules: Rules, now: float) -> RuleState:
@@ -97,7 +103,7 @@ def update_metrics(
             problems.setdefault(metric, {})[name] = level
 
     levels: dict[str, RuleState] = {}
-    for metric, (low, high) in rules.zones.items():
+    for metric, (low, high) in rules.zones.items():  # a zone is the interval in which no threshold alerts
         value = metrics.get(metric)
         if value is not None and low <= value <= high and metric not in problems:
             levels[metric] = INACTIVE  # the usual case: it was fine, and still is
@@ -107,7 +113,7 @@ def update_metrics(
             value = None
         was_measured = metric in old_levels
         if value is not None or was_measured:
-            levels[metric] = INACTIVE
+            levels[metric] = INACTIVE  # the metric's own entry; a problem of the whole node overwrites it below
             old_problems = problems.get(metric, {})
             levels |= _update_objects(metric, value, old_problems, was_measured, observation, rules, now)
     return MappingProxyType(levels)
@@ -136,21 +142,24 @@ def _update_objects(
     """
     readings: Mapping[str, Reading] = {}
     if value is not None:
-        # A level has a `last_bad_text` while it is held despite good samples, or while it is not measured.
+        # These objects were bad when they were last measured, or are not measured now. The others are recovering: a
+        # measured level has a `last_bad_text` only while its trigger stays on despite good samples.
         failing = {name for name, level in old_problems.items() if level.missing or not level.last_bad_text}
-        readings = read_objects(metric, value, observation.parts, partial(rules.find, metric), failing)
+        readings = read_objects(
+            metric, value, observation.parts, is_watched=partial(rules.find, metric), failing=failing
+        )
 
     levels = {}
-    for name in {**old_problems, **readings}:
+    for name in {**old_problems, **readings}:  # each name once
         rule = rules.find(metric, name)
         if rule is None:
-            continue
-        if metric in observation.rechecked:
+            continue  # the object has no thresholds
+        if metric in observation.rechecked:  # measured again after an action on the node, so one good value is enough
             rule = replace(rule, clear_after=1)
 
         reading = readings.get(name)
         if reading is None and value is not None and _is_absent_and_fine(metric, name, observation):
-            reading = Reading(0.0)
+            reading = Reading(0.0)  # counts as a good sample
 
         if reading is None or math.isnan(reading.value):
             level = _update_unmeasured(old_problems.get(name, INACTIVE), metric, name, observation, rules)
@@ -165,9 +174,11 @@ def _update_objects(
 def _is_absent_and_fine(metric: str, name: str, observation: Observation) -> bool:
     """Whether an object without a reading has no problem, like a unit that has left the list of failed units."""
     if not name:
-        return True
+        return True  # the metric was measured, and has no reading for the whole node because it reports single objects
     if not is_fine_when_absent(metric, name):
         return False
+
+    # The object may be absent only because it cannot be seen. A spot for `disk` also hides it from `disk.inodes`.
     spots = observation.parts.get("blind_spots", ())
     is_hidden = any(spot.object == name and metric.startswith(spot.rule) for spot in spots)
     return not is_hidden
@@ -179,10 +190,10 @@ def _is_absent_and_fine(metric: str, name: str, observation: Observation) -> boo
 def _update_unmeasured(old: RuleState, metric: str, name: str, observation: Observation, rules: Rules) -> RuleState:
     """Return the next level of an object for which the sample has no value.
 
-    A confirmed problem stays, because the fault may be the reason why it cannot be measured. Any other problem ends
-    after `rules.quiet_after` such samples.
+    A confirmed problem stays, because the fault may be the reason why it cannot be measured. An unconfirmed one, or one
+    of an `_INTERMITTENT` metric, ends after `rules.quiet_after` such samples.
     """
-    if old is INACTIVE or observation.is_partial:
+    if old is INACTIVE or observation.is_partial:  # in a partial sample, the value may still be on its way
         return old
     if _is_in_blind_spot(metric, name, observation):
         # No sample can refute the problem now, so it counts.
@@ -208,7 +219,7 @@ def _is_in_blind_spot(metric: str, name: str, observation: Observation) -> bool:
     if metric not in FAULT_RULES:
         return False  # a peak of a temperature, for example, is no fault
     spots = observation.parts.get("blind_spots", ())
-    return any(spot.rule == metric and spot.object in ("", name) for spot in spots)
+    return any(spot.rule == metric and spot.object in ("", name) for spot in spots)  # '' may be any object
 
 
 def _confirm_trigger(trigger: Trigger) -> Trigger:
@@ -226,6 +237,7 @@ def _update_measured(
 ) -> RuleState:
     """Return the next level of an object that has a reading. `old` is None if this is the metric's first sample."""
     value = reading.value
+    # A custom check that reports UNKNOWN uses the warning trigger, and its level is marked as `unknown`.
     is_unknown = rule.metric == CHECK and value == State.UNKNOWN  # the value of a custom check is its exit status
     compared_value = value
     if is_unknown:
@@ -245,6 +257,7 @@ def _update_measured(
         return INACTIVE
 
     # A fault, such as a failed unit, is either present or not. Its value means nothing to the user.
+    # Besides failed units, faults are the rules for which the sample brings finished readings, such as `raid.state`.
     is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())
     if is_fault:
         is_recovering = (crit.on or warn.on) and is_acceptable
@@ -256,7 +269,8 @@ def _update_measured(
         return _build_recovering_level(old, warn, crit, rule, value, is_fault)
 
     if old and crit.count and not crit.on:
-        is_unknown = old.unknown  # a check that turns from UNKNOWN to CRITICAL is no WARNING meanwhile
+        # CRITICAL is not confirmed yet. A check that was UNKNOWN stays so until then, and does not show as a WARNING.
+        is_unknown = old.unknown
     text = reading.text or describe_violation(rule.metric, value, parts=observation.parts)
     phase = ReasonPhase.REMOVED if reading.is_removed else ReasonPhase.PRESENT
     return RuleState(warn, crit, value=value, text=text, unknown=is_unknown, phase=phase)
@@ -280,7 +294,10 @@ def _apply_threshold(trigger: Trigger | None, limit: Range | None, value: float,
 def _build_recovering_level(
     old: RuleState, warn: Trigger, crit: Trigger, rule: Rule, value: float, is_fault: bool
 ) -> RuleState:
-    """Return the level of a problem whose trigger is still on, although the value no longer violates its threshold."""
+    """Return the level of a problem whose trigger is still on, although the value no longer violates its threshold.
+
+    `warn` and `crit` are the updated triggers. With `is_fault`, the text omits the value, as for a failed unit.
+    """
     good_samples = crit.count if crit.on else warn.count  # 0 while the value is within the margin
     last_bad_text = old.last_bad_text or old.text
     shown_value = None if is_fault else value
