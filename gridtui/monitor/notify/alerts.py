@@ -4,6 +4,8 @@ An observation is a check, or one look of a running monitor. Its result is `Find
 inventory that are being tracked. Each stays there from its first observation until its end has been announced.
 A problem's subject is a node, a policy (a rule about a group of nodes), or the controller, which is this machine.
 A problem is muted if it is acknowledged or silenced, or if its node is in maintenance.
+A verdict is a node's state, with a reason for each problem. The rule `REACH` fails if a node is down. Such a node is
+blamed on the gateway or controller whose failure explains that.
 """
 
 from __future__ import annotations
@@ -124,8 +126,9 @@ def find_problems(
 ) -> Findings:
     """Collect the problems of one observation from its verdicts and policies. `verdicts` include the controller's.
 
-    `sees` tells whether the observer measures a rule. The results of policies and of the controller depend on which
-    nodes were looked at, so each `selection` of nodes has its own subjects for them.
+    `sees(rule)` tells whether this observation may start and end the problems of a rule.
+    `selection` is the text by which the nodes were selected, or '' for all. The results of policies and of the
+    controller depend on that, so it becomes a part of their subjects: `this machine (@web)`.
     """
     suffix = ""
     if selection:
@@ -138,6 +141,7 @@ def find_problems(
     problems = {problem.key: problem for problem in verdict_problems + policy_problems if sees(problem.rule)}
 
     def is_fine(key: Key) -> bool:
+        """Whether this observation shows that the problem is absent. That it was not looked for is not enough."""
         subject, reason_key = key
         rule, _ = split_key(reason_key)
         if not sees(rule):
@@ -150,7 +154,7 @@ def find_problems(
         return all(reason.key != reason_key for reason in verdict.reasons)
 
     explained = frozenset(name for name, verdict in verdicts.items() if verdict.blamed)
-    return Findings(problems, is_fine, explained, frozenset(doubtful))
+    return Findings(problems, is_fine, explained=explained, doubtful=frozenset(doubtful))
 
 
 def _list_verdict_problems(
@@ -184,7 +188,7 @@ def _make_problem(subject: str, verdict: Verdict, reason: Reason) -> Problem:
     problem = Problem(subject, reason.rule, reason.state, reason.text, reason.since, object=reason.object)
     problem.muted = verdict.maintenance or verdict.mute is not None or reason.key in verdict.acknowledged
     if reason.phase is ReasonPhase.UNMEASURED:
-        problem.closed = "no longer measured"
+        problem.closed = "no longer measured"  # if it ends from here, that is no recovery
     return problem
 
 
@@ -197,12 +201,13 @@ def _list_policy_problems(
     for result in policies:
         subject = f"policy {result.policy.name}{suffix}"
         if result.state is not State.OK:
-            since = max(verdicts[name].since for name in result.matching)
+            since = max(verdicts[name].since for name in result.matching)  # `matching` are the nodes with the problem
             nodes = fold_names(result.matching)
             problems.append(Problem(subject, rule="", state=result.state, text=f"{result.text}: {nodes}", since=since))
-        elif result.muted:  # acknowledging the nodes is not a recovery
+        elif result.muted:
+            # The policy holds only because muted nodes do not count. That is no recovery, so the problem stays, muted.
             problems.append(Problem(subject, rule="", state=State.OK, text="", since=0.0, muted=True))
-        elif not result.unknown:
+        elif not result.unknown:  # all its nodes have been checked
             fine.add((subject, ""))
     return problems, fine
 
@@ -213,7 +218,8 @@ def _list_policy_problems(
 def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     """Update `known` with an observation: add the new problems, update those that continue, and resolve the others."""
     if any(problem.rule == STORAGE and key not in known for key, problem in findings.problems.items()):
-        # Storing the state has failed. Nothing tells since when, and which problems were called resolved meanwhile.
+        # Storing the state has begun to fail, so `known` may be outdated: another process may have announced the end of
+        # a problem, without being able to store that. So announce them all again.
         repeat(known.values())
 
     for key, observed in findings.problems.items():
@@ -227,9 +233,9 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
         tracked.closed = observed.closed
         tracked.muted = observed.muted
         if observed.muted:
-            tracked.resolved = 0.0
+            tracked.resolved = 0.0  # it still exists, so an end that was not announced yet is withdrawn
             if not tracked.announced:
-                del known[key]
+                del known[key]  # nobody has heard of it, so its end needs no message either
         elif not is_doubtful:
             _continue_problem(tracked, observed)
 
@@ -244,6 +250,7 @@ def _continue_problem(tracked: Problem, observed: Problem) -> None:
         tracked.since = max(observed.since, tracked.resolved)
         tracked.resolved = 0.0
         tracked.pending = True
+    # The next message gets the latest details. After an announcement, only another state is news.
     if tracked.pending or tracked.state is not observed.state:
         tracked.state = observed.state
         tracked.text = observed.text
@@ -263,7 +270,7 @@ def _resolve_missing(known: dict[Key, Problem], findings: Findings, now: float) 
             problem.resolved = now
             subject, reason_key = key
             rules = findings.rules.get(subject)
-            if rules and rules.is_off(reason_key):
+            if rules and rules.is_off(reason_key):  # it has ended only because its rule or custom check is gone
                 problem.closed = "no longer measured"
         elif problem.subject in findings.explained and not problem.announced:
             del known[key]
@@ -292,6 +299,7 @@ def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: floa
 
 def list_urgent(known: Mapping[Key, Problem]) -> list[Problem]:
     """Return the changes that no rate limit may hold back: the first CRITICAL of a node, and that a node is down."""
+    # The subjects for which a message has already reported a CRITICAL problem.
     already_critical = {problem.subject for problem in known.values() if problem.known_critical}
     urgent = []
     for problem in list_unsent_changes(known):
@@ -318,7 +326,8 @@ def mark_announced(known: dict[Key, Problem], unsent_changes: Iterable[Problem],
 def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float) -> list[Problem]:
     """Return the problems to escalate.
 
-    They are critical, were announced `before` a time, still exist, and are neither acknowledged nor escalated yet.
+    Escalating sends a problem to further services, because nobody has acknowledged it. These problems are critical,
+    were announced no later than the time `before`, still exist, and are neither muted nor escalated yet.
     """
     overdue = []
     for key, problem in known.items():

@@ -3,6 +3,10 @@
 Several observers (checks, dashboards, the background monitor) may watch the same inventory. They confirm problems at
 different speeds, and would contradict each other. So each inventory has a lock, and only its holder tracks problems.
 The scope is the key of an inventory, both in the name of that lock and in the outbox.
+
+`Findings` are the problems of one observation, each under a key `(subject, rule)`. The subject is usually a node.
+A problem that is absent has ended only if `Findings.is_fine` says so. A `doubtful` one continues without a message.
+The outbox turns findings into messages. A policy is an alert rule about a group of nodes.
 """
 
 from __future__ import annotations
@@ -75,14 +79,18 @@ def _is_abandoned(scope: str) -> bool:
         holder_pid = lock.read_bytes()
         age = time.time() - lock.stat().st_mtime  # negative if the clock was set back
     except OSError:
-        return True
+        return True  # nothing shows that the holder is alive
     if holder_pid == b"%d\n" % os.getpid():
-        return False  # this very process has just been continued, and its verdicts are old
+        # This very process holds it. If the file is old, the process was stopped, so its verdicts are old too.
+        return False
     return abs(age) > ABANDONED_AFTER
 
 
 def _add_own_problems(findings: Findings, outbox: Outbox, inventory_error: str = "") -> Findings:
-    """Return the findings together with what is wrong with gridtui itself. Blocks."""
+    """Return the findings together with what is wrong with gridtui itself. Blocks.
+
+    That is a state directory that fails, and `inventory_error`, which says why the inventory cannot be loaded again.
+    """
     subject = describe_self()
     texts = {}
     storage_fault = "" if outbox.dry_run else outbox.find_storage_fault()
@@ -109,9 +117,11 @@ def add_report(
 ) -> list[Message]:
     """Track the result of a check, and return the messages that it has queued.
 
+    `selection` is the text by which the check has selected its nodes, or '' for all.
     A check with `thresholds` of its own (`METRIC=RANGE`) has its own set of problems. While another observer holds the
     inventory's lock, the check tracks only the rules of these thresholds.
     """
+    # A report usually omits this machine while it is healthy. It then gets an OK, so that its earlier problems end.
     verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)}
     verdicts |= {node.name: node.verdict for node in report.all}
     scope = _get_scope(inventory)
@@ -129,13 +139,15 @@ def add_report(
         )
         findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
         if is_in_charge and any(node.parts.get("reboots") for node in report.nodes):
+            # A reboot during a silence or maintenance is not announced, so load these from their file.
             mutes = MuteStore(inventory.nodes)
             mutes.refresh()
             recent_reboots = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
             findings = replace(findings, reboots=list_reboots(recent_reboots, mutes))
         if is_in_charge or thresholds:
             findings = _add_own_problems(findings, outbox)
-        return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
+        scope_with_thresholds = " ".join([scope, *thresholds])
+        return outbox.add_findings(scope_with_thresholds, findings, _list_nodes(inventory))
 
 
 class LiveNotifier:
@@ -152,14 +164,17 @@ class LiveNotifier:
         precedence: Precedence,
         inventory_error: Callable[[], str] = str,
     ) -> None:
-        """`inventory_error` returns why the inventory's files could not be loaded again, or ''."""
+        """`inventory` returns the current inventory. `inventory_error` returns why it could not be loaded again, or ''.
+
+        Through `precedence`, the background monitor takes the lock over from a dashboard.
+        """
         self._inventory_error = inventory_error
         self._settings = settings
         self._inventory = inventory
         self._monitor = monitor
         self._precedence = precedence
         self._policy_members: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
-        """The nodes of each policy, after the inventory in which they were found."""
+        """A cache: an inventory, and the nodes of each policy in it."""
         self._policy_states: dict[str, State] = {}
         self._lock = ExitStack()
         self._locked_file: tuple[int, int] | None = None
@@ -174,11 +189,13 @@ class LiveNotifier:
         """When the findings were last due for the outbox."""
         self._delivery: asyncio.Task[None] | None = None
         self._reported: set[str] = set()
+        """The texts that `_report_once` has logged."""
         self._has_work = True
+        """Whether the last poll found a file of services, or policies."""
 
     async def run(self) -> None:
         """Poll the monitor until this task is cancelled."""
-        with self._lock:
+        with self._lock:  # releases the inventory's lock at the end, if `_claim` has taken it
             while True:
                 interval = POLL_INTERVAL if self._has_work else POLL_INTERVAL * IDLE_POLLS
                 await wait_for_tick(interval)
@@ -188,7 +205,7 @@ class LiveNotifier:
                     self._report_once(f"cannot notify: {error}")
 
     def _log(self, text: str, alarm: bool = True) -> None:
-        self._monitor.emit(MessageLogged(time.time(), None, text, alarm))
+        self._monitor.emit(MessageLogged(time.time(), node=None, text=text, alarm=alarm))
 
     def _report_once(self, text: str) -> None:
         if text not in self._reported:
@@ -199,6 +216,7 @@ class LiveNotifier:
         """Evaluate the policies. If this process is the one that notifies, pass the problems on when they are due."""
         settings = self._settings.notify
         monitor = self._monitor
+        # Notifications are set up if the user has named a file of services, or if the default file exists.
         is_configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
         self._has_work = is_configured or bool(self._settings.policies)
         if not self._has_work:
@@ -212,6 +230,7 @@ class LiveNotifier:
             return
 
         scope = _get_scope(inventory)
+        # A monitor is "catching up" just after a suspend. Its verdicts are old then, and must not be announced.
         if monitor.is_catching_up or not await asyncio.to_thread(self._claim, scope):
             return
         findings = self._collect_findings(verdicts, policies)
@@ -219,7 +238,7 @@ class LiveNotifier:
             return
 
         outbox = await asyncio.to_thread(Outbox, settings)
-        if not outbox.services or monitor.is_catching_up:
+        if not outbox.services or monitor.is_catching_up:  # it may have been suspended during the waits above
             return
         findings = await asyncio.to_thread(_add_own_problems, findings, outbox, self._inventory_error())
         await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
@@ -231,6 +250,7 @@ class LiveNotifier:
         monitor = self._monitor
         findings = find_problems(verdicts, policies, selection="", sees=lambda rule: True)
         is_warm = time.monotonic() >= self._warm_at
+        # A node is incomplete until each of its commands, such as custom checks and SMART queries, has run once.
         incomplete_nodes = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
 
         def is_fine(key: Key) -> bool:
@@ -255,18 +275,20 @@ class LiveNotifier:
     def _claim(self, scope: str) -> bool:
         """Take or keep the inventory's lock, and return whether this process is the one that notifies.
 
-        A dashboard gives the lock up when the background monitor asks for it.
+        A dashboard gives the lock up when the background monitor asks for it. If the lock's holder is stopped, this
+        process notifies without the lock.
         """
         if self._precedence.must_yield():
             self._release_lock()
             return False
 
         path = _get_lock_path(scope)
-        # The file may have been deleted, or the inventory may be another one.
+        # Compare the file's device and inode, because it may have been deleted, or the inventory may be another one.
         is_held = self._locked_file is not None and self._locked_file == identify_file(path)
         if not is_held:
             self._release_lock()
             try:
+                # If the state directory fails, `spare.lock` locks a file elsewhere and gives None.
                 is_in_state_folder = self._lock.enter_context(spare.lock(path.stem)) is not None
                 if is_in_state_folder:
                     self._locked_file = identify_file(path)
@@ -357,6 +379,7 @@ async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) 
         """Request the URLs once, and return the errors. Blocks."""
         try:
             outbox = Outbox(settings)
+            # Each heartbeat URL has one of the tags `start`, `success` and `failure`.
             errors = outbox.ping("start") if is_first else []
             tag = "failure" if outbox.is_failing() else "success"
             return errors + outbox.ping(tag)

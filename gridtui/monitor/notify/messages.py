@@ -1,6 +1,10 @@
 """Word the notifications: turn changed problems and events into the title and the lines of a message. No I/O.
 
 An event is something that happens once, like a reboot or the end of a job. `alerts` describes problems.
+
+A problem's `subject` is a node, a policy or this machine. `resolved` is the time of its end, or 0. If that end was no
+recovery, `closed` says why. `earlier` counts how often it ended and came back since the last message, and
+`earlier_seconds` is how long those earlier occurrences lasted. The rule `REACH` fails if a node is down.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ def compose(
     timestamp = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
     footer = f"{note} {timestamp}" if note else timestamp
     body = "\n".join([*texts, "", footer])
-    return Message(title, body, worst(*(line.state for line in lines)), now)
+    return Message(title, body, state=worst(*(line.state for line in lines)), time=now)
 
 
 def _group_by_cause(problems: Iterable[Problem]) -> list[list[Problem]]:
@@ -56,11 +60,11 @@ def _group_by_cause(problems: Iterable[Problem]) -> list[list[Problem]]:
         if not is_node(problem.subject):
             cause = problem.subject  # such a problem gets its own line
         elif problem.rule == REACH:
-            cause = generalise_error(problem.text, problem.subject)
+            cause = generalise_error(problem.text, problem.subject)  # the error without names, numbers and addresses
         else:
-            cause = ""
+            cause = ""  # the same rule and object are enough, even if the values differ
         how_it_ended = problem.closed if problem.resolved else None
-        _, reason_key = problem.key
+        _, reason_key = problem.key  # such as `disk:/home`
         group_key = (how_it_ended, problem.state, reason_key, cause, problem.earlier)
         groups.setdefault(group_key, []).append(problem)
     return list(groups.values())
@@ -89,6 +93,7 @@ def _describe_group(group: Sequence[Problem]) -> Line:
 
     details += _describe_extent(group)
     if is_node_down:
+        # The text of such a problem begins with `down: `, so the verb makes it a sentence.
         verb = "is" if count == 1 else "are"
         return Line(first.state, title, f"{heading} {verb} {details}")
     return Line(first.state, title, f"{heading}: {details}")
@@ -138,7 +143,7 @@ def describe_reboots(reboots: Iterable[Reboot]) -> list[Line]:
     lines = []
     for group in group_reboots(reboots):
         first = group[0]
-        state = State.OK if first.clean else State.WARNING
+        state = State.OK if first.clean else State.WARNING  # `clean` is None if the kind of shutdown is unknown
         nodes = fold_names(reboot.node for reboot in group)
         title = f"REBOOTED {nodes}"
         details = describe_reboot(first.booted, first.clean)
@@ -159,6 +164,7 @@ def shorten(body: str, fits: Callable[[str], bool]) -> str:
     if fits(body):
         return body
 
+    # `compose` has put an empty line between the lines and the footer.
     text, _, footer = body.rpartition("\n\n")
     _, _, serial_number = footer.rpartition(", ")  # the footer ends with `, gridtui message 12`
     lines = text.split("\n")

@@ -3,6 +3,10 @@
 `state` describes what the file holds: the tracked problems, and the messages that a service has not accepted yet.
 Nothing here fails because the file does. `store.spare` then keeps a spare copy of the state elsewhere, and in doubt a
 message is repeated.
+
+A service is a URL that gets messages. Its *tag* is '' for an ordinary service, and `ESCALATION` for one that gets only
+the critical problems which nobody has acknowledged in time. A *heartbeat* URL gets no messages, but is requested
+regularly. `known` has the tracked problems of one inventory. An *event* happens only once, like a reboot.
 """
 
 from __future__ import annotations
@@ -44,9 +48,9 @@ def _repeat_if_outdated(state: NotifyState) -> None:
     """
     file = spare.VitalFile(NAME)
     if file.has_copy():
-        return
+        return  # the spare copy has what the file lacks
     try:
-        file.write(state.to_json())
+        file.write(state.to_json())  # tests whether it can be written
     except StateError:
         for known in state.problems.values():
             alerts.repeat(known.values())
@@ -69,7 +73,8 @@ class Outbox:
         listed = services.read_services(settings)
         self.services = [service for service in listed if service.tag not in HEARTBEATS]
         self.heartbeats = [service for service in listed if service.tag in HEARTBEATS]
-        if self.services and all(service.tag for service in self.services):
+        has_ordinary_service = any(not service.tag for service in self.services)
+        if self.services and not has_ordinary_service:
             raise SettingsError(f"{settings.path} has only escalation services", hint="add a URL without a tag")
         try:
             self._quiet_hours = amounts.parse_hours(settings.quiet_hours) if settings.quiet_hours else None
@@ -86,7 +91,7 @@ class Outbox:
     def read(self) -> NotifyState:
         """Return the stored state. Raises StateError, and moves the file aside if it is damaged."""
         file = spare.VitalFile(NAME)
-        state = self._parse(file.read([migrate_version_1]))
+        state = self._parse(file.read(migrations=[migrate_version_1]))
         if state is None:
             raise file.set_aside("it has invalid content")
         return state
@@ -109,7 +114,11 @@ class Outbox:
 
     @contextmanager
     def _edit(self) -> Iterator[NotifyState]:
-        """Lock and load the state, let the caller change it, and store it if it has changed."""
+        """Lock and load the state, let the caller change it, and store it if it has changed.
+
+        Before the caller gets it, the state is corrected for a clock that was set, merged with a spare copy that has
+        diverged, and given a warning for each damaged state file. A dry run only reads it.
+        """
         if self.dry_run:
             yield self.read()
             return
@@ -122,7 +131,7 @@ class Outbox:
             as_loaded = repr(state)
             state.correct_times(self._clock())
 
-            # A spare copy is overtaken if the file has changed since it was made. Then each may have news.
+            # A spare copy is "overtaken" if the file has changed since the copy was made. Then both may have news.
             overtaken_copy = file.read_overtaken_copy()
             other_state = self._parse(overtaken_copy) if overtaken_copy else None
             if other_state:
@@ -162,7 +171,7 @@ class Outbox:
             now = self._clock()
             known = state.problems.setdefault(scope, {})
             if any(problem.rule == alerts.STORAGE for problem in findings.problems.values()):
-                _repeat_if_outdated(state)
+                _repeat_if_outdated(state)  # the rule `STORAGE` says that the state directory fails
             if nodes is not None:
                 alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)
@@ -180,7 +189,7 @@ class Outbox:
             return []
 
         waited = duration(self.settings.escalate_after)
-        message = compose(overdue, (), now, prefix=f"Not acknowledged for {waited}: ")
+        message = compose(overdue, events=(), now=now, prefix=f"Not acknowledged for {waited}: ")
         self._queue(state, message, ESCALATION)
         for problem in overdue:
             problem.escalated = True
@@ -189,8 +198,9 @@ class Outbox:
     def add_jobs(self, ended: Mapping[str, tuple[float, State, str, str]], complete: bool, send_now: bool) -> None:
         """Announce that submissions of jobs have ended, unless that was done before.
 
-        `ended` has the end time, state, title and text of each. If it is `complete`, all other submissions are
-        forgotten. `send_now` ignores the rate limit; it is for a process that is about to exit.
+        `ended` has the end time, state, title and text of each, by a key for the submission. The stored end times tell
+        what was announced before. If `complete` is true, `ended` lists all submissions that must be remembered, and
+        the others are forgotten. `send_now` ignores the rate limit; it is for a process that is about to exit.
         """
         with self._edit() as state:
             end_times = {}
@@ -202,7 +212,7 @@ class Outbox:
                 state.jobs = end_times
             else:
                 state.jobs |= end_times
-            self._announce(state, {}, self._clock(), send_now)
+            self._announce(state, known={}, now=self._clock(), send_now=send_now)
 
     def _announce(
         self, state: NotifyState, known: dict[Key, Problem], now: float, send_now: bool = False
@@ -221,17 +231,18 @@ class Outbox:
         critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in changes)
         if not send_now and self._is_limit_reached(state, critical):
             changes = alerts.list_urgent(known)
-            events = []
+            events = []  # they stay in `state.events` for a later message
         if self._is_quiet(now, critical) or not (changes or events):
             return []
 
         state.sent.append((now, critical))
+        # The note is about problems, so a message about jobs, for which `known` is empty, gets none.
         note = self._warn_of_limit(state) if known and not send_now else ""
         messages = [self._queue(state, compose(changes, events, now, note=note))]
         # Those who got an escalation also learn of its end.
         ended_escalations = [problem for problem in changes if problem.resolved and problem.escalated]
         if ended_escalations:
-            messages.append(self._queue(state, compose(ended_escalations, (), now), ESCALATION))
+            messages.append(self._queue(state, compose(ended_escalations, events=(), now=now), tag=ESCALATION))
 
         alerts.mark_announced(known, changes, now)
         if events:
@@ -251,6 +262,7 @@ class Outbox:
         limit = self.settings.limit
         if len(state.sent) < limit:
             return ""
+        # `sent` is in the order of time. There is room again when this message leaves the period.
         oldest_counted_at, _ = state.sent[-limit]
         free_at = oldest_counted_at + self.settings.period
         until = time.strftime("%H:%M", time.localtime(free_at + 59))  # rounded up to a whole minute
@@ -294,7 +306,7 @@ class Outbox:
         # Repeat while messages are added. A process that finds the lock taken relies on its holder to send them.
         while True:
             state = self._load()
-            if not state.messages or state.count == last_offered_number:
+            if not state.messages or state.count == last_offered_number:  # `count` is the newest serial number
                 return errors
             last_offered_number = state.count
 
@@ -302,14 +314,19 @@ class Outbox:
                 try:
                     stack.enter_context(spare.lock(DELIVERY_LOCK))
                 except LockedError:
+                    # A holder that was stopped, as by Ctrl-Z, sends nothing. In that case, go on without the lock.
                     if not files.is_holder_stopped(state_folder() / f"{DELIVERY_LOCK}.lock"):
                         return errors
                 pool = stack.enter_context(ThreadPoolExecutor(len(self.services)))
-                results = pool.map(lambda service: self._deliver_to(service, now), self.services)
+                results = pool.map(lambda service: self._deliver_to(service, ignore_pause=now), self.services)
                 errors += [error for error in results if error]
 
     def _deliver_to(self, service: Service, ignore_pause: bool) -> str:
-        """Send a service the messages that wait for it. Return a text for the log if a new error occurs, or ''."""
+        """Send a service the messages that wait for it. Return a text for the log if a new error occurs, or ''.
+
+        A service that has failed is left alone until its next attempt is due, unless `ignore_pause` is true. Sending
+        stops at a failure or after the timeout. The outcome is stored for the next attempt.
+        """
         state = self._load()
         deadline = time.monotonic() + self.settings.timeout
         previous = state.failures.get(service.id, ServiceFailure())
@@ -317,6 +334,7 @@ class Outbox:
             return ""
 
         waiting = [message for message in state.messages if service in self.list_receivers(message)]
+        # After many failures, try a second message too, because the service may reject only the first one.
         failures_left = 2 if previous.attempts >= SKIP_AFTER else 1
         last_error = ""
         for message in waiting:
@@ -384,7 +402,7 @@ def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:
 
     for service in outbox.services:
         try:
-            services.load_plugin(service)
+            services.load_plugin(service)  # only to see whether the library Apprise accepts the URL
         except SettingsError as error:
             results.append((False, f"{service.label}: {error.message}", error.hint))
             continue

@@ -2,6 +2,8 @@
 
 A service is a URL of the library Apprise, such as `ntfys://TOPIC`. A heartbeat URL is requested regularly, so that
 whoever serves it can raise an alarm when the requests stop. The URLs are secrets, so messages name only their line.
+
+A line of the file is `[TAG =] URL`. An ordinary service has no tag.
 """
 
 from __future__ import annotations
@@ -63,7 +65,8 @@ def read_services(settings: NotifySettings) -> list[Service]:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)
     except OSError as error:
-        if isinstance(error, FileNotFoundError) and not settings.file:
+        is_default_file = not settings.file
+        if isinstance(error, FileNotFoundError) and is_default_file:
             return []
         raise SettingsError(f"cannot read {path}: {error.strerror}") from None
     if len(data) > MAX_BYTES:
@@ -103,9 +106,9 @@ def parse_url(text: str) -> str:
     line = text.strip()
     if line.isprintable():
         with suppress(SettingsError):
-            service = _parse_line(line, Path(), 1)
+            service = _parse_line(line, path=Path(), number=1)  # these two only appear in errors, which are dropped
             if not service.tag:
-                load_plugin(service)
+                load_plugin(service)  # raises unless Apprise supports the URL
                 return service.url
     raise UsageError(
         "invalid notification URL", hint="use an Apprise URL, such as ntfys://TOPIC, or jsons://HOST/PATH for a webhook"
@@ -131,7 +134,7 @@ def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service 
             permissions = path.stat().st_mode & 0o777
             undo.callback(files.write, path, before, permissions)
     files.write(path, "\n".join([*text.splitlines(), url, ""]))
-    return read_services(settings)[-1]
+    return read_services(settings)[-1]  # the line that was just appended
 
 
 @lru_cache(256)
@@ -153,7 +156,10 @@ def load_plugin(service: Service) -> apprise.NotifyBase:
 
 
 def send(service: Service, title: str, body: str, state: State, timeout: float) -> str:
-    """Send one message, and return why that failed, or ''. Blocks."""
+    """Send one message, and return why that failed, or ''. Blocks.
+
+    `state` selects Apprise's type of notification. A body that is too long for the service is shortened.
+    """
     try:
         plugin: Any = load_plugin(service)
     except SettingsError as error:
@@ -168,7 +174,7 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
     if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
         plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
     if plugin.title_maxlen <= 0:
-        # The service has no titles. Apprise would put it before the text, where it displaces a problem from an SMS.
+        # The service has no titles. Apprise would put the title before the text, where it wastes the room of an SMS.
         title = ""
     if plugin.overflow_mode == apprise.OverflowMode.TRUNCATE:  # unless the URL has `overflow=split`
         body = shorten(body, partial(_fits, plugin, title))
@@ -185,7 +191,7 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
 def _fits(plugin: Any, title: str, body: str) -> bool:
     """Whether Apprise would send all of `body` to the service of this plugin.
 
-    The limits apply after it has converted the text to the service's format.
+    The service's limits apply after Apprise has converted the text to the service's format, such as HTML.
     """
     from apprise import NotifyFormat
     from apprise.conversion import convert_between
@@ -199,6 +205,7 @@ def _fits(plugin: Any, title: str, body: str) -> bool:
             return False
         length += line_breaks  # they become CR LF
     if plugin.overflow_amalgamate_title:  # the title counts towards the limit of the body
+        # Apprise also reserves room for a counter such as ` [1/3]`, and for what separates the title from the body.
         length += len(title) + plugin.overflow_max_display_count_width + plugin.overflow_buffer
     return bool(length <= plugin.body_maxlen)
 
@@ -238,7 +245,8 @@ def _redact(text: str, service: Service) -> str:
     """Sanitise an error message, and replace the parts of the service's URL in it with `…`. Any may be a secret."""
     _, _, after_scheme = service.url.partition("://")
     parts = re.split(r"[:/@?&=,]", after_scheme)
-    spellings = {*parts, *map(unquote, parts)}
+    spellings = {*parts, *map(unquote, parts)}  # with and without percent-encoding
+    # The longest come first, because one secret may contain another.
     for secret in sorted(spellings, key=len, reverse=True):
         if len(secret) >= _MIN_SECRET_LENGTH:
             as_whole_word = rf"(?<![A-Za-z0-9]){re.escape(secret)}(?![A-Za-z0-9])"

@@ -66,7 +66,7 @@ class NotifyState:
     """The setting of the clock to which all times refer."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the document for the file. It has a key for each field."""
+        """Return the document for the file. It has a key for each field, and `titles` for those of the events."""
         problems = {}
         for scope, known in self.problems.items():
             if known:
@@ -107,9 +107,10 @@ class NotifyState:
 
         The jump cannot always be measured. So times after `now` also become `now`.
         """
-        jump = self.clock.measure_jump()
+        jump = self.clock.measure_jump()  # in seconds; negative if the clock was set back, and 0 after a reboot
         current = ClockMark.take()
-        if jump or current.boot != self.clock.boot:
+        has_rebooted = current.boot != self.clock.boot
+        if jump or has_rebooted:
             self.clock = current
 
         def correct(when: float) -> float:
@@ -189,7 +190,10 @@ def _build(record_type: type[Record], values: dict[str, Any]) -> Record:
 
 
 def _require_plain_values(value: Any) -> None:
-    """Raise ValueError for numbers and texts that JSON can hold, but that cannot be stored again or shown as a time."""
+    """Check a whole JSON document for values that the parser accepts, but that would fail later.
+
+    Raises ValueError for a text that cannot be written as UTF-8, and for a number that cannot be shown as a time.
+    """
     if isinstance(value, dict):
         value = [*value.keys(), *value.values()]
     if isinstance(value, list):
@@ -215,6 +219,7 @@ def _split_by_object(old_entries: Any) -> list[dict[str, Any]]:
     entries = []
     for entry in old_entries:
         for name in find_stored_objects(entry["rule"], entry["text"]):
+            # Version 1 lacks this field. A critical problem that is no longer pending was announced as critical.
             known_critical = entry["state"] == State.CRITICAL and not entry["pending"]
             entries.append(entry | {"object": name, "known_critical": known_critical})
     return entries
