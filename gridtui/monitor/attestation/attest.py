@@ -70,6 +70,7 @@ async def attest_node(name: str, connection: Connection, *, enrol: bool = False,
     `enrol` makes the measurements the new baseline, and stores the key the first time.
     `explain` also reads the firmware's event log, which tells what has changed.
     """
+    # The arguments of quote.sh: a random number that the TPM signs too, the registers to quote, and perhaps `log`.
     nonce = secrets.token_bytes(32)
     extra_part = "log" if explain or enrol else ""
     command = portable(read_stripped_script(SCRIPT), nonce.hex(), SELECTION, extra_part)
@@ -86,7 +87,7 @@ def _explain_failure(stderr: bytes) -> str:
     """Turn the error output of quote.sh into one line for the user."""
     if b"Permission denied" in stderr:
         return "no permission to use the TPM; fix: add the login to the group tss"
-    if b"Could not load tcti" in stderr:
+    if b"Could not load tcti" in stderr:  # TCTI is the interface through which tpm2-tools reach a TPM
         return "no TPM 2.0 found"
     first_line = stderr.strip().partition(b"\n")[0]
     return clean(first_line, 200) or "no quote"
@@ -95,6 +96,7 @@ def _explain_failure(stderr: bytes) -> str:
 def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attestation:
     """Verify the output of quote.sh, and compare it with the node's baseline. With `enrol`, store it as the baseline.
 
+    `name` is the node's. `nonce` is the random number that the quote must contain, to prove that it is new.
     Blocks. Raises StateError.
     """
     try:
@@ -102,7 +104,12 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
         values = quote.verify(nonce)
     except QuoteError as error:
         return Attestation(name, AttestationStatus.INVALID, str(error))
-    current = Baseline(baselines.fingerprint(quote.key), values, read_events(quote.events, values), time.time())
+    current = Baseline(
+        key=baselines.fingerprint(quote.key),
+        values=values,
+        events=read_events(quote.events, values),  # the steps of the boot that have led to each value
+        time=time.time(),
+    )
     stored = baselines.load_baseline(name)
 
     if stored and stored.key != current.key:
@@ -136,6 +143,7 @@ def _enrol(name: str, baseline: Baseline) -> tuple[AttestationStatus, str]:
     if other_node:
         return AttestationStatus.INVALID, f"this TPM is already enrolled as {other_node}"
 
+    # A register into which nothing was measured is all zeros.
     firmware = int(baseline.values[_FIRMWARE_PCR], 16)
     boot_loader = int(baseline.values[_BOOT_LOADER_PCR], 16)
     if firmware == 0 and boot_loader == 0:

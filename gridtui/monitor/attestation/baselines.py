@@ -88,7 +88,7 @@ def _find_other_node_with_key(own_path: Path, key: str) -> str:
     """Return a node whose baseline has this key and is not the file `own_path`, or '' if there is none."""
     for path in own_path.parent.glob("*.json"):
         with path.open("rb") as file:
-            beginning = file.read(100)  # the key comes first, so the long rest need not be read
+            beginning = file.read(100)  # `store_baseline` puts the key near the start; the long rest is not needed
         if path != own_path and key.encode() in beginning:
             return unquote(path.stem)
     return ""

@@ -70,7 +70,8 @@ BootEvents = Mapping[int, Sequence[BootEvent]]
 def read_events(log: bytes, values: Mapping[int, str]) -> BootEvents:
     """Parse an event log, and return the events of each register. `values` are the registers' verified values.
 
-    A register is left out unless its events add up to its value. A malformed log gives no events at all.
+    The log is not signed. So each register is computed again from its events, and left out unless that gives its
+    verified value. A malformed log gives no events at all.
     """
     try:
         events, locality = _parse_log(log)
@@ -79,7 +80,7 @@ def read_events(log: bytes, values: Mapping[int, str]) -> BootEvents:
 
     confirmed = {}
     for pcr, expected in values.items():
-        initial = locality if pcr == 0 else 0
+        initial = locality if pcr == 0 else 0  # only register 0 may start with another value than zero
         value = initial.to_bytes(DIGEST_BYTES)
         for event in events.get(pcr, ()):
             value = hashlib.sha256(value + bytes.fromhex(event.digest)).digest()
@@ -111,13 +112,13 @@ def _parse_log(log: bytes) -> tuple[dict[int, list[BootEvent]], int]:
             event = BootEvent(digests[SHA256].hex(), _describe_event(event_type, data[:2000]))
             events.setdefault(pcr, []).append(event)
         elif data.startswith(b"StartupLocality\0"):
-            locality = data[-1]
+            locality = data[-1]  # one byte follows that name
     return events, locality
 
 
 def _read_header(stream: io.BytesIO) -> dict[int, int]:
     """Read the first event, which has the old SHA-1 format. Return the digest size of each algorithm that it lists."""
-    _read_bytes(stream, 28)  # skip its register, type and digest
+    _read_bytes(stream, 28)  # skip its register (4 bytes), type (4) and digest (20)
     data_size = _read_number(stream)
     end_of_header = stream.tell() + data_size
     _read_bytes(stream, 24)  # skip the name and the version of the format
@@ -235,9 +236,10 @@ def _describe_replacement(old_events: Sequence[BootEvent], new_events: Sequence[
     if len(old_texts) == len(new_texts):
         # Earlier releases stored tagged events without their description. Assume that it has stayed the same.
         for position, text in enumerate(old_texts):
-            if text == "event 0x6":
+            if text == "event 0x6":  # 6 is the type `_TAGGED`
                 old_texts[position] = new_texts[position]
 
+    # All these events differ in their digests. So one whose description occurs on both sides has changed.
     lines = [f"removed {text}" for text in old_texts if text not in new_texts]
     for text in new_texts:
         change = "changed" if text in old_texts else "added"

@@ -96,7 +96,7 @@ class Quote:
         read_sized()  # skip the key's name
         if read_sized() != nonce:
             raise QuoteError("wrong nonce: the quote is an old one")
-        stream.read(_CLOCK_AND_FIRMWARE_BYTES)
+        stream.read(_CLOCK_AND_FIRMWARE_BYTES)  # skip them
 
         # A bank is the set of registers for one hash algorithm. The mask has one bit for each quoted register.
         bank_count = int.from_bytes(stream.read(4))

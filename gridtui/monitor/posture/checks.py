@@ -6,6 +6,10 @@ A check looks at the `Scan` of one node, and returns a `CheckResult`:
 - `Unsupported` if the data is missing, or `NotApplicable` if the check does not apply to the node.
 
 `_require` ends a check with one of the last two by raising an exception. So call checks only through `run_check`.
+
+A port is `public` if it is bound to an address other than loopback. `Scan.published` has the ports that containers
+publish and that no firewall covers; it is None if that is unknown. `Firewall.drops4` and `drops6` say whether incoming
+IPv4 and IPv6 traffic is denied by default. `Scan.privileged` says that the scan ran as root.
 """
 
 from __future__ import annotations
@@ -101,7 +105,8 @@ def check_empty_passwords(scan: Scan) -> CheckResult:
     accounts = _require(scan.accounts)
     if accounts.empty:
         return _join_names(accounts.empty)
-    return "" if accounts.shadow else NEEDS_ROOT
+    has_read_shadow = accounts.shadow
+    return "" if has_read_shadow else NEEDS_ROOT
 
 
 def check_other_roots(scan: Scan) -> CheckResult:
@@ -137,14 +142,16 @@ def _require_sshd(scan: Scan, *keywords: str) -> Mapping[str, str]:
 def run_for_other_logins(check: Callable[[Scan], CheckResult], scan: Scan) -> str:
     """Run a check of sshd again for other logins than the scan's: outside the `Match` blocks, and in each of them.
 
+    The scan's settings are those for its own login. `Match` blocks in sshd_config may give other logins weaker ones.
     Return the evidence of the first failure together with its block, or '' if there is none.
     """
     if not isinstance(scan.sshd, Sshd) or not scan.sshd.other_logins:
         return ""
+    # The first item has no criteria. It has the global values of the keywords that the real blocks change.
     outside, *blocks = scan.sshd.other_logins
     general_settings = {**scan.sshd.settings, **outside.settings}
 
-    if check is check_ssh_root_password:
+    if check is check_ssh_root_password:  # only the logins of root matter for it
         blocks = [block for block in blocks if _may_match_root(block)]
         general_settings |= _merge_user_blocks(blocks)
 
@@ -156,7 +163,7 @@ def run_for_other_logins(check: Callable[[Scan], CheckResult], scan: Scan) -> st
             settings = general_settings
             place = "outside the Match blocks"
         result = run_check(check, replace(scan, sshd=Sshd(settings, effective=True)))
-        if result and isinstance(result, str):
+        if result and isinstance(result, str):  # evidence, so the check has failed
             return f"{result} ({place})"
     return ""
 
@@ -166,6 +173,7 @@ def _may_match_root(block: MatchBlock) -> bool:
 
     Each has a list of patterns like `admin*,!root`, in which `!` excludes. See PATTERNS in ssh_config(5).
     """
+    # From `User admin*,!root Address 10.*`, this takes `admin*,!root`.
     for pattern_list in re.findall(r"(?i)\b(?:user|group)[ =]+(\S+)", block.criteria):
         patterns = pattern_list.strip('"').split(",")
         matching = [pattern for pattern in patterns if fnmatchcase("root", pattern.removeprefix("!"))]
@@ -232,7 +240,10 @@ def check_ssh_x11(scan: Scan) -> CheckResult:
 
 
 def _list_algorithms(scan: Scan) -> list[str]:
-    """List all algorithms that sshd accepts. End the check if they are unknown; only those of host keys may be."""
+    """List all algorithms that sshd accepts.
+
+    End the check if the ciphers, MACs or key exchanges are unknown. The algorithms of host keys are optional.
+    """
     settings = _require_sshd(scan, "ciphers", "macs", "kexalgorithms")
     names = []
     for keyword in ("ciphers", "macs", "kexalgorithms", "hostkeyalgorithms"):
@@ -270,6 +281,7 @@ def _list_service_ports(scan: Scan) -> list[ListeningPort] | Unsupported:
 
     service_ports = []
     for port in scan.ports:
+        # `fleeting` is a UDP port in the range that Linux gives to clients.
         is_client = port.fleeting or (port.protocol, port.port) in DHCP_CLIENT_PORTS
         looks_like_sshd = port.port in sshd_ports or port.process == "sshd" or port.unit in SSHD_UNITS
         is_sshd = port.protocol == "tcp" and looks_like_sshd
@@ -280,7 +292,7 @@ def _list_service_ports(scan: Scan) -> list[ListeningPort] | Unsupported:
 
 def _is_filtered(port: ListeningPort, firewall: Firewall) -> bool:
     """Whether the firewall denies by default for each IP version on which the port listens."""
-    if ":" in port.address:
+    if ":" in port.address:  # IPv6
         return firewall.drops6
     if port.address == "*":  # both versions
         return firewall.drops4 and firewall.drops6
@@ -338,9 +350,9 @@ def check_firewall_ipv6(scan: Scan) -> CheckResult:
     """Fail if the firewall covers only IPv4, although a port is open to the network over IPv6."""
     firewall = _require(scan.firewall)
     if not firewall.drops4 or firewall.drops6:
-        return ""
+        return ""  # IPv6 is covered, or IPv4 is not either, which `check_firewall` reports
     public_addresses = [port.address for port in _require(scan.ports) if port.public]
-    if any(":" in address or address == "*" for address in public_addresses):
+    if any(":" in address or address == "*" for address in public_addresses):  # `*` is both versions
         return f"{firewall.by} does not filter IPv6"
     return ""
 
@@ -396,7 +408,7 @@ def check_age_of_lists(scan: Scan) -> CheckResult:
 def check_automatic_updates(scan: Scan) -> CheckResult:
     """Fail unless security updates are installed automatically."""
     automatic = _require(scan.automatic)
-    return "" if automatic.on else automatic.how
+    return "" if automatic.on else automatic.how  # `how` then says why not
 
 
 def check_reboot(scan: Scan) -> CheckResult:
@@ -423,11 +435,12 @@ def check_intrusion_detection(scan: Scan) -> CheckResult:
 def check_changed_files(scan: Scan) -> CheckResult:
     """Fail if the intrusion detection has found changed files, or if its baseline was changed or removed."""
     detection = _require(scan.detection)
-    if not detection.there:
+    is_installed = detection.there
+    if not is_installed:
         return NotApplicable("no intrusion detection")
     if detection.baseline in ("changed", "missing"):
         return f"the baseline itself is {detection.baseline}"
-    if detection.changed is None:
+    if detection.changed is None:  # the number of files that differ from the baseline
         return Unsupported("never compared")
     return f"{detection.changed} changed" if detection.changed else ""
 
@@ -487,6 +500,7 @@ def check_network_settings(scan: Scan) -> CheckResult:
         "net.ipv6.conf.all.accept_source_route": "1",
         "net.ipv4.tcp_syncookies": "0",
     }
+    # `redirects` names the settings of the interfaces that accept redirects, whatever `all` says.
     single_interfaces = [f"{name}=1" for name in scan.redirects or ()]
     return _check_sysctls(scan, bad_values, single_interfaces)
 

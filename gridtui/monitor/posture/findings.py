@@ -3,6 +3,9 @@
 A finding is a check that has failed. The score is 100 minus the weights of the findings that the user has not accepted,
 and at least 0. A check that could not run lowers only the confidence, which is the share of the applicable weights that
 could be checked. Drift is what has changed on a node since its previous scan. docs/reference.py publishes the table.
+
+A check returns one line of evidence if it fails, '' if it passes, `Unsupported` if its data is missing, or
+`NotApplicable`. Likewise, a part of a `Scan` is `Unsupported` if it could not be read.
 """
 
 from __future__ import annotations
@@ -322,7 +325,7 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
         applicable_weight += check.weight
         if isinstance(result, Unsupported):
             needs_root = result.obstacle is Obstacle.NEEDS_ROOT
-            unknowns.append(UnknownCheck(check.id, check.title, result.why, needs_root))
+            unknowns.append(UnknownCheck(check.id, check.title, why=result.why, permission=needs_root))
             continue
         checked_weight += check.weight
         finding = _make_finding(check, result, scan, accepted)
@@ -330,7 +333,7 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
             passed.append(check.id)
         else:
             findings.append(finding)
-    findings.sort(key=lambda finding: (-finding.severity, -finding.weight))
+    findings.sort(key=lambda finding: (-finding.severity, -finding.weight))  # worst first
 
     score, letter = _score(findings) if checked_weight else (None, None)
     return Posture(
@@ -344,7 +347,7 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
         passed=tuple(passed),
         privileged=scan.privileged,
         ports=scan.ports,
-        lynis=scan.lynis.index if isinstance(scan.lynis, Lynis) else None,
+        lynis=scan.lynis.index if isinstance(scan.lynis, Lynis) else None,  # the score of the audit tool Lynis
     )
 
 
@@ -355,9 +358,10 @@ def _make_finding(check: PostureCheck, evidence: str, scan: Scan, accepted: Coll
     """
     playbook = check.playbook
     advice = check.advice
-    if not evidence and check.playbook == "ssh":
+    is_about_sshd = check.playbook == "ssh"
+    if not evidence and is_about_sshd:
         evidence = checks.run_for_other_logins(check.evaluate, scan)
-        playbook = ""
+        playbook = ""  # it changes no `Match` blocks, so the user must fix them by hand
         advice = _MATCH_ADVICE
     if not evidence:
         return None
@@ -377,11 +381,15 @@ def _make_finding(check: PostureCheck, evidence: str, scan: Scan, accepted: Coll
 
 
 def _find_sysctl_playbook(check: PostureCheck, evidence: str, scan: Scan) -> str:
-    """Return `base` if that playbook sets one of the kernel settings in the evidence, and otherwise ''."""
+    """Return `base` if that playbook sets one of the kernel settings in the evidence, and otherwise ''.
+
+    The evidence of a kernel check looks like `fs.protected_fifos=0, fs.protected_regular=0`.
+    """
     if not check.id.startswith("kernel-"):
         return ""
-    if scan.redirects is None:  # scans by older releases keep their advice
-        return ""
+    is_from_older_release = scan.redirects is None  # they did not read this part
+    if is_from_older_release:
+        return ""  # such a scan keeps the advice that it had
 
     fixable = ["accept_redirects"]
     if not scan.container:  # in a container, the playbook can change only network settings
@@ -411,7 +419,7 @@ def grade(score: int, high: bool) -> Grade:
 def drift(node: str, before: Scan, after: Scan, accepted: Collection[str] = ()) -> PostureDrift:
     """Compare two scans of a node, ignoring anything that is unknown in either.
 
-    Both are assessed with the current checks, so upgrading gridtui causes no drift.
+    Both are assessed with the current checks, so upgrading gridtui causes no drift. `accepted` is as in `assess`.
     """
     after = _drop_parts_missing_in(before, after)
     old = assess(node, before, accepted)
@@ -474,21 +482,22 @@ def _list_tracked_settings(scan: Scan) -> Iterator[tuple[str, str]]:
         for name, value in scan.sysctls.items():
             yield f"sysctl.{name}", value
     if isinstance(scan.firewall, Firewall):
-        yield "firewall", scan.firewall.by
+        yield "firewall", scan.firewall.by  # the rule set that denies by default, such as `iptables`
     if isinstance(scan.automatic, AutomaticUpdates):
         yield "updates.automatic", "on" if scan.automatic.on else "off"
     if isinstance(scan.accounts, Accounts):
         yield "accounts.uid0", " ".join(scan.accounts.roots)
-        if scan.accounts.shadow:
+        if scan.accounts.shadow:  # without /etc/shadow, the list may be incomplete
             yield "accounts.empty-password", " ".join(scan.accounts.empty)
     if not isinstance(scan.sudo, Unsupported):
         yield "sudo.everything", clean("; ".join(scan.sudo), _MAX_VALUE_LENGTH)
     if not isinstance(scan.writable, Unsupported):
         yield "writable", clean(" ".join(scan.writable), _MAX_VALUE_LENGTH)
     if isinstance(scan.mandatory, AccessControl):
-        yield "mandatory", f"{scan.mandatory.kind} {scan.mandatory.mode}".strip()
+        yield "mandatory", f"{scan.mandatory.kind} {scan.mandatory.mode}".strip()  # such as `selinux enforcing`
     if isinstance(scan.clock, ClockSync):
         yield "clock", "synchronised" if scan.clock.synchronised else "free"  # released JSON has these words
     if isinstance(scan.detection, IntrusionDetection):
         detection = scan.detection
+        # For example `installed ok running`: the states of the files' baseline and of auditing.
         yield "detection", f"installed {detection.baseline} {detection.audit}" if detection.there else "none"

@@ -50,7 +50,10 @@ _SSH_SOCKET_ROW = re.compile(rb"^(sshd?\.socket) Listen=\S{1,80}:([0-9]{1,5}) \(
 
 
 def parse_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Unsupported:
-    """List up to `MAX_PORTS` listening sockets, sorted by protocol, port and address."""
+    """List up to `MAX_PORTS` listening sockets, sorted by protocol, port and address.
+
+    They come from ss, or else from /proc/net, which does not tell their processes.
+    """
     if "ports.ss" in sections:
         units = _parse_units(sections.get("ports.units", b""))
         parsed = [_parse_ss_row(row.rstrip(), units) for row in sections["ports.ss"].split(b"\n")]
@@ -68,7 +71,7 @@ def parse_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Un
         if port is None:
             continue
         socket_unit = ssh_socket_units.get((port.protocol, port.port))
-        if socket_unit and port.process in ("", "systemd"):
+        if socket_unit and port.process in ("", "systemd"):  # '' is a process that the scan could not see
             port = replace(port, unit=socket_unit)
         # Workers and threads that share a socket are listed once.
         ports.setdefault(_get_sort_key(port), port)
@@ -95,7 +98,8 @@ def _parse_ss_row(row: bytes, units: Mapping[bytes, str]) -> ListeningPort | Non
     if process:
         process_name = clean(process["name"], 32)
         unit = units.get(process["pid"], "")
-    return ListeningPort(match["protocol"].decode("ascii"), address, number, public, process_name, unit)
+    protocol = match["protocol"].decode("ascii")
+    return ListeningPort(protocol, address, number, public, process=process_name, unit=unit)
 
 
 def _parse_units(text: bytes) -> dict[bytes, str]:
@@ -240,7 +244,7 @@ def parse_published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort,
     if "firewall.dnat" not in sections:
         return None
     nft_rules = _read_dnat_rules(sections, "nft")
-    if "covered" in nft_rules:  # by the playbook `firewall`
+    if "covered" in nft_rules:  # scan.sh prints this line if the playbook `firewall` protects all published ports
         return ()
 
     ipv4_rules = [rule for rule in nft_rules if "ip6" not in rule.split()] + _read_dnat_rules(sections, "iptables")
@@ -251,13 +255,15 @@ def parse_published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort,
         is_docker_covered = _docker_user_denies_by_default(rules)
         for rule in rules:
             if is_docker_covered and "DOCKER" in rule:
-                continue
+                continue  # the rule is in one of Docker's chains; podman's ports are not covered
+            # nft writes `dnat`, and iptables `DNAT`. The rules of DOCKER-USER are in the list too.
             if " dnat " in rule.lower() and len(ports) < MAX_PORTS:
                 ports.update(_parse_dnat_rule(rule, any_address))
     return tuple(sorted(ports, key=_get_sort_key))
 
 
 def _read_dnat_rules(sections: Mapping[str, bytes], program: str) -> list[str]:
+    """Return the rules about container ports that `nft`, `iptables` or `ip6tables` has listed."""
     text = sections.get(f"firewall.dnat.{program}", b"").decode("ascii", "replace")
     return text.split("\n")[:MAX_PORTS]
 

@@ -38,7 +38,7 @@ def parse_updates(sections: Mapping[str, bytes], node_time: int | None) -> Updat
         if text is None:
             continue
         rows = [line.rstrip() for line in text.split(b"\n")[:2048]]
-        if b"complete" not in rows:
+        if b"complete" not in rows:  # scan.sh prints this line last, if the package manager has succeeded
             return Unsupported(f"{manager} failed or timed out")
         return parser(rows, _find_age_of_lists(rows, node_time))
     return NOT_REPORTED
@@ -54,8 +54,12 @@ def _find_age_of_lists(rows: list[bytes], node_time: int | None) -> float | None
 
 
 def _parse_apt_updates(rows: list[bytes], age: float | None) -> Updates | Unsupported:
-    """Parse the names of apt's package lists (`list FILE`), and the updates that it would install (`Inst ...`)."""
+    """Parse the names of apt's package lists (`list FILE`), and the updates that it would install (`Inst ...`).
+
+    `age` is the seconds since the lists were fetched, or None if that is unknown.
+    """
     list_files = [row.removeprefix(b"list ") for row in rows if row.startswith(b"list ")]
+    # The name of a package list ends in `_Packages`, or in something like `_Packages.lz4` if it is compressed.
     if not any(file.endswith(b"_Packages") or b"_Packages." in file for file in list_files):
         return Unsupported("no package lists: apt-get update never ran")
 
@@ -80,7 +84,10 @@ def _parse_apt_updates(rows: list[bytes], age: float | None) -> Updates | Unsupp
 
 
 def _parse_dnf_updates(rows: list[bytes], age: float | None) -> Updates | Unsupported:
-    """Parse the security advisories of dnf or yum. The scan does not ask them for other updates."""
+    """Parse the security advisories of dnf or yum. The scan does not ask them for other updates.
+
+    `age` is the seconds since the package lists were fetched, or None if the scan has found none.
+    """
     if age is None:
         return Unsupported("no package lists: dnf makecache never ran")
 
@@ -113,24 +120,29 @@ def parse_automatic_updates(sections: Mapping[str, bytes]) -> AutomaticUpdates |
 
 
 def _parse_unattended_upgrades(rows: list[bytes]) -> AutomaticUpdates:
-    """Tell whether apt installs updates by itself. That needs its program, two settings and its timer."""
+    """Tell whether apt installs updates by itself. That needs unattended-upgrades, two settings and a timer.
+
+    The rows look like `program` (which says that it is installed), `APT::Periodic::Enable "1";` and `timer enabled`.
+    """
     if b"program" not in rows:
-        return AutomaticUpdates(False, "unattended-upgrades is not installed")
+        return AutomaticUpdates(on=False, how="unattended-upgrades is not installed")
 
     settings = {}
     for row in rows:
         if match := _APT_PERIODIC_SETTING.fullmatch(row):
             settings[match["name"]] = match["value"]
+    # A setting that is absent has apt's default.
     if settings.get(b"Enable", b"1") in _APT_OFF:
-        return AutomaticUpdates(False, "APT::Periodic::Enable is off")
+        return AutomaticUpdates(on=False, how="APT::Periodic::Enable is off")
     if settings.get(b"Unattended-Upgrade", b"0") in _APT_OFF:
-        return AutomaticUpdates(False, "APT::Periodic::Unattended-Upgrade is off")
+        return AutomaticUpdates(on=False, how="APT::Periodic::Unattended-Upgrade is off")
 
     timer_state = _find_apt_timer_state(rows)
     if timer_state not in ("enabled", "static", "enabled-runtime"):
+        # The state is the node's own text, so it is quoted only if it is a plain word.
         shown_state = timer_state if re.fullmatch("[a-z-]{1,20}", timer_state) else "not enabled"
-        return AutomaticUpdates(False, f"apt-daily-upgrade.timer is {shown_state}")
-    return AutomaticUpdates(True, "unattended-upgrades")
+        return AutomaticUpdates(on=False, how=f"apt-daily-upgrade.timer is {shown_state}")
+    return AutomaticUpdates(on=True, how="unattended-upgrades")
 
 
 def _find_apt_timer_state(rows: list[bytes]) -> str:
@@ -155,7 +167,7 @@ def _parse_dnf_automatic(rows: list[bytes]) -> AutomaticUpdates:
             applies_updates = True
 
     if not enabled_timers:
-        return AutomaticUpdates(False, "no timer of dnf-automatic is enabled")
-    if applies_updates or "dnf-automatic-install.timer" in enabled_timers:
-        return AutomaticUpdates(True, enabled_timers[0])
-    return AutomaticUpdates(False, f"{enabled_timers[0]} does not install updates (apply_updates)")
+        return AutomaticUpdates(on=False, how="no timer of dnf-automatic is enabled")
+    if applies_updates or "dnf-automatic-install.timer" in enabled_timers:  # that timer ignores `apply_updates`
+        return AutomaticUpdates(on=True, how=enabled_timers[0])
+    return AutomaticUpdates(on=False, how=f"{enabled_timers[0]} does not install updates (apply_updates)")

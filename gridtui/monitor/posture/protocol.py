@@ -35,7 +35,11 @@ def new_nonce() -> str:
 
 
 def script(nonce: str, *, sudo: bool = False, services: str = "") -> bytes:
-    """Build the scan script. `sudo` allows one `sudo -n`; `services` is the checksum of the cached service list."""
+    """Build the scan script. `sudo` allows it one attempt to become root with `sudo -n`.
+
+    `services` is the checksum of the node's services from the previous scan, or ''. If it still matches, the script
+    skips their slow analysis. Raises ValueError unless it and the nonce are hexadecimal, as they become shell code.
+    """
     for value in (nonce, services):
         if not _HEX.fullmatch(value):
             raise ValueError(f"invalid nonce or checksum {value!r}")
@@ -62,6 +66,7 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
     `now` is the controller's clock. The cached `services` are used if the node reports them as unchanged.
     """
     sections, unavailable = split_sections(text[:LIMIT], nonce)
+    # The script's first section has three lines: its uid, the login user, and the node's time since the epoch.
     who_lines = sections.get("who", b"").split(b"\n")
     uid, user, timestamp, *_ = [*who_lines, b"", b""]  # missing lines count as empty
     if not re.fullmatch(rb"[0-9]{1,10}", uid):
@@ -95,6 +100,7 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
         accounts=read("accounts", system.parse_accounts),
         sudo=read("sudo", system.parse_sudoers),
         writable=read("writable", system.parse_writable_files),
+        # "mac" is mandatory access control, and "ids" is the intrusion detection system.
         mandatory=read("mac", lambda sections: system.parse_access_control(sections, container)),
         sysctls=read("sysctls", system.parse_sysctls),
         detection=read("ids", system.parse_intrusion_detection),

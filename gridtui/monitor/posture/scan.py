@@ -263,13 +263,14 @@ def _decode(annotation: Any, value: Any) -> Any:
     if origin is tuple:
         if not isinstance(value, list):
             raise TypeError(value)
-        item_type = get_args(annotation)[0]
+        item_type = get_args(annotation)[0]  # all tuples of a scan have the form `tuple[X, ...]`
         return tuple(_decode(item_type, item) for item in value)
     if origin is not None and issubclass(origin, Mapping):
         return _decode_mapping(value)
     if is_dataclass(annotation) and isinstance(annotation, type):
         return _decode_dataclass(annotation, value)
 
+    # Any other annotation is a plain type, such as `str`. The value must have exactly that type, or be 1 for 1.0.
     is_whole_number = isinstance(value, int) and not isinstance(value, bool)
     if annotation is float and is_whole_number:
         return float(value)
@@ -303,7 +304,7 @@ def _decode_dataclass(dataclass_type: type, value: Any) -> Any:
 
 def _decode_union(alternatives: tuple[Any, ...], value: Any) -> Any:
     """Convert a value from JSON into one of the alternatives of a type like `Firewall | Unsupported`."""
-    if isinstance(value, dict):
+    if isinstance(value, dict):  # it may be one of the objects with a single key that `_encode` writes
         if Unsupported in alternatives and value.keys() == {"unsupported"}:
             return read_unsupported(_decode(str, value["unsupported"]))
         if NotApplicable in alternatives and value.keys() == {"absent"}:

@@ -87,10 +87,10 @@ def parse_settings(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApp
     """Return sshd's settings. They come from `sshd -T` if that has worked, and otherwise from its files."""
     if "sshd.none" in sections:
         return NotApplicable("no sshd")
-    if "sshd.effective" in sections:
+    if "sshd.effective" in sections:  # the output of `sshd -T` for the scan's own login
         lines = sections["sshd.effective"].split(b"\n")
         settings = _collect_settings(_parse_lines(lines))
-        if "passwordauthentication" not in settings:
+        if "passwordauthentication" not in settings:  # `sshd -T` always prints it
             return Unsupported("malformed: sshd -T")
         # sshd -T omits unset lists.
         settings = {"allowusers": "", "allowgroups": "", **settings}
@@ -142,7 +142,8 @@ class _ConfigTree:
     def walk(self, path: str, depth: int = 0, outer_criteria: str = "") -> Iterator[tuple[str, str]]:
         """Yield the keywords and values that a file and its includes set for all logins. The others go to `blocks`.
 
-        `outer_criteria` are those of the `Match` block that includes this file, or '' if there is none.
+        `depth` counts the `Include` lines that have led to this file. `outer_criteria` are those of the `Match` block
+        that includes it, or '' if there is none.
         """
         lines = self.files.get(path)
         if lines is None or depth > _MAX_INCLUDE_DEPTH:
@@ -166,7 +167,7 @@ class _ConfigTree:
             elif criteria:
                 self.uncertain.add(keyword)  # overrides the global value for matching logins
                 self.blocks.setdefault(criteria, []).append((keyword, value))
-            elif not self.incomplete:
+            elif not self.incomplete:  # otherwise, an unreadable file may have set the keyword first
                 yield keyword, value
 
     def _include(self, pattern: str, depth: int, criteria: str) -> Iterator[tuple[str, str]]:
@@ -207,13 +208,18 @@ def _split_files(text: bytes) -> dict[str, list[bytes] | None]:
 
 
 def _walk_files(sections: Mapping[str, bytes]) -> tuple[_ConfigTree, dict[str, str]] | None:
-    """Return the walked files and the settings outside of `Match` blocks. None if the main file is unreadable."""
+    """Read sshd's options and files in its own order. Return None if the main file is unreadable.
+
+    Otherwise, return the tree, which then knows the `Match` blocks, and the settings outside of these blocks. The
+    settings include sshd's defaults, unless an unreadable file may have changed them.
+    """
     files = _split_files(sections.get("sshd.files", b""))
     main_file = next(iter(files), "")  # the scan sends it first
     if not main_file or files[main_file] is None:
         return None
 
     tree = _ConfigTree(files)
+    # scan.sh writes the command-line options as lines of sshd_config. They come first, so their values win.
     options = _parse_lines(sections.get("sshd.options", b"").split(b"\n"))
     settings = _collect_settings(chain(options, tree.walk(main_file)))
     if not tree.incomplete:

@@ -55,7 +55,7 @@ def parse_services(sections: Mapping[str, bytes], cached: Services | None) -> Se
     """Parse how exposed each service is, or return the `cached` services if the node reports no change."""
     if "services.none" in sections:
         return NotApplicable("no systemd")
-    if "services.same" in sections:
+    if "services.same" in sections:  # the units are unchanged, so the node sends only their checksum
         reported_checksum = sections["services.same"].strip().decode("ascii", "replace")
         if cached is not None and cached.checksum == reported_checksum:
             return cached
@@ -63,7 +63,8 @@ def parse_services(sections: Mapping[str, bytes], cached: Services | None) -> Se
     if "services" not in sections:
         return NOT_REPORTED
 
-    checksum, *rows = _read_rows(sections, "services", 512)
+    # A checksum of the units comes first, and then the output of `systemd-analyze security`.
+    checksum, *rows = _read_rows(sections, "services", limit=512)
     if not re.fullmatch(rb"[0-9]{1,32}", checksum):
         return NOT_REPORTED
 
@@ -91,17 +92,21 @@ def parse_clock(sections: Mapping[str, bytes], container: bool) -> ClockSync | U
     rows = [line.decode("ascii", "replace") for line in _read_rows(sections, "clock")]
     daemons = [row for row in rows if row in _TIME_DAEMONS]
     if "NTPSynchronized=yes" in rows:
-        return ClockSync(True, daemons[0] if daemons else "")
+        return ClockSync(synchronised=True, how=daemons[0] if daemons else "")
     if daemons:
         # Trust a running daemon unless timedatectl explicitly reports an unsynchronised clock.
         synchronised = "NTPSynchronized=no" not in rows
-        return ClockSync(synchronised, f"{daemons[0]} is running but not synchronised")
-    return ClockSync(False, "no time daemon is running")
+        # The check shows this text only if the clock is not synchronised.
+        return ClockSync(synchronised, how=f"{daemons[0]} is running but not synchronised")
+    return ClockSync(synchronised=False, how="no time daemon is running")
 
 
 def parse_accounts(sections: Mapping[str, bytes]) -> Accounts | Unsupported:
-    """Parse the accounts with uid 0 (`uid0 NAME`), and those with an empty password (`empty NAME`)."""
-    rows = _read_rows(sections, "accounts", 128)
+    """Parse the accounts with uid 0 (`uid0 NAME`), and those with an empty password (`empty NAME`).
+
+    The row `shadow` says that /etc/shadow was readable. Without it, empty passwords may have been missed.
+    """
+    rows = _read_rows(sections, "accounts", limit=128)
     roots = _list_account_names(rows, b"uid0")
     if not roots:
         return Unsupported("malformed: no account has uid 0")
@@ -143,6 +148,7 @@ def parse_writable_files(sections: Mapping[str, bytes]) -> tuple[str, ...]:
 
 def parse_access_control(sections: Mapping[str, bytes], container: bool) -> AccessControl | NotApplicable:
     """Parse the mode of AppArmor or SELinux. The rows look like `lsm yama,apparmor`, `apparmor Y` and `selinux 1`."""
+    # "mac" is mandatory access control, and `lsm` lists the kernel's active security modules.
     values = dict(row.split(b" ", 1) for row in _read_rows(sections, "mac") if b" " in row)
     security_modules = values.get(b"lsm", b"").split(b",")
     if values.get(b"selinux") == b"1":
@@ -153,7 +159,7 @@ def parse_access_control(sections: Mapping[str, bytes], container: bool) -> Acce
         return AccessControl("apparmor", "enforcing")
     if container:
         return NotApplicable("a container uses its host's kernel")
-    return AccessControl("", "")
+    return AccessControl(kind="", mode="")  # neither is enabled
 
 
 # For example `/proc/sys/kernel/sysrq:176`.
@@ -183,14 +189,18 @@ def parse_redirects(sections: Mapping[str, bytes]) -> tuple[str, ...] | None:
 
 
 def parse_intrusion_detection(sections: Mapping[str, bytes]) -> IntrusionDetection:
-    """Parse the status of the intrusion detection, which has rows `NAME=VALUE`. `probes.ids` describes the format."""
+    """Parse the status of the intrusion detection, which has rows `NAME=VALUE`. `probes.ids` describes the format.
+
+    `changed` counts the files that differ from their baseline. `baseline` is the state of that baseline itself, and
+    `audit` is that of auditing. A value that is missing or invalid becomes None or ''.
+    """
     rows = _read_rows(sections, "ids")
     values = {}
     for row in rows:
         name, _, value = row.partition(b"=")
         values[name] = value
     if values.get(b"schema") != b"1" or b"end=1" not in rows:
-        return IntrusionDetection(there=False)
+        return IntrusionDetection(there=False)  # the status is missing, has another format, or lacks its last line
 
     changed = values.get(b"changed", b"")
     baseline = values.get(b"baseline", b"")
@@ -204,12 +214,16 @@ def parse_intrusion_detection(sections: Mapping[str, bytes]) -> IntrusionDetecti
 
 
 def parse_reboot(sections: Mapping[str, bytes]) -> PendingReboot | Unsupported:
-    """Tell whether a reboot is due: the system asks for one, or the newest installed kernel is not running."""
+    """Tell whether a reboot is due: the system asks for one, or the newest installed kernel is not running.
+
+    The row `file` says that /run/reboot-required exists. Nodes with rpm send the kernels as `newest VERSION` and
+    `running VERSION`. The last row is `complete`.
+    """
     rows = _read_rows(sections, "reboot")
     if b"complete" not in rows:
         return NOT_REPORTED
     if b"file" in rows:
-        return PendingReboot(True, "/run/reboot-required exists")
+        return PendingReboot(required=True, why="/run/reboot-required exists")
 
     kernels = {}
     for row in rows:
@@ -219,8 +233,8 @@ def parse_reboot(sections: Mapping[str, bytes]) -> PendingReboot | Unsupported:
     newest = kernels.get(b"newest", "")
     running = kernels.get(b"running", "")
     if newest and running and newest != running:
-        return PendingReboot(True, f"kernel {newest} is installed, {running} is running")
-    return PendingReboot(False)
+        return PendingReboot(required=True, why=f"kernel {newest} is installed, {running} is running")
+    return PendingReboot(required=False)
 
 
 def parse_lynis(sections: Mapping[str, bytes]) -> Lynis | Unsupported | NotApplicable:
@@ -231,7 +245,7 @@ def parse_lynis(sections: Mapping[str, bytes]) -> Lynis | Unsupported | NotAppli
     index = values.get(b"hardening_index", b"").strip()
     if not re.fullmatch(rb"[0-9]{1,3}", index) or int(index) > 100:
         return Unsupported("the report has no hardening index")
-    return Lynis(int(index), clean(values.get(b"report_datetime_end", b""), 40))
+    return Lynis(index=int(index), when=clean(values.get(b"report_datetime_end", b""), 40))
 
 
 # The user time and the system time, each in minutes and seconds: `0m0.010000s 0m0.020000s`.
