@@ -80,11 +80,14 @@ def from_json(document: object) -> PostureDigest | None:
         return None
 
     lines = tuple(str(text) for text in worse[:_MAX_DRIFT_LINES])
-    return PostureDigest(float(due), float(queried_at), score, high, lines, root)
+    return PostureDigest(due=float(due), time=float(queried_at), score=score, high=high, worse=lines, root=root)
 
 
 def get_store_path(sources: Iterable[Path]) -> Path:
-    """Return the path of an inventory's posture file, from the result of `find_origin`. Raises StateError."""
+    """Return the path of an inventory's posture file. `sources` are the paths that identify the inventory.
+
+    They come from `inventory.identity.find_origin`. Raises StateError.
+    """
     identity = "\0".join(str(source.absolute()) for source in sources)
     digest = hashlib.sha256(identity.encode("utf-8", "surrogateescape")).hexdigest()
     return store.ensure_state_dir() / f"posture-{digest[:16]}.json"
@@ -115,7 +118,10 @@ class PostureSchedule:
         """The posture file's mtime in ns when it was last read."""
 
     def refresh(self, file: Path, every: float) -> None:
-        """Adopt newer results from `gridtui posture` or other checks, if the file changed. Raises StateError."""
+        """Adopt the newer results that `gridtui posture` or other checks have written to the posture `file`.
+
+        It is read only if it has changed, and has the form `{"nodes": {NAME: {"brief": SUMMARY}}}`. Raises StateError.
+        """
         try:
             stamp = file.stat().st_mtime_ns
         except OSError:
@@ -146,8 +152,8 @@ class PostureSchedule:
             if summary is None:
                 self._set_due(name, first_due_time(name, now, every))
             elif now < summary.time < summary.due:
-                # The clock was set back, so the report's age is unknown. A retry, if one was planned since then, would
-                # be due before the report's time.
+                # The report seems to be from the future, so the clock was set back and the report's age is unknown.
+                # If that query fails, `postpone` moves `due` before the report's time, which ends this case.
                 due.append(name)
             elif summary.due > latest_due:  # the interval was shortened
                 self._set_due(name, first_due_time(name, now, every))
@@ -165,7 +171,7 @@ class PostureSchedule:
         self.summaries[name] = replace(summary, due=due) if summary else PostureDigest(due)
 
     def read(self, nodes: Mapping[str, Any]) -> None:
-        """Load the summaries from a check's stored state."""
+        """Load the summaries from a check's stored state. `nodes` has the form `{NAME: {"posture": SUMMARY}}`."""
         for name, entry in nodes.items():
             summary = from_json(entry.get("posture")) if isinstance(entry, dict) else None
             if summary:

@@ -29,7 +29,8 @@ async def ping_nodes(
 ) -> dict[str, tuple[RoundTrips, str]]:
     """Ping each node `count` times. Raises PingError.
 
-    Returns each node's statistics, and the reason if it could not be pinged ('' otherwise).
+    Returns each node's statistics, and the reason if it could not be pinged ('' otherwise). A node's address is that of
+    its SSH route, so ssh_config applies. `interval` and `timeout` are in seconds.
     """
     routes = RouteCache(settings.ssh)
     remote = [node for node in nodes if not node.local]
@@ -39,11 +40,11 @@ async def ping_nodes(
     ports: dict[str, int] = {}
     skipped: dict[str, tuple[RoundTrips, str]] = {}
     for node, route in zip(remote, resolved, strict=True):
-        if isinstance(route, SshError):
+        if isinstance(route, SshError):  # `gather` has returned the error in place of the route
             skipped[node.name] = RoundTrips(PingMethod.ICMP), str(route)
         elif isinstance(route, BaseException):
             raise route
-        elif route.endpoint.jump:
+        elif route.endpoint.jump:  # ProxyJump or ProxyCommand
             skipped[node.name] = RoundTrips(PingMethod.SSH), "cannot ping a node behind a gateway"
         else:
             targets[node.name] = route.endpoint.host
@@ -72,7 +73,8 @@ async def read_journal(connection: Connection, unit: str, lines: int, allow_sudo
         return probes.parse_journal(unit, result.exit_status, result.stdout, result.stderr)
 
     journal = await read(sudo=False)
-    if journal.barred and allow_sudo:
+    was_denied = journal.barred
+    if was_denied and allow_sudo:
         journal_as_root = await read(sudo=True)
         if journal_as_root.lines:
             return journal_as_root
@@ -83,6 +85,7 @@ async def list_containers(connection: Connection, allow_sudo: bool) -> Container
     """Return a node's containers. With `allow_sudo`, also those that only root can list."""
     from . import probes
 
+    # A random word marks the script's own lines in the output, so that a container's name cannot imitate them.
     nonce = probes.new_nonce()[:16]
     command = probes.containers_command(nonce, sudo=allow_sudo)
     result = await connection.run(command, timeout=2 * QUERY_TIMEOUT, limit=probes.CONTAINERS_LIMIT)

@@ -1,6 +1,7 @@
 """The recent reboots of a node, and who still has to hear of them. No I/O.
 
-They stay in the node's memory for a day, so that each report includes them once, whichever process noticed them.
+gridtui stores them with each node's state for a day, so that each report includes them once, whichever process noticed
+them. A *mute* is a period in which a node raises no alerts, such as a silence, maintenance or a planned reboot.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def identify_boot(sample: Sample) -> str:
 
 
 def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
-    """Return the reboots in `NodeCommands.to_json`; none if they are damaged."""
+    """Read the reboots from `commands`, the stored result of `NodeCommands.to_json`; none if they are damaged."""
     try:
         return tuple(
             Reboot(str(item["node"]), str(item["boot"]), float(item["booted"]), float(item["noticed"]), item["clean"])
@@ -69,8 +70,9 @@ def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteS
     """Return the reboots that can be reported now, with `is_muted` set. `nodes` has each node's verdict and reboots."""
     selected = []
     for verdict, reboots in nodes:
-        if verdict.layer:
-            continue  # the node still counts as down; its reboots wait, to share a message with its recovery
+        is_down = verdict.layer is not None
+        if is_down:
+            continue  # its reboots wait, to share a message with its recovery
         for reboot in reboots:
             is_covered = mutes is not None and any(_covers(mute, reboot) for mute in mutes.get(verdict.node))
             selected.append(replace(reboot, is_muted=verdict.maintenance or is_covered))
@@ -80,20 +82,21 @@ def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteS
 def _covers(mute: Mute, reboot: Reboot) -> bool:
     """Whether a mute suppresses the report of a reboot, because the node booted while it was in effect."""
     if mute.kind is MuteKind.ACKNOWLEDGED:
-        return False
+        return False  # it covers only the problems that existed when it was given
     if mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP) and reboot.clean is False:
         return False  # a crash was not part of the plan
 
     # If the clock was set back since the mute was made, convert the time of the boot to the old clock.
     booted = reboot.booted + ClockMark(*mute.clock).measure_setback()
-    end = mute.ended or mute.until or math.inf
+    end = mute.ended or mute.until or math.inf  # when a user ended it, or else when it expires, or else never
     return mute.since <= booted <= end
 
 
 def take_unreported(reported: dict[str, float], reboots: Iterable[Reboot], now: float) -> list[Reboot]:
     """Return the reboots that are not in `reported` and not muted. All of them are then added to `reported`.
 
-    `reported` says when each reboot was first taken. Its old entries are removed.
+    `reported` has the time at which each reboot was added, under the key `NODE BOOT`. Muted reboots are added too, so
+    they are never reported. Entries that have long outlived their reboot are removed.
     """
     expired_keys = [key for key, when in reported.items() if now - when > 2 * RETENTION]
     for key in expired_keys:

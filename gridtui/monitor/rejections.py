@@ -2,6 +2,9 @@
 
 Otherwise cron would repeat it every minute, and fail2ban would ban the controller. The pause ends early when the
 *setup* changes: the controller's SSH settings, agent or key files.
+
+A check is *unattended* if nobody runs it by hand. An *examination* is its result for one node. A *setup error* is a
+failure that the user must fix, such as a rejected login or a changed host key.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ class _Rejection:
 
 
 def _name_login(node: Node) -> str:
-    """Return the key under which the rejection of a node's login is stored."""
+    """Return the key under which the rejection of a node's login is stored: a hash of its address, user and so on."""
     return identify([repr(login_key(node))])
 
 
@@ -63,7 +66,7 @@ class LoginBackoff:
         self._settings = settings
         self._is_unattended = is_unattended
         self._on_error = on_error
-        self._file = spare.VitalFile(NAME)
+        self._file = spare.VitalFile(NAME)  # a JSON file that keeps a spare copy elsewhere if it cannot be written
         self._paused: dict[str, LoginError] = {}
 
     def list_paused(self, nodes: Iterable[Node]) -> Mapping[str, LoginError]:
@@ -75,10 +78,10 @@ class LoginBackoff:
         for node in nodes:
             last = rejections.get(_name_login(node))
             if last is None or last.setup != self._describe_setup(node):
-                continue
+                continue  # it was not rejected, or may work with the new setup
             step = min(last.count, len(PAUSES))
             until = last.time + PAUSES[step - 1]
-            if last.time <= time.time() < until:
+            if last.time <= time.time() < until:  # a clock that was set back ends the pause
                 note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
                 self._paused[node.name] = LoginError(f"{last.error} ({note})", hint=last.hint)
         return self._paused
@@ -104,23 +107,29 @@ class LoginBackoff:
         rejections = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
             node = exam.node
+            # Usually there are no rejections. Testing that first saves a hash for each node.
             if rejections and exam.reach.up and _name_login(node) in rejections:
                 self._note_success(rejections, node)
                 continue
 
             error = exam.setup_error
-            if self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
+            was_tried = node.name not in self._paused  # a paused node only repeats its old error
+            if self._is_unattended and error and _is_rejection(error) and was_tried:
                 key = _name_login(node)
                 count = rejections[key].count + 1 if key in rejections else 1
                 rejections[key] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
         return rejections
 
     def _note_success(self, rejections: dict[str, _Rejection], node: Node) -> None:
-        """Remove a node's entry from `rejections`, because its login has succeeded."""
+        """Remove a node's entry from `rejections`, because its login has succeeded.
+
+        A success by hand with another setup proves nothing, because the user's agent may have a key that cron lacks.
+        The entry then stays, and only its pause is shortened.
+        """
         key = _name_login(node)
         last = rejections.pop(key)
         if not self._is_unattended and last.setup != self._describe_setup(node):
-            # The user's agent may have a key that cron lacks. So keep the entry, but with the shortest real pause.
+            # The second rejection is the first one that causes a pause, and that pause is the shortest.
             rejections[key] = replace(last, count=min(last.count, 2))
 
     def _describe_setup(self, node: Node) -> str:
@@ -130,7 +139,7 @@ class LoginBackoff:
         with suppress(OSError, RuntimeError):
             paths = list(ssh_folder.glob("*"))
             paths.append(Path(node.identity or ssh_folder).expanduser())  # a folder is skipped below
-            paths.append(get_service_key().with_suffix(".json"))
+            paths.append(get_service_key().with_suffix(".json"))  # the record about the key of gridtui's services
             for path in sorted(paths):
                 if path.is_file() and "known_hosts" not in path.name:
                     changed_at = path.stat().st_ctime_ns

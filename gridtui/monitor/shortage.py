@@ -19,10 +19,11 @@ _STALL_THRESHOLD = 20.0
 def find_shortages(
     down: list[str], nodes: int, get_layer: Callable[[str], Layer | None] = lambda name: None
 ) -> dict[str, list[str]]:
-    """Map each shortage to the `down` nodes that it can explain, if those are most of all `nodes`.
+    """Return this machine's shortages, each with the `down` nodes that it can explain: `{NO_MEMORY: ["web1", ...]}`.
 
-    `get_layer` tells where a node has failed. A full disk does not explain a node that cannot be reached over the
-    network, and must not hide it.
+    `nodes` is the number of all nodes. A shortage counts only if it explains most of them.
+    `get_layer` tells at which layer the connection to a node has failed. A full disk does not explain a node that
+    cannot be reached over the network (ICMP or TCP), and must not hide it.
     """
 
     def are_most(names: list[str]) -> bool:

@@ -22,7 +22,7 @@ async def read_shutdown(connection: Connection, sudo: bool) -> bool | None:
     With `sudo`, `sudo -n journalctl` is tried if the login itself finds nothing.
     """
     sudo_command = "sudo -n" if sudo else ""
-    command = portable(read_stripped_script(_SCRIPT), sudo_command)
+    command = portable(read_stripped_script(_SCRIPT), sudo_command)  # runs it from any login shell, with this argument
     try:
         result = await connection.run(command, timeout=_TIMEOUT, limit=4096)
     except ShellError:

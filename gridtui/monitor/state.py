@@ -4,6 +4,10 @@ A *source* delivers pings and samples: over SSH, from worker processes, from ano
 *host* is the monitor, which is told of each change. A node's *reach* says whether it is up, and its *verdict* says how
 healthy it is. An *outage* is a failure of the source, not of the node. The *boot clock* counts the seconds since this
 machine has booted, and cannot be set.
+
+The *controller* is this machine. A node that is down is *blamed* on the gateway or controller whose failure explains
+that. A *mute*, such as a silence, suppresses a node's alert. A sample has *metrics*, which are numbers, and *parts*,
+which are detailed results by name. Its part `pending` is true while a command, such as a custom check, has no result.
 """
 
 from __future__ import annotations
@@ -160,6 +164,7 @@ class MonitoredNode:
         self.reach = Reach(time=now, pending=True, method=self.method)
         blank_state = health.HealthState.blank(node.name, now)
         self.state = health.evaluate(blank_state, health.Observation(reach=self.reach, time=now), rules)
+        """The node's own verdict, and the counts behind it. `verdict.known` is false until the first observation."""
         self.published: Verdict = self.state.verdict
         """The verdict with blame and mutes applied; set by `Monitor`."""
         self.outage = ""
@@ -181,6 +186,8 @@ class MonitoredNode:
         """
         if not self.outage:
             return Status(self.node, self.reach, self.trips(), self.published, self.sample, self.facts)
+
+        # `PROBE` is the rule that a node must deliver samples.
         reason = Reason(PROBE, State.UNKNOWN, self.outage, self.reach.time)
         verdict = replace(
             self.published,
@@ -190,7 +197,7 @@ class MonitoredNode:
             reasons=(reason,),
             blamed=health.CONTROLLER,
         )
-        return Status(self.node, self.reach, RoundTrips(self.method), verdict, None, self.facts)
+        return Status(self.node, self.reach, RoundTrips(self.method), verdict, sample=None, facts=self.facts)
 
     def trips(self) -> RoundTrips:
         """Return the statistics of the recent pings."""
@@ -201,7 +208,7 @@ class MonitoredNode:
 
         A value is infinite if the ping was lost, and NaN if it was not sent (during a suspend, for example).
         """
-        return self.ring.values(self._count_unsent())
+        return self.ring.values(self._count_unsent())  # it appends a NaN for each of these
 
     def count_missed_samples(self) -> int:
         """Count the samples that were due since the last one, which plots show as a gap."""
@@ -213,7 +220,7 @@ class MonitoredNode:
             return 0
         # The node is down or has just been added again. That leaves a gap of at least one sample, however short it was.
         intervals = round((time.time() - times[-1]) / self.sample_interval)
-        return max(1, intervals - 1)
+        return max(1, intervals - 1)  # two samples that are N intervals apart lack N - 1 between them
 
     def copy_history(self, wanted: Container[str]) -> LiveHistory:
         """Return a copy of the recent values, for plots. Series without any value are left out.
@@ -231,7 +238,7 @@ class MonitoredNode:
         series |= self._copy_object_series(wanted)
 
         filled_series = {name: values for name, values in series.items() if values.times}
-        return LiveHistory(filled_series, tuple(self.history.presence))
+        return LiveHistory(filled_series, tuple(self.history.presence))  # `presence` says when the node was up or down
 
     def _copy_ping_series(self) -> dict[str, TimedValues]:
         """Return the series `rtt`, in which a lost ping is NaN, and `loss`, in which it is 100 percent."""
@@ -246,7 +253,7 @@ class MonitoredNode:
 
     def _copy_object_series(self, wanted: Container[str]) -> dict[str, TimedValues]:
         """Return the `wanted` series of single file systems and GPUs, such as `disk:/home`."""
-        rows = self.history.objects
+        rows = self.history.objects  # each is a time and the values then, such as `{"disk:/home": 81.0}`
         times = [when for when, _ in rows]
         interval = max(self.sample_interval, OBJECT_INTERVAL)
         names: set[str] = set()
@@ -303,7 +310,7 @@ class MonitoredNode:
 
     @property
     def silent(self) -> bool:
-        """Whether the node is down and answers neither ping nor TCP."""
+        """Whether the node is down, having failed at ICMP or TCP, and its latest ping was not answered either."""
         return self.state.verdict.layer in NETWORK_LAYERS and not self.answering
 
     @property
@@ -331,7 +338,8 @@ class MonitoredNode:
         if not self.state.verdict.known:
             return self.remembered.health if self.remembered else None
         if self.sample and self.sample.time > self.state.time:
-            # A worker reports the state only when it changes. So it still held at the latest sample.
+            # A worker process reports the state only when it changes. So the state still held at the latest sample,
+            # and under the current rules.
             return replace(self.state, time=self.sample.time, source_rules=self.rules.metrics)
         return self.state
 
@@ -343,6 +351,7 @@ class MonitoredNode:
         if state is None:
             return None
 
+        # `state` has the node's own verdict. Store it with the blame and the mutes that the monitor has added.
         published = self.published
         if published is not state.verdict:
             verdict = replace(
@@ -350,6 +359,7 @@ class MonitoredNode:
             )
             state = replace(state, verdict=verdict)
 
+        # The results of the node's commands, such as custom checks, are stored too.
         commands = self.describe_commands() if self.sample else None
         counters = {"commands": commands} if commands else {}
         return NodeMemory(state, counters)
@@ -369,7 +379,7 @@ class MonitoredNode:
     def add_ping(self, rtt: float | None) -> None:
         """Record a round trip in seconds, or None for a lost ping. After a pause, record the gap first."""
         now = time.time()
-        if now - self._last_ping_at > GAP_MARGIN:
+        if now - self._last_ping_at > GAP_MARGIN:  # only a quick test; `_count_unsent` decides
             self.ring.add_gap(self._count_unsent())
         self._last_ping_at = now
         self.ring.add(rtt, now)
@@ -387,7 +397,8 @@ class MonitoredNode:
             self.reach = Reach(sample.time, method=self.method)
 
         # The rules also see what only the monitor knows: ping statistics, its own clock's error and the posture.
-        if self.rules.zones.keys().isdisjoint(_COSTLY_METRICS):
+        metrics_with_rules = self.rules.zones.keys()
+        if metrics_with_rules.isdisjoint(_COSTLY_METRICS):
             metrics = dict(get_eager_metrics(sample))
             loss = self._recent.loss
             if loss is not None:
@@ -395,11 +406,11 @@ class MonitoredNode:
         else:
             metrics = copy_metrics(sample) | trip_metrics(self.trips())
         if self._host.skew and "clock" in metrics:
-            metrics["clock"] -= self._host.skew
+            metrics["clock"] -= self._host.skew  # that much of the node's offset is the controller's fault
         parts = sample.parts
         if self.posture and sample.metrics:
             metrics |= self.posture.metrics()
-            if self.posture.worse:
+            if self.posture.worse:  # the regressions since the previous security scan, which the alert names
                 parts = {**parts, "posture": self.posture.worse}
 
         observation = health.Observation(
@@ -432,11 +443,12 @@ class MonitoredNode:
             self._recent = ping.RoundTripRing(PING_WINDOW)
 
     def mark_answering(self) -> None:
-        """Record a ping reply of a host that has no samples."""
+        """Mark a ping-only host as up after a ping reply, and evaluate its health by the ping statistics."""
         now = time.time()
         if not self.reach.up:
             self.reach = Reach(now, method=self.method)
-            if self.state.seen:  # pings lost while it was down must not raise a loss alert
+            # If it was observed before, it was down. The pings lost meanwhile must not raise a loss alert.
+            if self.state.seen:
                 self._recent = ping.RoundTripRing(PING_WINDOW)
         trips = self.trips()
         metrics = trip_metrics(trips) if trips.sent >= _MIN_PINGS_FOR_RATES else {}
@@ -454,7 +466,8 @@ class MonitoredNode:
         """Record that the node cannot be reached, and at which layer that fails.
 
         The same failure as before keeps its start time. `setup_error` is an error that the user must fix.
-        `needs_login` says that the login waits for a person.
+        `needs_login` says that the login waits for a person. `tcp_failure` is set if the connection was refused or got
+        no reply.
         """
         now = time.time()
         self.setup_error = setup_error
@@ -463,10 +476,11 @@ class MonitoredNode:
         self._observe_reach(now)
 
     def mark_unknown(self, error: str) -> None:
-        """Raise an UNKNOWN alert for a node about which the source has no data."""
+        """Raise an UNKNOWN alert for a node about which the source has no data. `error` says why."""
         now = time.time()
         if not self.reach.pending or self.reach.error != error:
-            self.reach = Reach(now, None, error, self.method, pending=True)
+            # A reach that is pending and has an error means that the node cannot be observed.
+            self.reach = Reach(now, failed=None, error=error, method=self.method, pending=True)
         self.sample = None
         self._observe_reach(now)
 
@@ -477,7 +491,8 @@ class MonitoredNode:
     def mark_unobserved(self, outage: str) -> None:
         """Show the node as unknown and without values until the next observation.
 
-        `outage` becomes one alert of the controller. The node's own alerts and acknowledgements continue afterwards.
+        `outage` says why the source has failed, and becomes one alert of the controller. The node's own alerts and
+        acknowledgements continue afterwards.
         """
         if outage != self.outage:
             self.outage = outage
@@ -486,8 +501,8 @@ class MonitoredNode:
 
     def evaluate(self, observation: health.Observation) -> None:
         """Apply an observation to the health state, and tell the host. The first one continues the remembered state."""
-        self.outage = ""
-        if self.remembered and not self.state.verdict.known:
+        self.outage = ""  # the source works, as it has delivered this
+        if self.remembered and not self.state.verdict.known:  # this is the first observation
             self.state = resume(self.remembered.health, self.rules, observation.time, observation.boot_clock)
         self.state = health.evaluate(self.state, observation, self.rules)
         self._host.on_change(self)

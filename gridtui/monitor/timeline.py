@@ -34,7 +34,8 @@ class Window(NamedTuple):
         The last cell contains the time `until`.
         """
         cells = max(1, cells)
-        end_cell = math.ceil(until * cells / seconds)  # counted from the epoch
+        # One cell lasts `seconds / cells`. Cells are numbered from the epoch.
+        end_cell = math.ceil(until * cells / seconds)
         first_cell = end_cell - cells
         return cls(first=first_cell * split, length=cells * split, step=seconds / cells / split)
 
@@ -146,7 +147,7 @@ class Timeline:
         """Return the worst presence in each bucket, so that no outage is too short to be seen."""
         buckets = [Presence.UNSEEN] * self.window.length
         periods = self.nodes[node].periods if node in self.nodes else ()
-        # Worse periods come later, and overwrite the others.
+        # `Presence` is ordered UNSEEN, UP, OFF, DOWN. So worse periods come later, and overwrite the others.
         for since, until, presence in sorted(periods, key=lambda period: period.presence):
             touched = self.window.touch(since, until)
             if touched:
@@ -167,5 +168,5 @@ class Timeline:
         Return None if they were not watched at all.
         """
         seconds = self.count_seconds(nodes)
-        watched = seconds[Presence.UP] + seconds[Presence.DOWN]
+        watched = seconds[Presence.UP] + seconds[Presence.DOWN]  # planned outages are `Presence.OFF`
         return 100 * seconds[Presence.UP] / watched if watched else None

@@ -8,6 +8,11 @@ thus raises no alert, and a dead node is reported within seconds.
 
 A *ping-only* host, such as a switch, gets no login. *Facts* are the properties of a node that rarely change. A node is
 *enrolled* if its boot is verified with a *quote* from its TPM, which is called *attestation*.
+
+The base class keeps the node's `reach`. It is `pending` until the first attempt has ended. After that it is `up`, or
+names the layer that has `failed`. `_host` is the monitor, which is told of each change. The *pool* owns the SSH
+connections, and pauses between failed logins. A node's *commands* are its custom checks and slow queries, which run
+beside the samples. `SshError.retry` says whether another automatic attempt may help.
 """
 
 from __future__ import annotations
@@ -61,6 +66,7 @@ def as_setup_error(error: SshError | None) -> SshError | None:
     """
     if error is None:
         return None
+    # An unknown name and an unusable shell are tried again automatically, but need the user too.
     if not error.retry or isinstance(error, ResolveError | ShellError):
         return error
     return None
@@ -105,6 +111,7 @@ class NodeWatcher(MonitoredNode):
     def __init__(
         self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, pinger: ping.Pinger | None, batch: ProbeBatch
     ) -> None:
+        """All watchers share the `pinger`, which is None if none is open, and the `batch` that processes samples."""
         super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
         self._pool = pool
         self._pinger = pinger
@@ -146,7 +153,8 @@ class NodeWatcher(MonitoredNode):
     def route(self) -> str | None:
         """The local address from which the node is reached; see `health.find_lost_routes`.
 
-        It is cached until reachability changes.
+        It is `health.NO_DNS` if no name server answers, and None if the node has no known address. It is cached until
+        reachability changes.
         """
         if self._route_reach is not self.reach:
             self._route_reach = self.reach
@@ -177,7 +185,7 @@ class NodeWatcher(MonitoredNode):
         """Connect, sample and reconnect until cancelled. Failures become the node's status."""
         try:
             await self._locate()
-            while self.node.ping_only:
+            while self.node.ping_only:  # no login is needed; `_on_ping` judges such a host
                 await self._wait(PROBE_PAUSE)
                 if self.reach.failed:
                     await self._locate()  # the name may resolve differently now
@@ -193,8 +201,9 @@ class NodeWatcher(MonitoredNode):
         except SshError as error:
             await self._on_connect_error(error)
             endpoint = self._endpoint
+            # A name may resolve differently now. With `jump`, the node is behind a gateway and is not resolved here.
             if endpoint and not endpoint.jump and self._address != endpoint.host:
-                await self._locate()  # the host is a name, which may resolve differently now
+                await self._locate()
             return
 
         try:
@@ -205,8 +214,8 @@ class NodeWatcher(MonitoredNode):
     async def _connect(self) -> Connection:
         """Log in. Raises SshError.
 
-        A login may wait for the user's answer without end. The node must not seem to be up meanwhile, so a timer looks
-        for that regularly.
+        A login may wait for the user's answer, such as a password, without end. The node must not seem to be up
+        meanwhile, so a timer checks regularly whether the login is waiting.
         """
         timer: asyncio.TimerHandle
 
@@ -223,6 +232,7 @@ class NodeWatcher(MonitoredNode):
 
     def _report_open_question(self) -> None:
         """If the login waits for the user, show that in the node's status, unless the node is down anyway."""
+        # A failure at LOGIN does not count, because an earlier call may have reported it for this very question.
         is_down = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost > 0
         if is_down or not self._pool.waits_for_user(self.node):
             return
@@ -237,7 +247,7 @@ class NodeWatcher(MonitoredNode):
         if self._ping_answered and self._pings_lost >= MAX_PINGS_LOST:
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
         else:
-            self.mark_down(Layer.LOGIN, str(error), error, needs_login=True)
+            self.mark_down(Layer.LOGIN, str(error), setup_error=error, needs_login=True)
 
     def stop(self) -> None:
         """End sampling at once; cancelling `run` takes effect later."""
@@ -262,7 +272,7 @@ class NodeWatcher(MonitoredNode):
         super().restore(memory, posture)
         stored_commands = memory.counters.get("commands") if memory else None
         self._commands = NodeCommands(stored_commands)
-        self._commands.expire()
+        self._commands.expire()  # makes them due; the stored results only serve for comparison
 
     def describe_commands(self) -> object:
         """Return the results of the node's custom checks and queries as JSON, for storing them."""
@@ -275,7 +285,7 @@ class NodeWatcher(MonitoredNode):
 
     def retry(self) -> None:
         """Reconnect now, even after a rejected login."""
-        self._pool.forget(self.node)
+        self._pool.forget(self.node)  # clears its back-off, its rejected login and its cached route
         self._end_waiting()
 
     def _end_waiting(self) -> None:
@@ -300,7 +310,7 @@ class NodeWatcher(MonitoredNode):
         self._pings_lost = 0
         if self._channel:
             self._channel.reset_timeout()
-            self._channel.refresh()
+            self._channel.refresh()  # asks for a full sample
 
     async def _locate(self) -> None:
         """Resolve the address and start pinging, unless the node is local or behind a gateway.
@@ -312,8 +322,9 @@ class NodeWatcher(MonitoredNode):
         while True:
             try:
                 self._endpoint = await self._pool.locate(self.node)
-                if self._endpoint.jump and not self.node.ping_only:
-                    self.method = PingMethod.SSH
+                is_behind_gateway = self._endpoint.jump
+                if is_behind_gateway and not self.node.ping_only:
+                    self.method = PingMethod.SSH  # it cannot be pinged, so its samples serve as pings
                     return
                 self._address, _ = await ping.resolve_address(self._endpoint.host, port=self._endpoint.port)
                 break
@@ -322,6 +333,7 @@ class NodeWatcher(MonitoredNode):
                 self.mark_down(Layer(error.layer), str(error), as_setup_error(error))
                 await self._wait(PROBE_PAUSE)
         self._dns_failed = False
+        # Fill the cache of the property `route`.
         self._route = ping.find_source_address(self._address)
         self._route_reach = self.reach
         self._start_pings()
@@ -336,6 +348,7 @@ class NodeWatcher(MonitoredNode):
         interval = self.node.ping_interval or intervals.ping
         timeout = intervals.ping_timeout
         port = self._endpoint.port
+        # With `_together`, the pings of a small fleet are sent in one burst, so that the event loop wakes less often.
         pinger.watch(self.node.name, self._address, interval, timeout, self._on_ping, port, _together=True)
 
     async def _on_connect_error(self, error: SshError) -> None:
@@ -345,8 +358,8 @@ class NodeWatcher(MonitoredNode):
         if self._lost_at is None:
             self._lost_at = now
 
-        is_interactive = isinstance(error, InteractiveLoginError)
-        has_new_key = isinstance(error, HostKeyUnknown) and error.new_key
+        is_interactive = isinstance(error, InteractiveLoginError)  # it needs a password, a code or a passphrase
+        has_new_key = isinstance(error, HostKeyUnknown) and error.new_key  # the user only has to trust the host key
         may_be_restart = self.reach.up and self._failures == 1 and now - self._lost_at < RECONNECT_GRACE
         if is_interactive or has_new_key:
             self._mark_needs_login(error)
@@ -355,9 +368,10 @@ class NodeWatcher(MonitoredNode):
             self.mark_down(layer, str(error), as_setup_error(error), tcp_failure=get_tcp_failure(error))
 
         if error.retry:
-            return
+            return  # the pool pauses before the next attempt
         if is_interactive:
-            # The next attempt is no login: the pool only looks whether the user has opened an OpenSSH master.
+            # The next attempt is no login. The pool only looks whether the user has logged in with OpenSSH meanwhile,
+            # and has left a master connection that can be shared.
             await self._wait(PROBE_PAUSE)
         else:
             await self._wait(None)  # until the user asks for a retry
@@ -371,6 +385,7 @@ class NodeWatcher(MonitoredNode):
                 is_usable = await self._follow_channel(connection)
                 if not is_usable:
                     break
+            # `_on_connect_error` uses these two to tolerate a short restart of sshd.
             self._lost_at = self._loop.time()
             self._failures = 0
         finally:
@@ -384,9 +399,10 @@ class NodeWatcher(MonitoredNode):
         self._channel = channel
         try:
             await channel.follow(connection)
-            self._skip = frozenset()  # it has ended in order to try the skipped probes again
+            # The channel ends without an error only when it is time to try the skipped probes again.
+            self._skip = frozenset()
         except ShellError as error:
-            self.mark_down(Layer.SHELL, str(error), error)
+            self.mark_down(Layer.SHELL, str(error), setup_error=error)
             await self._wait(PROBE_PAUSE, connection)
         except SshError:
             return False
@@ -419,8 +435,10 @@ class NodeWatcher(MonitoredNode):
             return
         self.set_facts(facts)
 
+        # `facts.extra["attestation"]` exists only for an enrolled node. It is `ATTESTED`, or says what is wrong.
+        # Any other node that has tpm2-tools may be enrolled later, so the loop runs for it too.
         logged_result = ATTESTED  # a success needs no message at first
-        while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:  # it may be enrolled later
+        while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:
             result = facts.extra.get("attestation", ATTESTED)
             if result != logged_result:
                 logged_result = result
@@ -444,13 +462,14 @@ class NodeWatcher(MonitoredNode):
 
     # ---- callbacks ----
 
-    def _on_ping(self, _: str, rtt: float | None) -> None:
+    def _on_ping(self, _node_name: str, rtt: float | None) -> None:
         """Handle the result of one ping: its round trip in seconds, or None if it was lost."""
         self.add_ping(rtt)
         if self.node.ping_only:
             self._evaluate_ping(rtt)
         elif rtt is None:
             self._pings_lost += 1
+            # If no ping was ever answered, ICMP is probably filtered, and further losses mean nothing.
             if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
                 self.verify_reach()
         else:
@@ -470,6 +489,7 @@ class NodeWatcher(MonitoredNode):
             self._end_waiting()
         elif time.monotonic() >= self._early_retry_at:
             self._end_waiting()
+            # All nodes share this throttle, which gives out the next free time.
             self._early_retry_at = self._pool.logins.throttle.reserve_retry()
 
     def _evaluate_ping(self, rtt: float | None) -> None:
@@ -483,7 +503,7 @@ class NodeWatcher(MonitoredNode):
         self._pings_lost += 1
         if self._pings_lost < MAX_PINGS_LOST:
             return
-        if self.method is PingMethod.TCP and not self._ping_answered:
+        if self.method is PingMethod.TCP and not self._ping_answered:  # TCP stands in where ICMP may not be sent
             self.mark_unknown(NO_ICMP)  # the host may be up, and just ignore TCP
         else:
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
@@ -518,7 +538,7 @@ class NodeWatcher(MonitoredNode):
                 self._channel.request_now()
                 await asyncio.sleep(CHANNEL_TIMEOUT)
             if self._has_answered(started) or not self.reach.up:
-                return
+                return  # the node is alive, or has been marked as down meanwhile
             if handshake is None or endpoint is None:
                 return  # the node is local or behind a gateway, so nothing else can be tested
 
@@ -550,7 +570,8 @@ class NodeWatcher(MonitoredNode):
         self._failures = 0
         self._lost_at = None
 
-        self._commands.extend(sample, self.rules)
+        self._commands.extend(sample, self.rules)  # adds their latest results to the sample
+        # The pool notes which file system has the login's home directory, so that it can explain a login that hangs.
         home = self._commands.home
         if home is not None:
             self._pool.note_home(self.node, home.source, home.address)
@@ -597,7 +618,7 @@ class SshSource:
             try:
                 self._pinger = ping.Pinger.open()
             except PingError as error:
-                host.emit(MessageLogged(time.time(), None, str(error)))
+                host.emit(MessageLogged(time.time(), node=None, text=str(error)))
 
         watch = NodeWatcher(node, rules, host, self._pool, self._pinger, self._batch)
         task = asyncio.create_task(self._run(watch))
@@ -644,7 +665,7 @@ async def read_facts(node: Node, connection: Connection, timeout: float, pool: P
     """
     result = await connection.run(probes.facts_command(), timeout=timeout)
     facts = probes.parse_facts(node.name, result.stdout, time.time())
-    if not facts.kernel and not facts.memory:
+    if not facts.kernel and not facts.memory:  # every Linux machine reports these, so the command has not run
         status = f" (exit status {result.exit_status})" if result.exit_status else ""
         raise ShellError(f"logged in, but the node sent no facts{status}", hint=SHELL_HINT)
     return await _attest(facts, node, connection, pool)
@@ -660,7 +681,8 @@ async def _attest(facts: Facts, node: Node, connection: Connection, pool: Pool) 
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")
 
-    job_login = node.for_jobs()  # the account that may use the TPM
+    # The account that runs jobs is the one that may use the TPM. If it differs from ours, it needs its own connection.
+    job_login = node.for_jobs()
     if job_login is not node:
         try:
             connection = await pool.connect(job_login)
