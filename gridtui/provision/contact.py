@@ -6,6 +6,8 @@
         print(node.run("uname -a").stdout.decode())
 
 A changed host key is refused. An unknown one is "pinned", which means added to known_hosts, only on request.
+
+A "route" is how ssh_config says to reach a node. Its `known_as` and `known_port` are what to look up in known_hosts.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ def connect(
 
     Tries the key, then the password once: with the `password` method if the server offers it, else
     `keyboard-interactive`. `accept_new` pins an unknown host key. `jumps` shares jump host connections between calls.
+    `key` may be the path of a private or public key. Without it, the node's default key is tried.
 
     Raises the SshError subclass of the layer that failed.
     """
@@ -73,8 +76,9 @@ def is_host_known(target: Node | str, *, settings: SshSettings | None = None) ->
     name_with_port = hostkeys.known_hosts_name(route.known_as, route.known_port)
     files = [hostkeys.read(path) for path in route.known_hosts]
     for file in files:
-        if not file:
+        if not file:  # it does not exist
             continue
+        # As in ssh, an entry without the port also counts for a server on another port.
         for name in {name_with_port, route.known_as}:
             # An entry with a marker, @revoked or @cert-authority, is not the host's own key.
             if any(entry.key and not entry.marker for entry in file.find(name)):
@@ -83,35 +87,38 @@ def is_host_known(target: Node | str, *, settings: SshSettings | None = None) ->
 
 
 def pin_host_key(shown: PresentedHostKey, target: Node | str, *, settings: SshSettings | None = None) -> Path:
-    """Add a verified host key to known_hosts and return the file's path.
+    """Add the host key that the target has `shown` to known_hosts, and return the file's path. Verify the key first.
 
     Raises HostKeyChanged if a different key is known, or HostKeyUnknown if the file cannot be written.
     """
     route = _find_route(target, settings)
-    if route.pins is None:
+    known_hosts_file = route.pins
+    if known_hosts_file is None:
         raise HostKeyUnknown(
             f"{shown.where}: cannot pin the host key: no known_hosts file", hint="set UserKnownHostsFile"
         )
     try:
-        hostkeys.pin(route.pins, shown.name, asyncssh.import_public_key(shown.key), hash_names=route.hash_names)
+        hostkeys.pin(known_hosts_file, shown.name, asyncssh.import_public_key(shown.key), hash_names=route.hash_names)
     except OSError as error:
         raise HostKeyUnknown(
-            f"cannot pin the host key of {shown.name} in {route.pins}: {error.strerror}",
+            f"cannot pin the host key of {shown.name} in {known_hosts_file}: {error.strerror}",
             fingerprint=shown.fingerprint,
         ) from None
-    return route.pins
+    return known_hosts_file
 
 
 def _find_route(target: Node | str, settings: SshSettings | None) -> Route:
     """Return how to reach a target according to ssh_config. Raises SshError."""
-    return RouteCache(settings or SshSettings()).route(_parse_target(target, None))
+    return RouteCache(settings or SshSettings()).route(_parse_target(target, user=None))
 
 
 def _parse_target(target: Node | str, user: str | None) -> Node:
     """Convert a node or `[user@]host[:port]` to a node. If `user` is given, it replaces the target's own."""
     if isinstance(target, Node):
         return replace(target, user=user) if user else target
-    node = build_jump_node(target, (), Node(target, target))  # ProxyJump has the same syntax
+    # A jump host in ProxyJump has the same syntax, so use its parser. That needs a node to inherit options from.
+    node_without_options = Node(name=target, address=target)
+    node = build_jump_node(target, before=(), after=node_without_options)
     host_and_port = target.rpartition("@")[2]
     return replace(node, name=host_and_port, user=user or node.user)
 
@@ -122,12 +129,12 @@ def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> boo
     Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key, or
     `$GRIDTUI_READ_ONLY`), ShellError, ConnectionLost.
     """
-    apply_read_only_variable(Settings()).guard.allow_changes()
+    apply_read_only_variable(Settings()).guard.allow_changes()  # raises in read-only mode
     key = key or contact.key
     if key is None:
         raise UsageError("no SSH key to install", hint="create one with `ssh-keygen -t ed25519`")
 
-    command = "exec " + portable(scripts.AUTHORIZE_SCRIPT)
+    command = "exec " + portable(scripts.AUTHORIZE_SCRIPT)  # quoted for any login shell
     done = contact.run(command, input=key.public.encode() + b"\n", timeout=30.0, limit=scripts.MAX_REPLY_BYTES)
     if done.exit_status:
         reason = scripts.last_line(done.stderr) or f"exit status {done.exit_status}"
@@ -137,4 +144,4 @@ def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> boo
             evidence=Evidence(exit_status=done.exit_status, stderr=stderr_tail),
             cause=parse_cause(stderr_tail) or Cause.FAILED,
         )
-    return done.stdout.strip().endswith(b"added")
+    return done.stdout.strip().endswith(b"added")  # the script prints `added` or `present`

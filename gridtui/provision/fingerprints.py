@@ -74,7 +74,10 @@ def _parse_line(line: str, where: str) -> set[str]:
 
 
 def find_expected(presented: PresentedHostKey, expected: Fingerprints, address: str) -> frozenset[str]:
-    """Return the fingerprints that the file lists under any of the node's names, or under its address."""
+    """Return the fingerprints that the file lists for the node that has presented this key.
+
+    The file may use the node's name in the inventory, its name in known_hosts, or its `address`.
+    """
     listed: set[str] = set()
     for name in (presented.node, presented.name, address):
         listed.update(expected.get(name.lower(), ()))
@@ -105,6 +108,9 @@ async def verify_host_keys(
 ) -> None:
     """Pin unknown keys that the file or the user confirms, and fail the nodes with wrong or rejected keys.
 
+    `node_runs` hold the state of each node. `expected` comes from the fingerprint file. `confirm` asks the user once,
+    about all keys that the file does not list; None means that nobody is asked.
+
     A key that the file does not list and that the user is not asked about is left to the login, which applies
     `ssh.host_keys`.
     """
@@ -124,7 +130,7 @@ async def verify_host_keys(
         elif host_key.fingerprint.rstrip("=") in listed:
             _pin(node_run, host_key, ssh)
         else:
-            node_run.fail(CONTACT, _mismatch_error(host_key, listed))
+            node_run.fail(step=CONTACT, error=_mismatch_error(host_key, listed))
     if not unlisted or not confirm:
         return
 
@@ -156,9 +162,9 @@ def _pin(node_run: NodeProvisioning, host_key: PresentedHostKey, ssh: SshSetting
     """Add a node's host key to known_hosts. The node fails if that is not possible."""
     try:
         pin_host_key(host_key, node_run.node, settings=ssh)
-        node_run.fingerprint = host_key.fingerprint
+        node_run.fingerprint = host_key.fingerprint  # the node's outcome reports the new key
     except SshError as error:
-        node_run.fail(CONTACT, error)
+        node_run.fail(step=CONTACT, error=error)
 
 
 def _mismatch_error(host_key: PresentedHostKey, listed: frozenset[str]) -> HostKeyUnknown:

@@ -88,9 +88,11 @@ class ControllerKey:
 
 
 def find_key(route: Route, named: Path | None = None) -> ControllerKey:
-    """Find the key to install. Raises UsageError.
+    """Find the key to install on the node with these login parameters. Raises UsageError.
 
-    In order: `named` (private or public), the inventory's or ssh_config's, the default files, the agent's first key.
+    `named` is the path of a private or public key, and wins if it is given. Next is the first existing key file among
+    those that the inventory or ssh_config names, or among ssh's default files if they name none. Last is the first key
+    of the SSH agent.
     """
     if named:
         return _load_key(named, route.agent)
@@ -122,7 +124,7 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
     try:
         text = inputs.read_file(public_path).decode("utf-8", "replace")
     except FileNotFoundError:
-        return ControllerKey(_derive_public_key(private), private, agent)
+        return ControllerKey(_derive_public_key(private), file=private, agent=agent)
     except OSError as error:
         raise UsageError(f"cannot read {public_path}: {error.strerror}") from None
 
@@ -132,7 +134,7 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
         raise UsageError(f"{public_path}: invalid public key", hint="use a .pub file written by `ssh-keygen`")
     comment = clean(match["comment"] or "", 200)
     public = f"{match['kind']} {match['blob']} {comment}".rstrip()
-    return ControllerKey(public, private if private.exists() else None, agent)
+    return ControllerKey(public, file=private if private.exists() else None, agent=agent)
 
 
 def _derive_public_key(private: Path) -> str:
@@ -159,7 +161,7 @@ def _first_agent_key(agent: str) -> ControllerKey | None:
             line = f"{key.get_name()} {key.get_base64()}"
             if _PUBLIC.fullmatch(line):
                 comment = clean(getattr(key, "comment", ""), 200)
-                return ControllerKey(f"{line} {comment}".rstrip(), None, agent)
+                return ControllerKey(f"{line} {comment}".rstrip(), file=None, agent=agent)
     return None
 
 
@@ -186,7 +188,7 @@ class _AgentClient(AgentSSH):
             conn.settimeout(AGENT_TIMEOUT)
             conn.connect(path)
             connect: Any = self._connect  # type: ignore[attr-defined]  # not in the stubs
-            connect(conn)
+            connect(conn)  # the base class asks the agent for its keys here
             self.conn = conn
         except BaseException:
             conn.close()

@@ -3,7 +3,7 @@
 Every stage has a timeout, and the whole login a size limit. The password is sent once, and only to the node itself.
 
 A "route" is how ssh_config says to reach a node. The "wire" is the stream that paramiko reads through. It cuts the
-connection once the server has used up a "budget" of bytes.
+connection once the server has used up a "budget" of bytes. To "pin" a host key is to add it to known_hosts.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ class JumpHosts:
         The login uses a key: a jump host never receives the node's password. A login that has failed is not tried
         again. `chain` names the hosts that are being reached through this one, to detect a loop.
         """
+        # The same host with other options, such as other jump hosts before it, needs its own connection.
         name = f"{via.name} {sorted(via.ssh_options.items())}"
         with self._lock:
             lock = self._locks.setdefault(name, threading.Lock())
@@ -76,12 +77,12 @@ class JumpHosts:
                 return connection
             error = self._failed.get(name)
             if error:
-                raise error.with_traceback(None)
+                raise error.with_traceback(None)  # otherwise the traceback would grow with each node
 
             try:
                 route = RouteCache(settings).route(via)
-                attempt = FirstLoginAttempt(via, route, settings, self, chain)
-                self._open[name] = attempt.login(key=None, secret=Password())
+                attempt = FirstLoginAttempt(via, route, settings, jumps=self, chain=chain)
+                self._open[name] = attempt.login(key=None, secret=Password())  # the default key, and no password
             except SshError as error:
                 self._failed[name] = error
                 raise
@@ -98,7 +99,11 @@ class JumpHosts:
 
 
 class FirstLoginAttempt:
-    """One attempt to reach one server."""
+    """One attempt to reach one server, which is a node or a jump host.
+
+    `jumps` holds connections to jump hosts that other attempts share. Without it, this attempt opens its own. `chain`
+    is only for a jump host, and names the hosts that are being reached through it.
+    """
 
     def __init__(
         self, node: Node, route: Route, settings: SshSettings, jumps: JumpHosts | None, chain: tuple[str, ...] = ()
@@ -108,6 +113,7 @@ class FirstLoginAttempt:
         self._settings = settings
         self._jumps = jumps or JumpHosts()
         self._owns_jumps = jumps is None
+        """Whether the connections to jump hosts are ours alone, and so must close together with this one."""
         self._chain = (*chain, node.name)
         """The final node, and all jump hosts on the way back from it to this server."""
         self._stage = LoginStage.CONNECT
@@ -124,7 +130,8 @@ class FirstLoginAttempt:
     def fetch_host_key(self) -> PresentedHostKey:
         """Connect just far enough to see the server's host key, and disconnect. Raises SshError."""
         try:
-            self._handshake(self._route.algorithms.get("hostkeyalgorithms", ()))
+            configured_key_types = self._route.algorithms.get("hostkeyalgorithms", ())
+            self._handshake(configured_key_types)
             return self._read_host_key()
         except Exception as error:
             raise self._translate_error(error) from error
@@ -153,7 +160,9 @@ class FirstLoginAttempt:
             accept_new=route.accept_new,
             hash_names=route.hash_names,
         )
-        self._handshake(verifier.algorithms(route.algorithms.get("hostkeyalgorithms")))
+        # The verifier puts the types of the known keys first, so that the server presents a key that it can check.
+        key_types = verifier.algorithms(allowed=route.algorithms.get("hostkeyalgorithms"))
+        self._handshake(key_types)
         assert self._transport is not None
         assert self._wire is not None
 
@@ -164,15 +173,16 @@ class FirstLoginAttempt:
 
         key = key or _find_default_key(route)
         method = self._authenticate(key, secret)
-        self._wire.budget = LOGIN_BUDGET
+        self._wire.budget = LOGIN_BUDGET  # refill what the login has used up
 
         own_jumps = self._jumps.opened() if self._owns_jumps else []
         connection = LoginConnection(self._transport, self._wire, route, host_key, method, own_jumps)
-        connection.pinned = verifier.pinned
+        connection.pinned = verifier.pinned  # the fingerprint if this login has pinned the key, else ""
         connection.key = key
         return connection
 
     def _close(self) -> None:
+        """Close whatever the attempt has opened so far."""
         if self._transport and self._wire:
             close_transport(self._transport, self._wire)
         elif self._wire:
@@ -212,7 +222,7 @@ class FirstLoginAttempt:
     def _note_banner(self) -> bool:
         """Return whether the server's banner has arrived. If it has, move on to the stage of the login."""
         assert self._transport is not None
-        if not self._transport.remote_version:
+        if not self._transport.remote_version:  # paramiko's name for the banner, such as `SSH-2.0-OpenSSH_9.6`
             return False
         self._stage = LoginStage.LOGIN
         self._stage_timeout = self._settings.login_timeout
@@ -234,7 +244,7 @@ class FirstLoginAttempt:
         port = route.endpoint.port
         if len(self._chain) > MAX_JUMPS:
             raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
-        via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
+        via = build_jump_node(route.jump[-1], before=route.jump[:-1], after=self._node)
 
         # If OpenSSH has an open connection to the jump host, tunnel through that.
         control_socket = shared.find_for(via, self._settings)
@@ -247,7 +257,7 @@ class FirstLoginAttempt:
             # The same error, with the jump host's name in front.
             raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
         stream = jump_host.transport.open_channel(
-            "direct-tcpip", (host, port), ("127.0.0.1", 0), timeout=route.connect_timeout
+            "direct-tcpip", dest_addr=(host, port), src_addr=("127.0.0.1", 0), timeout=route.connect_timeout
         )
         jump_host.wire.budget = _UNLIMITED_BUDGET  # each tunnelled connection has its own budget
         return LimitedStream(stream)
@@ -283,7 +293,7 @@ class FirstLoginAttempt:
             return "key"
 
         password_methods = [name for name in _PASSWORD_METHODS if name in self._offered_methods]
-        if not password_methods or not secret.offered():
+        if not password_methods or not secret.offered():  # `offered` means that the user has given a password
             raise self._denied_error()
         # Use one method only: a second attempt with the same password would count against the account.
         method = password_methods[0]
@@ -315,7 +325,11 @@ class FirstLoginAttempt:
         return True
 
     def _authenticate_with_password(self, method: str, secret: Password) -> None:
-        """Send the password once, and tell `secret` the result. Raises LoginError unless that completes the login."""
+        """Send the password once. Raises LoginError unless that completes the login.
+
+        Other nodes may be waiting to learn whether the password is right. So each way out tells `secret` the result:
+        `accepted`, `refused`, or `abandon` if the server has not judged the password.
+        """
         route = self._route
         password = self._take_password(secret)
         try:
@@ -330,7 +344,7 @@ class FirstLoginAttempt:
                 secret.abandon(route.name)
                 self._raise_if_disconnected(error)
             secret.refused(route.name)
-            if EXPIRED.search(self._banner()):
+            if EXPIRED.search(self._banner()):  # the server's message says that the password has expired
                 raise _expired_error(route) from None
             self._tried.append(method)
             raise self._denied_error() from None
@@ -365,6 +379,7 @@ class FirstLoginAttempt:
         assert self._transport is not None
         user = self._route.endpoint.user
         if method == "password":
+            # With its fallback, paramiko could send the password a second time, by keyboard-interactive.
             return self._transport.auth_password(user, password, fallback=False)
         return self._transport.auth_interactive(user, PromptResponder(password).answer)
 
@@ -408,7 +423,7 @@ class FirstLoginAttempt:
         wire = self._wire
         if isinstance(error, SshError):
             return error
-        if wire and wire.flooded:
+        if wire and wire.flooded:  # the server has used up its budget
             message = f"{route.where}: invalid SSH server: it sent more than {LOGIN_BUDGET // 1024} kB before the login"
             return BannerError(message) if stage is LoginStage.BANNER else LoginTimeout(message)
         if isinstance(error, paramiko.ssh_exception.IncompatiblePeer):

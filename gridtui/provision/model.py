@@ -158,6 +158,7 @@ class ProvisionOutcome:
 
     def __post_init__(self) -> None:
         if self.cause is None:
+            # The class is frozen, so a plain assignment would fail.
             object.__setattr__(self, "cause", get_default_cause(self.status))
 
     @property

@@ -116,7 +116,7 @@ class Password:
             self._secret = self._source() or None
 
     def _end_attempt(self, node: str) -> None:
-        """Wake the nodes that wait in `take`. The caller holds the lock."""
+        """End this node's turn to verify the password, and wake those that wait in `take`. The caller has the lock."""
         if self._verifying_node == node:
             self._verifying_node = ""
         self._condition.notify_all()

@@ -3,6 +3,10 @@
 A "node run" is the state of one node during provisioning. Its "record" says which playbooks earlier runs have applied.
 A playbook "cuts" the link if it could lock us out: the node then rolls its change back, unless that is confirmed over a
 new login within a "window" of time. A "loss" is something that works on a node now, and that a playbook takes away.
+
+A node run gets its `outcome` when the node has failed or is otherwise finished. Its `session` is the SSH connection
+from the earlier steps, and `session.root` runs commands as root there. Its "profile" lists the node's playbooks and
+their variables. A "shipped" playbook comes with gridtui, and applies the Ansible role of the same name.
 """
 
 from __future__ import annotations
@@ -40,7 +44,11 @@ _PASSED = (playbooks.TaskState.OK, playbooks.TaskState.CHANGED)
 
 
 class PlaybookSteps:
-    """Runs the playbooks of one provisioning run."""
+    """Runs the playbooks of one provisioning run.
+
+    `catalogue` has each playbook under the name that the profiles use. `sources` are the inventory files for Ansible.
+    `ask` prompts for a key's passphrase. `stop` counts the user's requests to stop.
+    """
 
     def __init__(
         self,
@@ -91,12 +99,17 @@ class PlaybookSteps:
         """Group the nodes that can share one Ansible run: they have the same variables and need for a password."""
         groups: dict[tuple[str, bool], list[NodeProvisioning]] = {}
         for node_run in node_runs:
-            key = (repr(self._build_variables(node_run)), _needs_password(node_run))
+            variables_text = repr(self._build_variables(node_run))  # a dictionary cannot be a key
+            key = (variables_text, _needs_password(node_run))
             groups.setdefault(key, []).append(node_run)
         return list(groups.values())
 
     def precheck(self, node_run: NodeProvisioning) -> None:
-        """Find what is to run and what that takes away, without changing the node. Blocks. Raises GridtuiError."""
+        """Examine a node before its playbooks run, without changing it. Blocks.
+
+        Sets `node_run.losses`, and leaves out the playbook `firewall` if the node has another firewall. Raises
+        GridtuiError if a playbook would refuse the node, or would ask a question.
+        """
         assert node_run.session
         root = node_run.session.root
         assert root
@@ -108,6 +121,7 @@ class PlaybookSteps:
             pauses.check_questions(playbook, profile.vars, can_ask=False)
 
         variables = node_run.variables
+        # The roles are those of the shipped playbooks. One script collects the facts for all of them.
         roles = losses.select_roles(pending, variables)
         if not roles:
             return
@@ -118,6 +132,8 @@ class PlaybookSteps:
             if other_firewall:
                 roles.remove("firewall")
                 self._leave_out_firewall(node_run, other_firewall)
+
+        # The accounts with the controller's key. The one that runs the playbooks must come first.
         logins = [root.contact.user, node_run.grid_user, node_run.node.job_user or ""]
         node_run.losses = losses.find_losses(node_run.node, roles, variables, output, logins)
 
@@ -125,6 +141,7 @@ class PlaybookSteps:
         """Make a playbook run again if another controller has undone it, and all later ones, which built on it."""
         record = node_run.record
         assert record
+        # Each applied role has an entry in this directory on the node. Undoing the role removes it.
         listing = root.run(f"ls {RECORDS} 2>/dev/null", timeout=30.0, limit=scripts.MAX_REPLY_BYTES)
         roles_on_node = listing.stdout.split()
 
@@ -139,7 +156,7 @@ class PlaybookSteps:
         """Keep the playbook `firewall` from running on a node that has another firewall."""
         # A profile may give the playbook by its name or by its path.
         names = [name for name in node_run.profile.playbooks if self._playbooks[name].path.stem == "firewall"]
-        node_run.left_out[names[0]] = (
+        node_run.left_out[names[0]] = (  # the reason, for the user
             f"{other_firewall} is active and stays in charge; to add gridtui's rules, set firewall_beside: true"
         )
 
@@ -170,10 +187,11 @@ class PlaybookSteps:
             await self._pool.close()
 
     def is_applied(self, node_run: NodeProvisioning, name: str) -> bool:
-        """Whether this version of the playbook has succeeded on this machine."""
+        """Whether this version of the playbook has succeeded on the node. Always False with `--again`."""
         if self._plan.again or not node_run.record or not node_run.session:
             return False
-        return node_run.record.is_applied(name, self._digest(node_run, name), node_run.session.info.machine)
+        machine_id = node_run.session.info.machine  # it changes when the node is reinstalled
+        return node_run.record.is_applied(name, self._digest(node_run, name), machine_id)
 
     async def _run_playbook(self, name: str, node_runs: Sequence[NodeProvisioning]) -> None:
         """Run one playbook on nodes that have the same kind of login, and finish that step for each of them."""
@@ -190,13 +208,13 @@ class PlaybookSteps:
                 node_run.fail(name, error, time.monotonic() - started)
             return
 
-        if not plan.confirm:
+        if not plan.confirm:  # the run has left the confirmation to us, because these nodes use su
             errors = await asyncio.gather(*(self._confirm_through_su(node_run, result) for node_run in node_runs))
             for node_run, problem in zip(node_runs, errors, strict=True):
                 if problem:
                     node_run.fail(name, problem, time.monotonic() - started)
         for node_run in node_runs:
-            if not node_run.outcome:
+            if not node_run.outcome:  # it has one if its confirmation has failed
                 self._record_result(node_run, name, result, time.monotonic() - started)
 
     def _build_plan(
@@ -206,6 +224,7 @@ class PlaybookSteps:
         first_node = node_runs[0]
         # A playbook run can confirm a change only through sudo. With su, provisioning confirms it afterwards.
         confirms_through_su = playbook.cuts and _become_method(first_node) == "su"
+        # A canary is one node that gets the playbook before all others, as a test.
         has_canary = playbook.cuts and len(node_runs) > MAX_WITHOUT_CANARY and not confirms_through_su
         return playbooks.PlaybookPlan(
             (playbook,),
@@ -234,7 +253,7 @@ class PlaybookSteps:
 
         async def give_password(_question: str) -> str | None:
             password = self._plan.become or self._plan.password
-            return password.proven()
+            return password.proven()  # None unless some node has accepted it
 
         # The run reads this variable to decide whether it can verify the password with sudo.
         become = {"ansible_become_method": _become_method(node_runs[0]) or "sudo"}
@@ -259,14 +278,15 @@ class PlaybookSteps:
         outcome = result.outcomes.get(node_run.node.name)
         if not outcome or outcome.status not in _SUCCESS or not node_run.session:
             return None
-        return await asyncio.to_thread(confirm_change, node_run.session, result.run)
+        # The node knows the change by the id of the playbook run.
+        return await asyncio.to_thread(confirm_change, node_run.session, change=result.run)
 
     def _record_result(
         self, node_run: NodeProvisioning, name: str, result: playbooks.PlaybookResult, seconds: float
     ) -> None:
         """Finish a playbook's step on one node. Unless the playbook has succeeded, finish the node too."""
         outcome = result.outcomes.get(node_run.node.name)
-        if outcome is None:
+        if outcome is None:  # the run has reported nothing about this node
             reason = result.error or f"playbook status: {playbooks.PlaybookStatus.FAILED}"
             node_run.finish_step(name, StepState.FAILED, reason, seconds)
             node_run.finish(ProvisionStatus.FAILED, f"{name}: {reason}")
@@ -288,13 +308,18 @@ class PlaybookSteps:
         if node_run.record:
             node_run.record.mark_applied(name, self._digest(node_run, name))
         if outcome.status is playbooks.PlaybookStatus.CHANGED:
-            text = f"{outcome.changed} of {outcome.ok} tasks changed something"
+            succeeded_tasks = outcome.ok  # as in Ansible, this count includes the tasks that changed something
+            text = f"{outcome.changed} of {succeeded_tasks} tasks changed something"
             node_run.finish_step(name, StepState.CHANGED, text, seconds)
         else:
             node_run.finish_step(name, StepState.OK, "nothing to change", seconds)
 
     def _build_variables(self, node_run: NodeProvisioning) -> dict[str, Any]:
-        """Return the variables that override the inventory: the login and the profile's."""
+        """Return the variables that override the inventory in a node's Ansible run.
+
+        They are our defaults for becoming root and for the playbook `base`, the profile's variables, and the login.
+        Of these three, the later ones win.
+        """
         session = node_run.session
         key = node_run.key
         assert session
@@ -309,7 +334,7 @@ class PlaybookSteps:
             login["ansible_ssh_private_key_file"] = self._plan.identity
 
         extra: dict[str, Any] = {}
-        if session.root.method:
+        if session.root.method:  # `sudo` or `su`; empty if the login is root
             extra["ansible_become_method"] = session.root.method
         if session.root.method == "su":
             extra["ansible_become_flags"] = "-"  # for root's PATH; the user's lacks sbin
@@ -332,6 +357,7 @@ class PlaybookSteps:
 
 def _needs_password(node_run: NodeProvisioning) -> bool:
     """Whether becoming root required a password."""
+    # `asked` says that sudo or su has asked for the password, and has been given it.
     return bool(node_run.session and node_run.session.root and node_run.session.root.asked)
 
 

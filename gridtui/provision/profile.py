@@ -51,6 +51,7 @@ class ProvisionProfiles:
     groups: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     """Group name to profile name, in the file's order."""
     source: str = ""
+    """The file's path, for messages. Empty without a file."""
 
     def select(self, node: Node) -> ProvisionProfile:
         """Return the node's profile. Raises UsageError for an unknown `gridtui_profile`."""
@@ -106,7 +107,7 @@ class _ProfileParser:
         self._path = path
         duplicate_key_errors: list[str] = []
         try:
-            self._data = documents.parse_yaml(text, path, duplicate_key_errors.append)
+            self._data = documents.parse_yaml(text, path, warn=duplicate_key_errors.append)
         except InventoryError as error:
             raise UsageError(str(error)) from None
         if duplicate_key_errors:
@@ -116,25 +117,26 @@ class _ProfileParser:
 
     def parse(self) -> ProvisionProfiles:
         """Return the file's profiles and groups. The built-in `default` is among them, unless the file replaces it."""
-        data = {} if self._data is None else self._require_mapping(self._data, (), "the file")
-        self._check_keys(data, ("profiles", "groups"), ())
+        data = {} if self._data is None else self._require_mapping(self._data, position=(), what="the file")
+        self._check_keys(data, allowed=("profiles", "groups"), position=())
 
         profiles = {DEFAULT: ProvisionProfile()}
-        profile_entries = self._require_mapping(data.get("profiles") or {}, ("profiles",), "`profiles`")
+        profile_entries = self._require_mapping(data.get("profiles") or {}, position=("profiles",), what="`profiles`")
         for name, value in profile_entries.items():
-            profiles[str(name)] = self._parse_profile(str(name), value, ("profiles", name))
+            profiles[str(name)] = self._parse_profile(str(name), value, position=("profiles", name))
 
         groups = {}
-        group_entries = self._require_mapping(data.get("groups") or {}, ("groups",), "`groups`")
+        group_entries = self._require_mapping(data.get("groups") or {}, position=("groups",), what="`groups`")
         for group, name in group_entries.items():
             if not isinstance(name, str) or name not in profiles:
-                raise self._error(f"unknown profile {_show(name)}", ("groups", group), _suggest(name, profiles))
+                message = f"unknown profile {_show(name)}"
+                raise self._error(message, position=("groups", group), hint=_suggest(name, profiles))
             groups[str(group)] = name
         return ProvisionProfiles(profiles, groups, str(self._path))
 
     def _parse_profile(self, name: str, value: object, position: _Position) -> ProvisionProfile:
         data = self._require_mapping(value, position, "the profile " + clean(name, 60))
-        self._check_keys(data, ("playbooks", "vars"), position)
+        self._check_keys(data, allowed=("playbooks", "vars"), position=position)
         playbooks = self._parse_playbooks(data.get("playbooks", list(PLAYBOOKS)), [*position, "playbooks"])
         variables = self._parse_variables(data.get("vars") or {}, [*position, "vars"])
         return ProvisionProfile(name, playbooks, variables)

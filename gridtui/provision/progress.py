@@ -64,12 +64,15 @@ class NodeProvisioning:
     callbacks: ProvisionCallbacks
     dry_run: bool = False
     record: ProvisionRecord | None = None
+    """What earlier runs have stored about the node, such as the playbooks that they have applied."""
     key: keys.ControllerKey | None = None
     session: BootstrapSession | None = None
+    """The SSH connection to the node, and the facts found through it."""
     pending: list[str] = field(default_factory=list)
     """Playbooks that have yet to run."""
     steps: list[ProvisionStep] = field(default_factory=list)
     outcome: ProvisionOutcome | None = None
+    """None until the node is finished."""
     started: float = 0.0
     """When the work on this node began, by `time.monotonic`; 0 before that."""
     fingerprint: str = ""
@@ -77,6 +80,7 @@ class NodeProvisioning:
     messages: list[str] = field(default_factory=list)
     """Debug output of the current step."""
     losses: list[PlaybookLoss] = field(default_factory=list)
+    """What works on the node now, and will no longer work after the playbooks."""
     left_out: dict[str, str] = field(default_factory=dict)
     """Why playbooks of the profile do not run on this node."""
 
@@ -137,13 +141,18 @@ class NodeProvisioning:
         layer: str | None = None,
         cause: Cause | None = None,
     ) -> None:
-        """Set and report the outcome, unless the node already has one."""
+        """Set and report the outcome, unless the node already has one.
+
+        `evidence` is the error output behind `error`. `layer` is for an unreachable node, and names the stage of the
+        connection that failed, such as `tcp`. Without `cause`, it follows from the status.
+        """
         if self.outcome is not None:
             return
 
-        admin_user = self.node.public("user") or ""
+        admin_user = self.node.public("user") or ""  # `public` hides a name that is encrypted in the inventory
         has_grid_user = "base" in self.profile.playbooks  # that playbook creates the account
         root = self.session.root if self.session else None
+        # `sudo` or `su`, if that program has asked for a password.
         become_prompt = root.method if root and root.asked else ""
         seconds = time.monotonic() - self.started if self.started else 0.0
         self.outcome = ProvisionOutcome(

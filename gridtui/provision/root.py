@@ -4,6 +4,9 @@ The password is sent only to the standard input of sudo or su, when prompted, an
 
 A "handshake" follows the error output of sudo or su until the command starts. Its stage goes from WAITING to ASKED at
 the prompt, and to ANSWERED when the password is sent. It ends as STARTED, or as WRONG if the password is refused.
+
+All nodes share one `Password`, and may wait for one node to verify it. So after `take`, we must tell it the result:
+`accepted`, `refused`, or `abandon` if the attempt has ended without a verdict.
 """
 
 from __future__ import annotations
@@ -86,7 +89,7 @@ class SuHandshake(SudoHandshake):
 
 
 class RootShell:
-    """Runs scripts as root. `method` is `sudo`, `su`, or empty if the login is root."""
+    """Runs scripts as root over the connection `contact`. `method` is `sudo`, `su`, or empty if the login is root."""
 
     def __init__(self, contact: LoginConnection, method: str, secret: Password) -> None:
         self.contact = contact
@@ -100,7 +103,10 @@ class RootShell:
         """Kept here so that the channel stays open, and with it the lock."""
 
     def run(self, text: str, *, input: bytes = b"", timeout: float = 60.0, limit: int = 1 << 20) -> Completed:
-        """Run a POSIX shell script as root. Raises RootError, ConnectionLost, ShellError."""
+        """Run a POSIX shell script as root. Raises RootError, ConnectionLost, ShellError.
+
+        `timeout` is in seconds. Of each output stream, `limit` bytes are kept.
+        """
         if not self.method:
             return self.contact.run(f"exec {portable(text)}", input=input, timeout=timeout, limit=limit)
 
@@ -123,7 +129,7 @@ class RootShell:
 
         With `close_input`, it then closes the command's input.
         """
-        is_finished = False
+        is_finished = False  # whether the handshake is over, so that further output just passes through
 
         def on_stderr(channel: paramiko.Channel, data: bytes) -> bytes:
             nonlocal is_finished
@@ -132,10 +138,11 @@ class RootShell:
 
             own_output = handshake.feed(data)
             if handshake.stage is SudoStage.ASKED:
-                is_finished = not self._answer_prompt(channel, handshake)
+                has_sent_password = self._answer_prompt(channel, handshake)
+                is_finished = not has_sent_password
             elif handshake.stage is SudoStage.WRONG:
                 is_finished = True
-                channel.shutdown_write()
+                channel.shutdown_write()  # at the end of its input, sudo stops asking again
             elif handshake.stage is SudoStage.STARTED:
                 is_finished = True
                 if self.asked:
@@ -167,6 +174,7 @@ class RootShell:
         node = self.contact.node
         where = self.contact.where
         if self._why_no_password:
+            # If the user has given (`offered`) a password, it was held back because an earlier attempt had failed.
             raise RootError(
                 f"{where}: {self.method} requires a password: {self._why_no_password}",
                 hint="use --ask-password, --ask-become-pass for a different password, or --user root",
@@ -198,17 +206,20 @@ class RootShell:
         if self.method:
             handshake = self._create_handshake()
             command = handshake.script(text)
-            on_stderr = self._make_handler(handshake, b"", close_input=False)
+            on_stderr = self._make_handler(handshake, input=b"", close_input=False)
         else:
             handshake = None
             command = f"exec {portable(text)}"
             on_stderr = None
 
+        # The connection is cut when the node has sent more bytes than this.
         contact.wire.budget = _LOCK_BUDGET
         try:
             channel = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
             self._lock_channel = channel
-            is_held, stderr, exit_status = connection.await_line(channel, command, _HELD, _LOCK_WAIT, on_stderr)
+            is_held, stderr, exit_status = connection.await_line(
+                channel, command, line=_HELD, timeout=_LOCK_WAIT, on_stderr=on_stderr
+            )
         except TRANSPORT_ERRORS as error:
             self.secret.abandon(contact.node)
             reason = clean(str(error), 200)
@@ -222,7 +233,7 @@ class RootShell:
         with suppress(*TRANSPORT_ERRORS):
             channel.close()
         if handshake:
-            self._check_started(handshake, exit_status)
+            self._check_started(handshake, exit_status)  # raises if sudo or su is to blame
         reason = clean(stderr.strip(), 300)
         message = reason or "cannot acquire the lock"
         raise RootError(f"{contact.where}: {message}", cause=parse_cause(reason))

@@ -4,7 +4,10 @@ A node's failure is reported in its outcome, and the other nodes continue.
 
 A "node run" is the state of one node during the run, and its "record" is what earlier runs have stored about it. The
 "grid user" is the account that runs jobs. A "loss" is something that works on a node now, and that a playbook takes
-away.
+away. A node's "profile" lists its playbooks and their variables. Its "session" is its SSH connection, with the facts
+that were found through it.
+
+`_stop.count` is the number of the user's requests to stop, such as Ctrl-C.
 """
 
 from __future__ import annotations
@@ -57,7 +60,8 @@ class ProvisionRun:
     """One provisioning run. Call `finish` once. Raises UsageError for an invalid profile or unknown playbook.
 
     `sources` are the inventory files for Ansible. `on_progress` receives steps, and `on_result` each outcome.
-    `confirm_host_keys` confirms unknown host keys, and `ask` prompts for a key's passphrase.
+    `confirm_host_keys` confirms unknown host keys, and `ask` prompts for a key's passphrase. `confirm_losses` asks
+    the user to accept the losses; without it, they count as accepted.
     """
 
     def __init__(
@@ -157,7 +161,7 @@ class ProvisionRun:
             try:
                 await pool.open_jump_masters(node_run.node)
             except SshError as error:
-                node_run.fail(CONTACT, error, 0.0)
+                node_run.fail(CONTACT, error, seconds=0.0)
 
         async with Pool(self._settings.ssh, ask=self._ask) as pool:
             await asyncio.gather(*map(prepare, self._unfinished()))
@@ -175,6 +179,7 @@ class ProvisionRun:
                 node_run.fail(CONTACT, UsageError(text, hint="exclude it with -x"))
                 continue
 
+            # A profile may set connection variables, such as ansible_port.
             node = override_login(node_run.node, node_run.profile.vars)
             node_run.node = node
             try:
@@ -184,6 +189,7 @@ class ProvisionRun:
                 continue
 
             endpoint = route.endpoint
+            # The address tells nodes of the same name apart. An encrypted one must not go into the record's file name.
             place = "<vault>" if node.is_login_encrypted else f"{endpoint.host}:{endpoint.port}"
             node_run.record = state.load_record(node.name, place)
             user = self._first_user(node_run, endpoint.user) or node.user
@@ -201,20 +207,23 @@ class ProvisionRun:
         return node_run.record.user if inventory_user == node_run.grid_user else ""
 
     def _inspect(self, node_run: NodeProvisioning) -> None:
-        """Log in, and check everything that can be checked without a change. Blocks."""
+        """Log in, become root, and check everything that can be checked without a change. Blocks.
+
+        Sets `node_run.session`. Raises StepFailed, and ProvisionStopped after a stop request.
+        """
         assert node_run.key
         assert node_run.record
         session = BootstrapSession(node_run.node, node_run.key, self._plan, self._settings.ssh, self._jumps)
         node_run.session = session
         session.python = _named_python(node_run)
-        is_same_login_as_before = node_run.node.user in (None, node_run.record.user)
+        is_same_login_as_before = node_run.node.user in (None, node_run.record.user)  # None: ssh_config names it
         if is_same_login_as_before:
-            session.method = node_run.record.method
+            session.method = node_run.record.method  # `sudo` or `su`, as in the previous run
 
         if self._stop.count:
             raise ProvisionStopped
         _run_step(node_run, session, CONTACT, log_in)
-        if session.contact and session.contact.pinned:
+        if session.contact and session.contact.pinned:  # the login has added a host key with this fingerprint
             node_run.fingerprint = session.contact.pinned
 
         try:
@@ -242,7 +251,10 @@ class ProvisionRun:
             node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)
 
     def _bootstrap(self, node_run: NodeProvisioning) -> None:
-        """Run the steps before the playbooks. Blocks."""
+        """Run the steps before the playbooks: install the key, become root, and install Python. Blocks.
+
+        Then store the login for later runs. A dry run reports which playbooks would run instead.
+        """
         session = node_run.session
         assert session
         assert node_run.record
@@ -254,7 +266,8 @@ class ProvisionRun:
             self._playbooks.report_dry_run(node_run)
         elif session.root:
             user = node_run.node.user or session.root.contact.user
-            node_run.record.store_login(session.info.machine, user, session.root.method)
+            machine_id = session.info.machine
+            node_run.record.store_login(machine_id, user, session.root.method)
 
     def _check_root(self, node_run: NodeProvisioning) -> None:
         """Run the readiness checks that need root. Blocks. Raises StepFailed."""
@@ -264,7 +277,7 @@ class ProvisionRun:
         command = scripts.build_check_command(checks)
         node_run.report_progress(READY)
         try:
-            session.reconnect()
+            session.reconnect()  # only if the connection was lost during the playbooks
             assert session.root
             done = session.root.run(command, timeout=_READY_TIMEOUT, limit=scripts.MAX_REPLY_BYTES)
         except GridtuiError as error:
@@ -283,12 +296,13 @@ class ProvisionRun:
         node = replace(node_run.node, user=node_run.grid_user)
         strict_settings = replace(self._settings.ssh, host_keys="strict")
         try:
+            # With `fresh`, the pool logs in anew. A connection that is already open would prove nothing.
             async with Pool(strict_settings, ask=self._ask, fresh=True) as pool:
                 connection = await pool.connect(node)
                 done = await connection.run(command, timeout=_READY_TIMEOUT, limit=scripts.MAX_REPLY_BYTES)
             _raise_if_failed(node_run, scripts.parse_failed_checks(checks, done.stdout))
         except SshError as error:
-            node_run.forget(["base"])
+            node_run.forget(["base"])  # the grid user cannot log in, so the next run must apply that playbook again
             node_run.fail(READY, error, time.monotonic() - started)
         except StepFailed as failure:
             node_run.fail(READY, failure.error, time.monotonic() - started)
@@ -312,7 +326,7 @@ class ProvisionRun:
 async def _in_thread(
     workers: ThreadPoolExecutor, node_run: NodeProvisioning, work: Callable[[NodeProvisioning], None]
 ) -> None:
-    """Run `work` for one node and turn its exception into the node's outcome."""
+    """Run `work` for one node in a thread, and turn its exception into the node's outcome."""
     node_run.started = node_run.started or time.monotonic()
     try:
         await asyncio.get_running_loop().run_in_executor(workers, work, node_run)
@@ -320,7 +334,7 @@ async def _in_thread(
         node_run.cancel()
     except StepFailed as failure:
         node_run.fail(failure.step, failure.error, failure.seconds)
-    except GridtuiError as error:
+    except GridtuiError as error:  # it belongs to no step, as when a host key cannot be fetched
         node_run.fail(CONTACT, error)
 
 
@@ -346,10 +360,13 @@ def _run_step(
 
 
 def _raise_if_failed(node_run: NodeProvisioning, failed: Sequence[tuple[scripts.ReadinessCheck, str]]) -> None:
-    """Raise StepFailed if a check failed, and schedule its playbook to run again."""
+    """Raise StepFailed if any readiness checks have `failed`, and make their playbooks run again next time.
+
+    Each check comes with the reason for its failure.
+    """
     if not failed:
         return
-    names = list(dict.fromkeys(check.playbook for check, _ in failed))
+    names = list(dict.fromkeys(check.playbook for check, _ in failed))  # without duplicates
     node_run.forget(names)
     reasons = clean("; ".join(reason for _, reason in failed), 600)
     hint = "run provision again to reapply " + ", ".join(names)

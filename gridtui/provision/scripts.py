@@ -97,6 +97,7 @@ def read_python_range(package: Path) -> PythonRange:
     except OSError:
         return PythonRange()
 
+    # The module has a line such as `_PY_MIN = (3, 9)`.
     least = re.search(rb"^_PY_MIN = \(3, (\d+)\)", basic_module, re.M)
     # The list of interpreters begins with the newest: `  - python3.14`.
     newest = re.search(rb"^ +- python3\.(\d+)$", base_config, re.M)
@@ -155,7 +156,7 @@ def parse_node_info(output: bytes) -> NodeInfo:
             uid = int(value)
         elif name == "user" and _USER.fullmatch(value):
             user = value
-        elif name == "has" and re.fullmatch(r"[a-z-]{1,20}", value):
+        elif name == "has" and re.fullmatch(r"[a-z-]{1,20}", value):  # an installed program, as in `has=apt-get`
             has.add(value)
         elif name == "python" and _PYTHON_VERSION.fullmatch(value):
             major, minor = value.split(".")
@@ -214,7 +215,7 @@ ROOT_CHECKS = (
     ReadinessCheck(
         "guard",
         "firewall",
-        f"[ -x {GUARD} ] && ! {GUARD} status | grep -qw armed",
+        f"[ -x {GUARD} ] && ! {GUARD} status | grep -qw armed",  # `armed` means that a change awaits confirmation
         "the guard is missing, or a change is unconfirmed",
     ),
 )
@@ -230,6 +231,7 @@ def select_checks(checks: Collection[ReadinessCheck], playbooks: Collection[str]
 
 def build_check_command(checks: Collection[ReadinessCheck]) -> str:
     """Return a command that runs all checks in any login shell."""
+    # check_readiness.sh defines the function `run_check`, which prints a `_CHECK_LINE`.
     calls = [quote("run_check", check.name, check.text) for check in checks]
     script = _build_script("check_readiness.sh") + "\n".join([*calls, "exit 0"])
     return "exec " + portable(script)
@@ -237,7 +239,7 @@ def build_check_command(checks: Collection[ReadinessCheck]) -> str:
 
 def parse_failed_checks(checks: Collection[ReadinessCheck], output: bytes) -> list[tuple[ReadinessCheck, str]]:
     """Return the failed checks with their reasons. A missing result is a failure."""
-    answers: dict[str, tuple[str, str]] = {}
+    answers: dict[str, tuple[str, str]] = {}  # the verdict and the reason, by the check's name
     for line in _split_lines(output):
         if match := _CHECK_LINE.fullmatch(line):
             reason = match["reason"] or ""

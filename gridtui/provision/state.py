@@ -95,10 +95,11 @@ def forget_playbooks(names: Iterable[str], playbooks: Iterable[str]) -> None:
 
     The next provisioning runs them again, and also all playbooks that were applied after them.
     """
+    # A playbook may be given by its name or by its path, so compare without directory and suffix.
     undone_stems = {Path(playbook).stem for playbook in playbooks}
     prefixes = {_file_prefix(name) for name in names}
     for path in (ensure_state_dir() / "provision").glob("*.json"):
-        prefix, _, _ = path.name.rpartition("-")
+        prefix, _, _ = path.name.rpartition("-")  # the name is `PREFIX-DIGEST.json`
         if prefix not in prefixes:
             continue
         record = _read_record(path)
@@ -142,6 +143,7 @@ def digest_playbook(playbook: Path, variables: Mapping[str, Any], more: Iterable
         except OSError:
             continue
         name = path.relative_to(playbook.parent)
+        # The name and the length keep different sets of files from giving the same stream of bytes.
         header = f"{name}\0{len(content)}\0"
         hasher.update(header.encode("utf-8", "surrogateescape") + content)
 

@@ -2,6 +2,9 @@
 
 Each step takes a `BootstrapSession`, and returns a `StepResult` or raises GridtuiError. `STEPS` gives the order after
 `log_in`.
+
+`session.contact` is the connection to the node, and its `where` names the login for messages. To "pin" a host key is
+to add it to known_hosts.
 """
 
 from __future__ import annotations
@@ -64,8 +67,11 @@ class BootstrapSession:
     method: str = ""
     """How the login became root in the previous run."""
     contact: LoginConnection | None = None
+    """The connection, from `log_in` on."""
     root: RootShell | None = None
+    """Runs commands as root over that connection, from `become_root` on."""
     info: scripts.NodeInfo = field(default_factory=scripts.NodeInfo)
+    """Facts about the node, from `inspect`. Its `has` names installed programs."""
     root_result: StepResult | GridtuiError | None = None
     """How the first attempt to become root has ended.
 
@@ -115,7 +121,7 @@ def log_in(session: BootstrapSession) -> StepResult:
     else:
         user = session.info.user or contact.user
         text = f"as {user} with the {contact.auth_method}"
-    if contact.pinned:
+    if contact.pinned:  # the fingerprint of a new host key
         text += f"; pinned {contact.pinned}"
     return StepResult(text=text)
 
@@ -123,9 +129,10 @@ def log_in(session: BootstrapSession) -> StepResult:
 def _explain_unusable_login(where: str, done: Completed) -> GridtuiError:
     """Return why an account that has logged in cannot run commands, given the reply to its first one."""
     evidence = _evidence(done)
-    if EXPIRED.search(clean(done.stderr, 2000)):
+    if EXPIRED.search(clean(done.stderr, 2000)):  # PAM's messages about an expired password
         return LoginError(f"{where}: the password has expired", hint="log in manually and change it", evidence=evidence)
     refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
+    # The node counts as unreachable in this case, so use the cause of ShellError instead of StepError's own.
     return StepError(f"{where}: {refusal.text}", hint=refusal.hint, evidence=evidence, cause=ShellError.cause)
 
 
@@ -142,7 +149,7 @@ def install_key(session: BootstrapSession) -> StepResult:
 
     try:
         added = authorize(session.contact, session.key)
-    except ShellError as error:
+    except ShellError as error:  # as a StepError, it fails the node without calling it unreachable
         raise StepError(error.message, hint=error.hint, evidence=error.evidence, cause=error.cause) from None
 
     try:
@@ -214,8 +221,8 @@ def install_python(session: BootstrapSession) -> StepResult:
     before = session.info
     if before.usable_python:
         return StepResult(text=_describe_python(before))
-    required = scripts.required_python()
-    if session.python and before.python:  # the user has chosen one that is too old, so installing cannot help
+    required = scripts.required_python()  # its `least` is a minor version, such as 9 for Python 3.9
+    if session.python and before.python:  # the user has chosen an interpreter that is too old; installing cannot help
         raise _unusable_python(session, Evidence())
     if session.plan.dry_run:
         return StepResult(changed=True, text=f"would install python 3.{required.least} or newer")
@@ -275,6 +282,8 @@ _CONFIRM_TIMEOUT = 40.0
 
 def confirm_change(session: BootstrapSession, change: str) -> GridtuiError | None:
     """Confirm a playbook's change over a new login, so that the node does not roll it back.
+
+    `change` is the id of the playbook run. The new login proves that the change has not locked us out.
 
     This is for logins that use su, which `gridtui.playbooks` does not support. Returns the error, or None on success.
     After an error the node rolls back.

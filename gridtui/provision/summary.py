@@ -1,4 +1,7 @@
-"""The summary of a provisioning run: playbook messages and suggested inventory changes."""
+"""The summary of a provisioning run: playbook messages and suggested inventory changes.
+
+The argument `fold` shortens a list of node names to a text such as `web[01-20]`.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,7 @@ _LABELS = {
     ProvisionStatus.CHANGED: "ready now",
     ProvisionStatus.PLANNED: "ok",
 }
+"""The wording for each status that is not a failure."""
 
 
 def headline(outcomes: Sequence[ProvisionOutcome], seconds: float) -> str:
@@ -29,7 +33,7 @@ def _would_change(outcome: ProvisionOutcome) -> bool:
 
 def describe_failures(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[tuple[ProvisionStatus, str]]:
     """Return one line per status and error of the nodes that are not ready."""
-    return format_failures(outcomes, fold, tuple(_LABELS))
+    return format_failures(outcomes, fold, ok=tuple(_LABELS))
 
 
 def group_messages(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[str]:
@@ -61,13 +65,16 @@ def suggest_inventory_changes(
 
 def _advice(outcome: ProvisionOutcome, node: Node, key: str) -> Iterator[str]:
     """Yield what the user has to do so that later commands can use the logins and the key of this run."""
-    if outcome.admin_user and outcome.admin_user != node.public("user"):
+    # `admin_user` has provisioned the node. It is empty if ssh_config names that login. `user` is the login for jobs.
+    inventory_user = node.public("user")
+    if outcome.admin_user and outcome.admin_user != inventory_user:
         variable = "ansible_ssh_user" if "ansible_ssh_user" in node.vars else "ansible_user"
         yield f"to run playbooks, put `{variable}: {outcome.admin_user}` into the inventory"
     if outcome.user != outcome.admin_user and not node.job_user:
         yield f"to run jobs without root rights, put `gridtui_job_user: {outcome.user}` into the inventory"
-    if key and node.identity != key:
+    if key and node.identity != key:  # the inventory names another key file than `--key`, or none
         yield f"put `ansible_ssh_private_key_file: {key}` into the inventory"
+    # `become_prompt` names the program that has asked for a password. Later commands ask for it with -K.
     if outcome.become_prompt == "sudo":
         yield "sudo needs a password: add -K to `gridtui playbook run` and `gridtui posture`"
     elif outcome.become_prompt == "su":

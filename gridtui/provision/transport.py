@@ -67,9 +67,9 @@ class LoginTransport(_Base):  # type: ignore[misc]
 
     def ensure_session(self) -> None:
         """Ask for the authentication service, once. Raises SSHException, EOFError, TimeoutError."""
-        if self._service_userauth_accepted:
+        if self._service_userauth_accepted:  # paramiko's thread sets this when the server's reply arrives
             return
-        if not self.active or not self.initial_kex_done:
+        if not self.active or not self.initial_kex_done:  # kex is the key exchange
             raise paramiko.SSHException("no session to authenticate")
         self.auth_handler = self.get_auth_handler()  # a banner may come before the service is granted
         message = Message()
@@ -104,7 +104,10 @@ class BudgetExceeded(EOFError):
 
 
 class LimitedStream:
-    """A stream that reads at most `budget` bytes. Callers raise the budget when they expect more."""
+    """A stream that reads at most `budget` bytes. Callers raise the budget when they expect more.
+
+    `process` is the ProxyCommand at the other end of the stream, if there is one.
+    """
 
     def __init__(self, stream: SocketLike, process: subprocess.Popen[bytes] | None = None) -> None:
         self._stream = stream
@@ -169,7 +172,7 @@ def open_proxy_command(command: str) -> LimitedStream:
             stdin=theirs.fileno(),
             stdout=theirs.fileno(),
             stderr=subprocess.DEVNULL,
-            start_new_session=True,
+            start_new_session=True,  # its own process group, so that `close` can end its children too
         )
     except BaseException:
         ours.close()
@@ -213,6 +216,7 @@ class PromptResponder:
         for text, is_shown in prompts:
             self._prompt_count += 1
             whole_text = f"{title} {instructions} {text}"[:2000]
+            # A server that prompts again after the password may be asking for a new one.
             if self._password is None and EXPIRED.search(whole_text):
                 raise UnexpectedPrompt("the password has expired", expired=True)
             if is_shown or self._password is None or self._prompt_count > MAX_PROMPTS:
