@@ -46,9 +46,10 @@ def look_up_locally(chown: str) -> OwnerIds:
 
 
 def choose_ids(chown: str, ids: OwnerIds) -> tuple[str, str]:
-    """Return the uid and gid that `user:group` means. A number stands for itself, and `ids` has those of names.
+    """Return the uid and gid that a `--chown` of the form `user:group` asks for.
 
-    Each is empty if it is not given, or if its name is unknown.
+    Each half may be a number, which is returned as it is, or a name, whose number is in `ids`. The result for a half is
+    empty if that half is missing, or if its name is unknown.
     """
     user, _, group = chown.partition(":")
     uid = user if user.isdecimal() or not user else ids.uid
@@ -69,7 +70,8 @@ def explain_refusal(chown: str, ids: OwnerIds, direction: Direction) -> str:
 
     is_other_user = bool(user) and uid != ids.writer_uid
     is_other_group = bool(group) and gid not in ids.writer_gids
-    if ids.writer_uid != "0" and (is_other_user or is_other_group):
+    is_written_by_root = ids.writer_uid == "0"
+    if not is_written_by_root and (is_other_user or is_other_group):
         fix = "add --sudo" if is_push else "leave out --chown"
         return f"only root can give files to {clean(chown)} on {place}; fix: {fix}"
     return ""

@@ -5,6 +5,8 @@ newlines, leading dashes and non-UTF-8 bytes arrive unchanged.
 
 A preamble is text that a node's login shell prints before a command starts. It would break rsync's protocol, so the
 node prints a marker after it, and a filter on this machine drops everything up to that marker.
+
+In a plan's options, `filters` are rules such as `--exclude=*.o`, and `more` are extra rsync options that come last.
 """
 
 from __future__ import annotations
@@ -87,14 +89,16 @@ def build_remote_command(plan: TransferPlan, has_preamble: bool = False, has_pas
     assignments = "".join(f"{name}={value}\n" for name, value in variables.items())
     script = assignments + read_stripped_script(_RUN_RSYNC_SCRIPT)
 
+    # run_rsync.sh takes the lock's name ("" for no lock), and then the command. `portable` quotes it for any shell.
     needs_lock = plan.direction is Direction.PUSH and not plan.options.dry_run
     lock = lock_name(plan.destination) if needs_lock else ""
 
     if has_password:
-        # With -k, sudo reads the password even if it still remembers an earlier one.
+        # -S reads the password from the input, and -p "" hides the prompt. With -k, sudo reads the password even if it
+        # still remembers an earlier one.
         return portable(script, lock, "sudo", "-k", "-S", "-p", "", "rsync")
     if plan.options.sudo:
-        return portable(script, lock, "sudo", "-n", "rsync")
+        return portable(script, lock, "sudo", "-n", "rsync")  # -n: fail instead of asking for a password
     return portable(script, lock, "rsync")
 
 
@@ -128,7 +132,7 @@ def find_rsync_problem() -> str:
 
     The rsync that comes with macOS lacks `--info`, `--outbuf` and `-s`.
     """
-    if platform.LINUX:
+    if platform.LINUX:  # its rsync is trusted without a check
         return ""
     import subprocess
 
@@ -136,6 +140,7 @@ def find_rsync_problem() -> str:
         text = subprocess.run(["rsync", "--version"], capture_output=True, check=False).stdout
     except OSError:
         text = b""
+    # The output begins like `rsync  version 3.2.7  protocol version 31`.
     if match := re.match(rb"rsync +version v?(\d+)\.(\d+)", text):
         version = (int(match[1]), int(match[2]))
         if version >= _MIN_VERSION:
@@ -152,11 +157,12 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
     words = build_file_options(wanted)
     if plan.direction is Direction.PULL:
         words += _PULL_OPTIONS
-    words.append("-s")  # the long name changed with 3.2.6
-    words.append("--partial")
+    words.append("-s")  # keep file names away from the shell; the option's long name changed with 3.2.6
+    words.append("--partial")  # keep an interrupted file, so that the next transfer can resume it
     if IN_PLACE not in wanted.more:
         words.append(f"--partial-dir={PARTIAL_DIRECTORY}")
 
+    # The output parser needs the final statistics, plain numbers, and each line as soon as it is written.
     info = "stats2,progress2" if progress and not wanted.dry_run else "stats2"
     words += ["--no-human-readable", "--outbuf=L", f"--info={info}", f"--timeout={wanted.timeout}"]
 
@@ -193,7 +199,9 @@ def split_plan(
     wanted = plan.options
     more = list(wanted.more)
     if wanted.delete and (wanted.dry_run or not wanted.filters):
-        # This lets a file replace a directory, as --delete would. In a dry run, the deletion leaves that directory.
+        # --force lets a file replace a directory, as --delete would. With filters, the deleting plan removes such a
+        # directory instead, because --force would also remove what they protect. A dry run removes nothing, so there
+        # the copy always needs --force.
         more.append("--force")
     if not is_listed:
         more.append("--recursive")
@@ -210,11 +218,11 @@ def _build_deletion_plan(
 ) -> TransferPlan:
     """Return a plan that makes the deletions of `plan`, and copies nothing. See `split_plan` for the arguments."""
     wanted = plan.options
-    # rsync would take these files for directories, and fail to look into them.
+    # The source has directories in the place of these files. rsync would try to look into the files, and fail.
     rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]
     if wanted.filters:
-        # Only this run knows which files the filters protect, so it must remove these directories. It does that if it
-        # does not see the files that replace them.
+        # The copy runs without filters, so it cannot tell what they protect. This run must therefore remove these
+        # directories. `hide` makes the source seem to lack the files that replace them, so rsync deletes them.
         rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
 
     options = replace(
@@ -251,17 +259,19 @@ def build_argv(
     """Return rsync's whole command line for one node.
 
     `ssh` is ssh's argument list up to the host, and `rate` is in bytes per second. `file_list` is a file with absolute
-    paths, which replace the sources. `password_pipe` is a named pipe that holds the line for sudo.
+    paths, which replace the sources. `password_pipe` is a named pipe that holds sudo's password. `progress` makes rsync
+    print its progress, and `has_preamble` says that the node's login shell prints text.
     """
     if has_preamble:
         ssh = preamble.wrap_with_filter(ssh)
     if password_pipe:
+        # This wrapper sends the password to the node first, and then rsync's own data.
         ssh = ["/bin/sh", "-c", read_stripped_script(_PREFIX_INPUT_SCRIPT), password_pipe, *ssh]
-    rsh = system.rsh(ssh)
+    rsh = system.rsh(ssh)  # the arguments as one word, in rsync's own quoting
     remote_command = build_remote_command(plan, has_preamble, has_password=bool(password_pipe))
     argv = ["rsync", *build_options(plan, progress), f"--rsh={rsh}", f"--rsync-path=exec {remote_command}"]
     if has_preamble:
-        argv.append(preamble.BLOCKING)
+        argv.append(preamble.BLOCKING)  # `--blocking-io`, which the filter needs
 
     # The lowest limit counts. The plan's own limit is already among the options, and a later option overrides it.
     limits = [limit for limit in (rate, node.bwlimit) if limit]
@@ -276,8 +286,9 @@ def build_argv(
 def _build_path_arguments(plan: TransferPlan, node: Node, file_list: str) -> list[str]:
     """Return the end of rsync's command line: the sources and the destination."""
     if plan.direction is Direction.PUSH:
-        destination = system.rsync_path(node, remote_path(plan.destination))
+        destination = system.rsync_path(node, remote_path(plan.destination))  # `host:path`
         if file_list:
+            # The list has absolute paths, so the source directory is `/`.
             return [f"--files-from={file_list}", *FILE_LIST, "--", "/", destination]
         return ["--", *map(local_path, plan.sources), destination]
 

@@ -35,7 +35,10 @@ class Conflict(NamedTuple):
 
 
 def find_same_names(files: Iterable[SentFile]) -> Iterator[Conflict]:
-    """Yield each file whose name an earlier one has taken. Directories merge, and a path may be given twice."""
+    """Yield a conflict for each file that would get the name of an earlier one.
+
+    Two directories do not conflict, because their contents merge. Nor does a path that is simply given twice.
+    """
     first_by_name: dict[str, SentFile] = {}
     for file in files:
         first = first_by_name.setdefault(file.name, file)

@@ -8,6 +8,7 @@ A file is overwritten in place only if a new file would lose something. These ar
 attributes and, without root, those of other owners.
 
 The login is the account on the node that gridtui logs in to. A name is a path below the destination.
+The precheck is the look at the node before the transfer. In a plan's options, `more` are extra rsync options.
 """
 
 from __future__ import annotations
@@ -78,7 +79,8 @@ class ExistingFile(NamedTuple):
     def has_other_millisecond(self, local: os.stat_result) -> bool:
         """Whether the fraction of a second is known, and differs from that of the local file."""
         local_millisecond = local.st_mtime_ns // 1_000_000 % 1000
-        return self.millisecond not in (0, local_millisecond)
+        is_known = self.millisecond != 0
+        return is_known and self.millisecond != local_millisecond
 
 
 def parse_existing(text: str) -> Iterator[tuple[str, ExistingFile]]:
@@ -99,9 +101,10 @@ def parse_existing(text: str) -> Iterator[tuple[str, ExistingFile]]:
 
 
 def parse_attributes(text: str, files: Mapping[str, ExistingFile]) -> set[str]:
-    """Return the names of those `files` that an answer of `find_attributes` in precheck/questions.sh mentions.
+    """Return the names of those `files` in which the node has found an ACL or extended attribute.
 
-    Each line of the answer is either an inode number, or `# file: ./NAME` from getfattr(1).
+    `text` is the answer of `find_attributes` in precheck/questions.sh. Each of its lines is either an inode number, or
+    `# file: ./NAME` from getfattr(1).
     """
     lines = {_GETFATTR_ESCAPE.sub(_decode_octal, line) for line in text.split("\n")}
     names = set()
@@ -192,7 +195,10 @@ class Destination:
         return replace(wanted, more=more, checksum=wanted.checksum or self.needs_checksum)
 
     def group_files(self, wanted: TransferOptions) -> dict[WriteMethod, set[str]]:
-        """Return the names of the files that need other options than the user's, grouped by these options."""
+        """Return the names of the files that need other options than the user's, grouped by these options.
+
+        These are existing files that must keep their owner, mode or attributes, and new files in shared directories.
+        """
         groups: dict[WriteMethod, set[str]] = {}
         usual = WriteMethod(wanted.chown, wanted.chmod)
         for name, file in self.existing.items():
@@ -201,8 +207,9 @@ class Destination:
                 groups.setdefault(method, set()).add(name)
 
         # If rsync sets modes, it undoes what new files inherit from their directory.
-        sets_modes = not self.is_root or wanted.chmod
+        sets_modes = not self.is_root or wanted.chmod  # otherwise `adapt_options` has added --no-perms
         if sets_modes:
+            # The rule `Dg+s` gives each new directory the set-group-ID bit again.
             with_set_group_id = usual._replace(chmod=f"Dg+s,{wanted.chmod}".rstrip(","))
             without_modes = usual._replace(more=("--no-perms",))
             for name, inheritance in self.heirs.items():
@@ -222,6 +229,7 @@ class Destination:
                 old_mode = stat.S_IMODE(file.mode)
                 chmod = f"{old_mode:04o},{chmod}"
             elif not self.is_root:  # for root, `adapt_options` keeps all modes
+                # KEEP_MODES still updates the execute bits, which only the owner may do.
                 more += KEEP_MODES if self.may_change(file.uid) else ["--no-perms"]
 
         if name in self.in_place:
@@ -229,13 +237,15 @@ class Destination:
             more.append(IN_PLACE)
 
         if not self.may_change(file.uid) and not stat.S_ISLNK(file.mode):
-            more += ["--no-times", "--checksum"]  # without its time, only the content shows that a file is current
+            # We may not set the time of another user's file. So only its content can show that it is up to date.
+            more += ["--no-times", "--checksum"]
         return WriteMethod(chown, chmod, tuple(more))
 
     def _choose_chown(self, file: ExistingFile, wanted: TransferOptions) -> str:
         """Return the `--chown` with which a regular file keeps its owner and group. The user's own `--chown` wins."""
         if not stat.S_ISREG(file.mode):
             return wanted.chown
+        # Name the old owner and group only where a new file would get other ones. Only root can choose the owner.
         user, _, group = wanted.chown.partition(":")
         if not user and self.is_root and file.uid != 0:
             user = str(file.uid)
@@ -316,7 +326,11 @@ class RsyncPass(NamedTuple):
 
 
 async def plan_passes(sources: PushSources, destination: Destination) -> list[RsyncPass]:
-    """Return the runs of rsync that push the sources to one node. Usually, there is one. Raises InputError."""
+    """Return the runs of rsync that push the sources to one node. Raises InputError.
+
+    Usually, there is one run. File lists are needed if some files need other options than the rest, or if kept
+    directories must be left out. With file lists, `--delete` needs a run of its own, which comes first.
+    """
     if destination.escaped_path is None:
         raise InputError(
             f"nothing was copied, because rsync would read {clean(sources.plan.destination)} "
@@ -338,8 +352,8 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         [method] = groups
         return [RsyncPass(_with_method(plan, method))]
 
-    is_listed = sources.is_filtered or bool(groups)
-    deletion, copy = split_plan(plan, is_listed, destination.replaced_directories, destination.replaced_files)
+    lists_every_file = sources.is_filtered or bool(groups)  # otherwise rsync descends into the listed directories
+    deletion, copy = split_plan(plan, lists_every_file, destination.replaced_directories, destination.replaced_files)
     passes = [RsyncPass(deletion)] if deletion else []
     if groups:
         passes += await _plan_group_passes(sources, destination, copy, groups)
@@ -353,7 +367,7 @@ async def _plan_group_passes(
 ) -> list[RsyncPass]:
     """Return one run of the plan `copy` for each group of names, and one for the files that are in no group."""
     entries = await sources.stat_all()
-    all_names = {entry.name for entry in entries if entry.name}
+    all_names = {entry.name for entry in entries if entry.name}  # "" is the destination itself
     ungrouped = all_names.difference(destination.kept, *groups.values())
     if ungrouped:
         usual = WriteMethod(copy.options.chown, copy.options.chmod)

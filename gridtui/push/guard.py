@@ -74,7 +74,7 @@ def _is_state(path: str) -> bool:
 
 def check_sources(plan: TransferPlan) -> None:
     """Raise UsageError if a source of a push is missing."""
-    if plan.direction is Direction.PULL:
+    if plan.direction is Direction.PULL:  # its sources are on the nodes
         return
     for source in plan.sources:
         try:
@@ -94,12 +94,16 @@ def _source_directories(plan: TransferPlan) -> list[str]:
 
 
 def find_dangers(plan: TransferPlan) -> list[str]:
-    """Return the reasons why this plan needs explicit confirmation. For a dry run, those of the real run."""
+    """Return the reasons why this plan's `--delete` is so dangerous that the user must confirm it.
+
+    A dry run gets the same reasons as the real run.
+    """
     if not deletes_on_nodes(plan):
         return []
 
     dangers = []
     for source in _source_directories(plan):
+        # `means_contents` is true for a source such as `site/`. Without the slash, a link is not followed.
         is_copied_as_link = not means_contents(source) and os.path.islink(source)
         if not is_copied_as_link and _is_empty(source):
             target = clean(_target_directory(plan, source))
@@ -119,7 +123,10 @@ def find_targets(plan: TransferPlan) -> list[str]:
 
 
 def _target_directory(plan: TransferPlan, source: str) -> str:
-    """Return the remote directory that gets the contents of a source directory."""
+    """Return the remote directory that gets the contents of a source directory.
+
+    With the destination /srv, that is /srv for the source `site/`, and /srv/site for the source `site`.
+    """
     directory = remote_path(plan.destination)
     return directory if means_contents(source) else posixpath.join(directory, os.path.basename(source))
 
@@ -149,7 +156,7 @@ def _explain_absolute_danger(path: str) -> str:
         return "this is the root directory"
     if len(parts) == 1:
         return "this is a top-level directory"
-    if parts[0] in _SYSTEM and len(parts) == 2:
+    if parts[0] in _SYSTEM and len(parts) == 2:  # such as /usr/local
         return "this is a system directory"
     if _is_state(path):
         return "the system depends on this directory"

@@ -73,7 +73,10 @@ class NodeLogins:
 
     @classmethod
     def parse(cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str) -> NodeLogins:
-        """Read the text of /etc/passwd, and the lines of sshd_config that name files with keys."""
+        """Build the object from the text of /etc/passwd, and from the lines of sshd_config that name files with keys.
+
+        Such `key_settings` are `AuthorizedKeysFile /etc/ssh/keys/%u` or `HostKey /etc/ssh/key`, for example.
+        """
         accounts = _parse_passwd(passwd)
 
         key_patterns = list(_DEFAULT_KEY_FILES)
@@ -86,11 +89,11 @@ class NodeLogins:
                 other_files += [path for path in paths if path.startswith("/")]
 
         key_files = {}
-        for account in (*accounts.values(), own):
+        for account in (*accounts.values(), own):  # ours comes last, so it wins a file that several accounts share
             for pattern in key_patterns:
                 key_files[_expand_key_pattern(pattern, account)] = account
 
-        accounts[own.name] = own
+        accounts[own.name] = own  # /etc/passwd lacks it if it comes from a directory service
         return cls(own, groups, port, accounts, key_files, other_files)
 
     def depend_on(self, path: str) -> bool:
@@ -108,7 +111,7 @@ class NodeLogins:
             return "it refuses every login but root's"
         if is_sshd_config(new.path):
             return self._check_sshd_config(new.text or "")
-        if old is None:
+        if old is None:  # the remaining rules are about replacing a file
             return ""
 
         account = self.key_files.get(new.path)
@@ -119,7 +122,7 @@ class NodeLogins:
             return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
         if new.path in _ACCOUNT_FILES:
             return _check_accounts(new, old)
-        return _check_host_key(new, old)
+        return _check_host_key(new, old)  # the only other kind of file that `depend_on` accepts
 
     def _check_sshd_config(self, text: str) -> str:
         """Return which setting in this sshd_config would refuse our own login, or ""."""
@@ -200,7 +203,7 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
     lost = []
     for key, comment in _KEY.findall(old):
         if key not in new_keys:
-            lost.append(comment.strip() or f"…{key[-12:]}")
+            lost.append(comment.strip() or f"…{key[-12:]}")  # name a key by its comment, or else by its end
     if lost:
         noun = "keys" if len(lost) > 1 else "key"
         labels = clean(", ".join(lost), 200)
@@ -208,7 +211,7 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
 
     # sshd reads the file with the rights of the account, and accepts only the account or root as its owner.
     read_bits = stat.S_IRUSR if new.owner == account.name else stat.S_IRGRP | stat.S_IROTH
-    is_readable = new.mode & read_bits or account.uid == "0"
+    is_readable = new.mode & read_bits or account.uid == "0"  # root can read any file
     if new.owner not in (account.name, "root") or not is_readable:
         return clean(f"it would belong to {new.owner}, not to {account.name}; add --chown {account.name}")
     if new.mode & (stat.S_IWGRP | stat.S_IWOTH):

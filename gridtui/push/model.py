@@ -142,7 +142,7 @@ class TransferPlan:
 
 
 def remote_path(path: str) -> str:
-    """Prepare a remote path for rsync. `~` and relative paths refer to the login directory."""
+    """Prepare a remote path for rsync: `~/a` and `a` both become `./a`, which is in the login's home directory."""
     if path == "~":
         return "./"
     if path.startswith("~/"):
@@ -166,7 +166,10 @@ def escape_wildcards(path: str) -> str:
 
 
 def means_contents(source: str) -> bool:
-    """Return whether a source means the directory's contents (rsync(1), USAGE)."""
+    """Return whether a source means a directory's contents, like `site/` or `.`, and not the directory itself.
+
+    See rsync(1), USAGE.
+    """
     return os.path.basename(source) in ("", ".", "..")
 
 

@@ -111,12 +111,12 @@ class RsyncStdout:
     def feed(self, data: bytes) -> RsyncProgress | None:
         """Consume output and return its newest progress line, if any."""
         newest = None
-        *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)
+        *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)  # a carriage return separates progress lines
         if len(self._rest) > _MAX_LINE:
             self._rest = b""
             self._skipping = True
         for line in lines:
-            if self._skipping:
+            if self._skipping:  # this is the end of the overlong line
                 self._skipping = False
                 continue
             progress = self._parse_line(line)
@@ -202,7 +202,10 @@ class RsyncStderr:
         return (*self.first, *self.last)
 
     def find_marker(self, word: str) -> str | None:
-        """Return the rest of the first line that starts with `word`, or None."""
+        """Find a marker `word` that the node has printed at the start of a line. Return None if there is none.
+
+        Otherwise return the rest of that line, which may be "".
+        """
         for line in self.lines:
             if line == word or line.startswith(f"{word} "):
                 return line.removeprefix(word).strip()
@@ -210,7 +213,10 @@ class RsyncStderr:
 
 
 def parse_sudo_failure(stderr: RsyncStderr) -> GridtuiError | None:
-    """Return sudo's own message with a fix, or None if sudo did not fail."""
+    """Return sudo's own message with a fix, or None if sudo did not fail.
+
+    The script on the node prints a marker line: `NO_SUDO` if sudo is missing, or `SUDO_FAILED` after the exit status 1.
+    """
     if NO_SUDO in stderr.lines:
         message = "sudo is not installed; fix: install it, or push as root (doas is not supported)"
         return GridtuiError(message, cause=Cause.SUDO_REFUSED)
@@ -224,6 +230,7 @@ def parse_sudo_failure(stderr: RsyncStderr) -> GridtuiError | None:
         return None
 
     reason = explain_refusal(line.removeprefix("sudo: "))
+    # A message about a missing tty means that sudoers has the option `requiretty`.
     fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in line else ""
     cause = parse_cause(line)
     if not (cause and cause.is_sudo):
@@ -272,7 +279,7 @@ def _explain_exit_status(code: int, stderr: RsyncStderr) -> str:
             detail = line.removeprefix("rsync: ")
             return f"{meaning}: {detail}"
 
-    if code not in _EXIT_MESSAGES:
+    if code not in _EXIT_MESSAGES:  # we have no words for this status, so use rsync's own
         for line in stderr.lines:
             if match := _CODE.match(line):
                 return match["why"]

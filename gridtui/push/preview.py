@@ -2,6 +2,10 @@
 
 The login is the account on the node that gridtui logs in to. A name is a path below the destination, and "." is the
 destination itself. A pass is one of the runs of rsync that make up a push.
+
+A `Destination` is what was found on the node before the push. Its `in_place` has the files that are overwritten and
+not replaced. Its `kept` has the directories that the push leaves as they are. Its `parent` is empty if the destination
+is an existing directory, and is otherwise the directory above.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ async def check_write_access(
 ) -> TransferResult:
     """Return the result of a dry run, as a failure if the login may not make its changes.
 
-    Raises RefusedError, and what `run` raises.
+    `run` runs commands on the node. Raises RefusedError, and what `run` raises.
     """
     if plan.options.sudo:  # sudoers may allow only rsync, and then the answers would be those for the login
         return result
@@ -47,7 +51,7 @@ async def check_write_access(
 
     unwritable = await precheck.find_unwritable(plan, run, directory, names)
     for name, file in unwritable.items():
-        is_ours = destination.may_change(file.uid)
+        is_ours = destination.may_change(file.uid)  # the login owns the file, or is root
         if is_ours and _is_unlocked_by_rsync(plan, destination, name, file):
             continue
         path = clean(posixpath.normpath(posixpath.join(directory, name)))
@@ -74,7 +78,9 @@ def _is_unlocked_by_rsync(plan: TransferPlan, destination: Destination, name: st
     rsync gives the owner write permission for a while, in the directories that it sends or deletes. It does not send
     the directories in `destination.kept`.
     """
-    if file.mode & stat.S_IWUSR or destination.parent:
+    if file.mode & stat.S_IWUSR:  # the mode is not the obstacle
+        return False
+    if destination.parent:  # then this is a file or the directory above the destination, and rsync unlocks neither
         return False
     if name == ".":
         # Only a source such as `site/` sends the destination itself. In `kept`, its name is "".
@@ -93,7 +99,7 @@ def drop_forced_deletions(earlier: TransferResult, copy: TransferResult) -> Tran
     result = replace(copy, changes=others, deleted=0)
 
     protected = set(forced).difference(earlier.changes)
-    is_list_complete = earlier.deleted <= MAX_CHANGES
+    is_list_complete = earlier.deleted <= MAX_CHANGES  # a result stores only that many changes
     if protected and is_list_complete and result.ok:
         name = min(protected).removeprefix(_DELETION)
         error = f"cannot replace the directory above {name}, which a filter protects; fix: move it away first"

@@ -2,6 +2,8 @@
 
 The master is an ssh process that stays logged in to the node. rsync's own ssh uses that login, which is called the
 link here. A preamble is text that the node's login shell prints before a command starts.
+
+A script on the node starts rsync there. It reports its own failures by a marker word on standard error.
 """
 
 from __future__ import annotations
@@ -95,18 +97,24 @@ class Rsync:
         self._interrupted = asyncio.Event()
         self._meter = RateMeter()
         self._timed_out = False
+        """Whether rsync has reported that no data arrives."""
         self._files = 0
+        """The number of files that have been transferred."""
         self._left: int | None = None
+        """The number of known files that rsync has not checked yet."""
 
     def interrupt(self, status: str, reason: str) -> None:
-        """Terminate rsync. Partial data remains for the next transfer."""
+        """Terminate rsync. Partial data remains for the next transfer.
+
+        `status` is a value of `TransferStatus`. It and the `reason` go into the result. The first call counts.
+        """
         self._stopped = self._stopped or (TransferStatus(status), reason)
         self._interrupted.set()
         process = self._process
         if process:
-            children.signal_group(process)
+            children.signal_group(process, signal.SIGTERM)
             # On a dead link, rsync waits for ssh, which waits for the node.
-            children.signal_later(process, children.GRACE)
+            children.signal_later(process, children.GRACE, signal.SIGKILL)
 
     def abandon(self) -> None:
         """Kill rsync."""
@@ -116,12 +124,12 @@ class Rsync:
 
     async def finish(self) -> TransferResult:
         """Run the transfer, and repeat it while the destination is locked. Raises RsyncMissingError."""
-        problem = command.find_rsync_problem()
-        if problem:
-            return TransferResult(self._node, TransferStatus.FAILED, error=problem)
+        local_rsync_problem = command.find_rsync_problem()
+        if local_rsync_problem:
+            return TransferResult(self._node, TransferStatus.FAILED, error=local_rsync_problem)
 
         started = time.monotonic()
-        deadline = started + self._plan.options.wait
+        lock_deadline = started + self._plan.options.wait
         while True:
             with _open_password_pipe(self._password) as pipe:
                 result, stderr = await self._run_once(started, pipe)
@@ -136,18 +144,23 @@ class Rsync:
             is_locked = stderr.find_marker(command.BUSY) is not None
             if not is_locked:
                 return await self._diagnose(result, stderr)
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= lock_deadline:
                 message = "another transfer to the same destination is running"
                 seconds = time.monotonic() - started
                 return TransferResult(self._node, TransferStatus.FAILED, seconds=seconds, error=message)
 
             self._report(TransferProgress(self._node, TransferStage.LOCKED))
+            # Pause before the next attempt, but wake up at once for `interrupt`.
             with contextlib.suppress(TimeoutError):
                 async with time_limit(LOCK_RETRY):
                     await self._interrupted.wait()
 
     async def _diagnose(self, result: TransferResult, stderr: RsyncStderr) -> TransferResult:
-        """Return the result, corrected if the account may not run commands. Raises RsyncMissingError."""
+        """Look for two causes of failure that rsync's exit status does not show.
+
+        If the node has no rsync, raise RsyncMissingError. If the account may not run commands, return the result with
+        the node as unreachable. Otherwise return it unchanged.
+        """
         distribution = stderr.find_marker(command.MISSING)
         if distribution is not None:
             raise RsyncMissingError(distribution)
@@ -192,7 +205,7 @@ class Rsync:
             self._process = await children.start(argv, command.build_environment(), umask=self._umask)
         except OSError as error:
             stderr.feed(f"cannot run rsync on this machine: {error.strerror}\n".encode())
-            return self._build_result(None, stdout, stderr, started), stderr
+            return self._build_result(code=None, stdout=stdout, stderr=stderr, started=started), stderr
 
         code = await self._wait_for_exit(self._process, stdout, stderr)
         if code in _EXITS_DISCONNECTED and not self._stopped:
@@ -204,7 +217,7 @@ class Rsync:
         readers = asyncio.gather(self._read_stdout(process, stdout), self._read_stderr(process, stderr))
         try:
             if self._stopped:  # `interrupt` was called before the process existed
-                children.signal_group(process)
+                children.signal_group(process, signal.SIGTERM)
             code = await process.wait()
             # ssh may still deliver the node's last messages. On a dead link the stream never ends, because the master
             # holds it open.
@@ -234,7 +247,7 @@ class Rsync:
             if not self._timed_out and _IO_TIMEOUT in data:
                 # rsync and ssh would wait another 30 s for the other side's response.
                 self._timed_out = True
-                children.signal_later(process, _MASTER_TIMEOUT)
+                children.signal_later(process, _MASTER_TIMEOUT, signal.SIGKILL)
 
     def _handle_progress(self, step: RsyncProgress) -> None:
         """Report a progress line of rsync, with the current rate and the newest file counts."""
@@ -302,9 +315,9 @@ class Rsync:
             return _Ending(*self._stopped)
         if self._timed_out:
             return timeout
-        if code is None:
+        if code is None:  # `_run_once` has put the reason into `stderr`
             return _Ending(TransferStatus.FAILED, stderr.lines[-1])
-        lost = self._link.lost()
+        lost = self._link.lost()  # an error if the master has exited
         if lost:
             reason = lost.message.removeprefix(f"{self._node}: ")
             return _Ending(TransferStatus.UNREACHABLE, reason, lost.layer, lost.cause)
@@ -314,6 +327,7 @@ class Rsync:
         if refusal:
             return _Ending(TransferStatus.FAILED, str(refusal), cause=refusal.cause)
         if code == _EXIT_SSH_FAILED and not self._link.node.local:
+            # The master is still logged in, so the node must have failed to give us a shell.
             return _Ending(TransferStatus.UNREACHABLE, explain_failure(code, stderr), layer="shell")
         return _Ending(TransferStatus.FAILED, explain_failure(code, stderr), cause=parse_file_cause(stderr))
 

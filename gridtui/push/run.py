@@ -2,6 +2,12 @@
 
 For each node, a master (an ssh process) logs in and stays connected. That connection is called the link. The precheck
 then looks at the node, and may refuse the transfer. Last, rsync runs once or several times. Each run is called a pass.
+
+A node holds a login slot from before its login, and a transfer slot while it transfers. So the next nodes log in while
+the earlier ones transfer, but not all of them at once.
+
+`_fanout` collects the results. It halts the run at a stop request or the deadline. Then a block inside its
+`interruptible` is cancelled with HaltedError, which makes the node a skipped one unless it is caught here.
 """
 
 from __future__ import annotations
@@ -43,6 +49,8 @@ _EXTRA_LOGINS = 64
 """Logins opened in addition to the running transfers. Each is a process."""
 _SLOW_LOGIN = 1.0
 """Seconds after which a pending login no longer counts towards that limit."""
+_EXIT_NOT_FOUND = 127
+"""The exit status for a program that does not exist."""
 
 
 class SftpMode(StrEnum):
@@ -68,7 +76,9 @@ class TransferRun:
 
     `on_progress` receives progress several times a second, and `on_result` receives each result. `pool` is used only
     for SFTP and may be a factory, because asyncssh takes 0.4 s to load. `rate` is in bytes per second and is divided
-    among the concurrent transfers.
+    among the concurrent transfers, of which there are at most `fanout`. `timeout` limits the whole run, in seconds.
+    `ask` prompts for a key's passphrase, and `ask_sudo` for sudo's password. `_masters` are logins that the caller
+    owns and closes.
     """
 
     def __init__(
@@ -122,11 +132,12 @@ class TransferRun:
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> TransferResult:
-        """Wait until another login is allowed, run the transfer of one node, and add the time that it took."""
-        async with self._login_slots.acquire(_SLOW_LOGIN) as login_slot:
+        """Wait for a login slot, run the transfer of one node, and add the time that it took."""
+        async with self._login_slots.acquire(longest=_SLOW_LOGIN) as login_slot:
             self._fanout.raise_if_halted()
             started = time.monotonic()
             self._report(TransferProgress(node.name, TransferStage.CONNECTING))
+            # The script on the node locks the destination of a push. A dry run writes nothing, and needs no lock.
             if self._plan.direction is Direction.PUSH or self._plan.options.dry_run:
                 result = await self._transfer(node, login_slot)
             else:
@@ -157,12 +168,12 @@ class TransferRun:
 
     async def _transfer(self, node: Node, login_slot: HeldSlot) -> TransferResult:
         """Choose between SFTP and rsync, wait for a transfer slot, and run the transfer."""
-        if node.problem:
+        if node.problem:  # its entry in the inventory is unusable, so it fails at the first layer of a connection
             return TransferResult(node.name, TransferStatus.UNREACHABLE, layer="icmp", error=node.problem)
 
         # rsync's ssh would show an encrypted address or user among its arguments.
         needs_sftp = self._sftp is SftpMode.ONLY or node.is_login_encrypted
-        if needs_sftp and not node.local:
+        if needs_sftp and not node.local:  # a local node is this machine, which needs no ssh
             async with self._transfer_slots:
                 return await self._run_sftp(node)
 
@@ -175,7 +186,7 @@ class TransferRun:
 
         try:
             await self._login(node)
-            login_slot.keep()  # only a slow login loses its slot early
+            login_slot.keep()  # the login is done, so cancel the release of its slot after `_SLOW_LOGIN`
             async with self._transfer_slots:
                 link = await self._login(node)  # reconnects if the connection was lost while waiting for a slot
                 return await self._run_rsync(node, link)
@@ -203,6 +214,7 @@ class TransferRun:
     async def _push(self, node: Node, link: MasterConnection) -> TransferResult:
         """Inspect the destination, and run the passes that it needs. After a dry run, also check the permissions."""
         run_command = partial(self._run_command, link)
+        # The master prefers the AES cipher, which is slow if the node's processor has no instructions for it.
         avoid_aes = partial(self._masters.avoid_aes, link)
         async with self._fanout.interruptible():
             password = await self._verify_sudo(node, run_command)
@@ -238,15 +250,15 @@ class TransferRun:
     async def _verify_sudo(self, node: Node, run_command: RunCommand) -> str | None:
         """Return and remember the password that the node's sudo accepts. None means that the transfer needs none."""
         if self._plan.options.sudo:
-            self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
+            self._passwords[node.name] = await self._sudo.verify(node, run_command, program="rsync --version")
         return self._passwords.get(node.name)
 
     async def _run_without_rsync(self, node: Node, distribution: str) -> TransferResult:
         """Use SFTP for a node that has no rsync, if that is allowed. A failure says how to install rsync."""
         hint = install_hint(distribution)
-        script = command.get_install_script(distribution)
+        script = command.get_install_script(distribution)  # what root could run to install rsync, or ""
         if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
-            return replace(_failed(node, f"rsync is not installed: {hint}", exit=127), fix_script=script)
+            return replace(_failed(node, f"rsync is not installed: {hint}", exit=_EXIT_NOT_FOUND), fix_script=script)
         result = await self._run_sftp(node)
         if result.ok:
             return result
@@ -264,6 +276,7 @@ class TransferRun:
             except HaltedError as halt:
                 return replace(total, status=TransferStatus(halt.status), error=halt.reason, cause=halt.cause)
             if self._plan.options.dry_run and self._plan.options.filters:
+                # In such a dry run, a copying pass also lists deletions that the filters would prevent.
                 result = preview.drop_forced_deletions(total, result)
             total = _add_results(total, result)
         return total
@@ -281,10 +294,14 @@ class TransferRun:
             return _failed(link.node, f"cannot write the file list: {error.strerror}", cause=find_cause(error))
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
-        """Run rsync so that a stop request or the deadline reaches it. `file_list` is a path for `--files-from`."""
+        """Run rsync so that a stop request or the deadline reaches it. `file_list` is a path for `--files-from`.
+
+        A pull gets further options first. If a write in place fails, the error says that the file may be incomplete.
+        """
         password = self._passwords.get(link.node.name)
         umask = None
-        if plan.direction is Direction.PULL and not plan.options.more:
+        has_extra_rsync_options = bool(plan.options.more)  # `_adapt_pull` would replace them
+        if plan.direction is Direction.PULL and not has_extra_rsync_options:
             plan, umask = await self._adapt_pull(plan, link.node)
 
         rsync = Rsync(
@@ -313,7 +330,7 @@ class TransferRun:
         umask = None
         if not plan.options.chmod and node.name not in self._first_pulls:
             more += command.KEEP_MODES
-            umask = 0  # new files get the node's mode
+            umask = 0  # with these options, the umask applies to new files, but they should get the node's mode
 
         directory = command.pull_directory(plan, node.name)
         if await asyncio.to_thread(_stores_nanoseconds, directory):

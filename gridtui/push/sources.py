@@ -1,4 +1,8 @@
-"""The local files of a push, under the names that they get below the destination."""
+"""The local files of a push, under the names that they get below the destination.
+
+Filters are rsync's rules for leaving files out, such as `--exclude=*.o`. A plan's `more` are extra rsync options, which
+can do that too.
+"""
 
 from __future__ import annotations
 
@@ -63,12 +67,13 @@ class PushSources:
 
         `enters` gets the name of a directory, and says whether to yield its contents too.
         """
+        # The stack is filled in reverse order, so that the entries come off it in the right one.
         stack = list(reversed(self.roots))
         while stack:
             entry = stack.pop()
             yield entry
 
-            is_wanted = not entry.name or enters(entry.name)
+            is_wanted = not entry.name or enters(entry.name)  # a source such as `site/` is always entered
             if is_wanted and entry.is_directory:
                 try:
                     names = sorted(os.listdir(entry.path), reverse=True)
@@ -91,25 +96,25 @@ class PushSources:
         """Return the entries that pass the filters, each with its lstat(2). Raises InputError."""
         async with self._reading_statuses:
             if self._statuses is None:
-                entries = await self.list_all() if self.is_filtered else self.walk(lambda _: True)
+                entries = await self.list_all() if self.is_filtered else self.walk(enters=lambda _: True)
                 self._statuses = await asyncio.to_thread(_stat_entries, entries)
             return self._statuses
 
     async def build_file_list(self, kept: Container[str]) -> bytes:
         """Return rsync's `--files-from` list, without the directories whose names are in `kept`.
 
-        With filters, the list names every file. Otherwise it descends only into the kept directories, and rsync must
-        find the contents of the others itself.
+        Such a directory must keep its owner and mode on the node, so only its contents are listed. With filters, the
+        list names every file. Without them, it names the other directories but not their contents, which rsync finds.
         """
 
         def is_kept_directory(entry: SourceEntry) -> bool:
             return entry.name in kept and entry.is_directory
 
-        entries = await self.list_all() if self.is_filtered else self.walk(lambda name: name in kept)
+        entries = await self.list_all() if self.is_filtered else self.walk(enters=lambda name: name in kept)
         return await self.format_file_list(entry for entry in entries if not is_kept_directory(entry))
 
     async def format_file_list(self, entries: Iterable[SourceEntry]) -> bytes:
-        """Return rsync's `--files-from` list of these entries."""
+        """Return rsync's `--files-from` list of these entries: paths such as `/home/ann/./site/a`, each with a NUL."""
 
         def build() -> bytes:
             parents = {root.parent: os.path.realpath(root.parent).rstrip("/") for root in self.roots}
@@ -135,12 +140,13 @@ class PushSources:
             try:
                 stdout, stderr = await process.communicate()
             finally:
-                await children.terminate(process, 0)
+                await children.terminate(process, grace=0)
 
         if process.returncode:
             first_line, _, _ = stderr.strip().partition(b"\n")
             raise InputError(f"rsync cannot read the source: {clean(first_line)}")
         names = _parse_names(stdout)
+        # A source such as `site/` also sends the destination itself, whose name "" is not among those parsed.
         return names if root.name else ["", *names]
 
 

@@ -28,6 +28,7 @@ def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
             parts.append(_format_count(deleted, "deletion"))
 
     failed = [outcome for outcome in outcomes if not outcome.ok]
+    # A failed transfer has begun if rsync has left an exit status, or if data has moved.
     partial = [outcome for outcome in failed if outcome.exit or outcome.bytes]
     if partial:
         parts.append(_format_count(len(partial), "partial transfer") + " not counted")
@@ -74,7 +75,10 @@ def format_warnings(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> li
 
 
 def group_changes(outcomes: Iterable[TransferResult]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
-    """Return (nodes, itemised changes) for each distinct list of changes, the largest group first."""
+    """Group the nodes that have the same changes. Return (nodes, changes) for each group, the largest first.
+
+    A change is a line of rsync's `--itemize-changes`. A node that has failed without any change is left out.
+    """
     nodes_by_changes: dict[tuple[str, ...], list[str]] = {}
     for outcome in outcomes:
         if outcome.ok or outcome.changes:
@@ -95,7 +99,7 @@ def sum_progress(progress: Mapping[str, TransferProgress], nodes: int) -> Transf
         total = max(estimate, transferred)
 
     return TransferProgress(
-        node="",
+        node="",  # the sum belongs to no node
         stage=TransferStage.SENDING,
         bytes=transferred,
         total=total,

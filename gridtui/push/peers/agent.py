@@ -103,6 +103,7 @@ class FeederAgent:
 
     def _list_keys(self) -> bytes:
         """Return the reply that lists our key with its comment. A closed agent lists none."""
+        # `>BI` packs one byte for the type, and four bytes for the number of keys.
         if not self.open:
             return struct.pack(">BI", IDENTITIES_ANSWER, 0)
         type_and_count = struct.pack(">BI", IDENTITIES_ANSWER, 1)
@@ -118,7 +119,11 @@ class FeederAgent:
         return bytes([SIGN_RESPONSE]) + _pack_string(signature)
 
     def _bind_session(self, body: bytes, bound: _SessionBinding) -> bytes:
-        """Record in `bound` which host and session the client is connected to, and return the reply. It works once."""
+        """Record in `bound` which host and session the client is connected to, and return the reply.
+
+        `body` has the extension's name, the server's host key and the session's id. Any other extension fails, and so
+        does a client's second attempt to bind.
+        """
         extension, rest = _unpack_string(body)
         if extension != b"session-bind@openssh.com" or bound.host is not None:
             return bytes([FAILURE])

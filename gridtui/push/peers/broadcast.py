@@ -1,6 +1,8 @@
 """Run a broadcast: relay the data between nodes, then send it directly to the nodes that could not take part.
 
 A node's feeder is the machine that sends it the data. A node falls back if it gets a direct transfer instead.
+
+`_fanout` collects one result for each node. At a stop request or the timeout, it halts the run with HaltedError.
 """
 
 from __future__ import annotations
@@ -69,7 +71,10 @@ class _Broadcast:
         self._stop = stop
         self._timeout = timeout or None
         self._relayed_bytes: dict[str, int] = {}
-        self._fanout: FanOut[TransferResult] = FanOut(nodes, self._build_unfinished, on_result=on_result, stop=stop)
+        """How much each node has received, for the result of a transfer that is interrupted."""
+        self._fanout: FanOut[TransferResult] = FanOut(
+            nodes, skipped=self._build_unfinished, on_result=on_result, stop=stop
+        )
         self._relay = Relay(plan, pool, settings, self._fanout, self._on_relay_progress, self._on_notice)
 
     async def finish(self) -> list[TransferResult]:
@@ -89,14 +94,14 @@ class _Broadcast:
             async with self._fanout.interruptible():
                 await self._relay.run()
         except RelayError as error:
-            for node in self._nodes:
+            for node in self._nodes:  # a node that has fallen back already keeps its own reason
                 self._relay.fallbacks.setdefault(node.name, str(error))
         finally:
             await self._relay.close()
 
     async def _send_directly(self) -> None:
         """Push from this machine to the nodes that have fallen back, and tell the user why."""
-        fallbacks = self._relay.fallbacks
+        fallbacks = self._relay.fallbacks  # the reason, by the node's name
         nodes = [node for node in self._nodes if node.name in fallbacks and node.name not in self._fanout.results]
         if not nodes:
             return
@@ -112,7 +117,7 @@ class _Broadcast:
             nodes,
             self._settings,
             pool=self._pool,
-            ask=self._pool.keys.ask,
+            ask=self._pool.keys.ask,  # prompts for a key's passphrase
             timeout=self._get_time_left(),
             on_progress=self._on_progress,
             on_result=self._fanout.record,
@@ -138,7 +143,7 @@ class _Broadcast:
         """Return the seconds until the timeout, or None if there is no timeout."""
         if not self._timeout:
             return None
-        return max(0.1, self._timeout - self._relay.elapsed)
+        return max(0.1, self._timeout - self._relay.elapsed)  # stays positive after the timeout has passed
 
     def _on_relay_progress(self, progress: TransferProgress) -> None:
         self._relayed_bytes[progress.node] = progress.bytes
@@ -147,6 +152,7 @@ class _Broadcast:
 
     def _build_unfinished(self, node: str, _reason: str, _cause: Cause) -> TransferResult:
         """Return the result of a node that has none when the broadcast ends, as after a stop request."""
+        # `halted` is the status and the reason of an early end, such as "timeout", or None if there was none.
         status, reason = self._fanout.halted or ("failed", "stopped")
         received = self._relayed_bytes.get(node, 0)
         return TransferResult(node, TransferStatus(status), bytes=received, error=reason, via="peers")
@@ -154,9 +160,9 @@ class _Broadcast:
 
 def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
     """Raise RelayError if the plan or the nodes need something that only a direct transfer can do."""
-    problem = find_rsync_problem()
-    if problem:
-        raise RelayError(problem)
+    local_rsync_problem = find_rsync_problem()
+    if local_rsync_problem:
+        raise RelayError(local_rsync_problem)
 
     # A filter can read its rules from a file on the node. The deletion comes after the copy, so it would obey the new
     # version of that file, while its dry run has obeyed the old one.

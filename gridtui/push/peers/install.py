@@ -1,7 +1,13 @@
 """Build the shell command with which a node moves the files of a broadcast to their destination.
 
 The command runs in onnode.sh, after source number N has been unpacked into `$stage/out/t/N`. It can use the functions
-in install.sh.
+in install.sh:
+
+- `restrict_modes` takes write permission from group and others, and clears the set-ID bits of files.
+- `list_top_names` prints the names at the top of the given sources, for rsync's `--files-from`.
+- `rename_to_new SOURCE TARGET` and `rename_into SOURCE DIRECTORY NAME` rename, and fail if the target exists.
+
+A direct push is one in which rsync sends the files straight from this machine.
 """
 
 from __future__ import annotations
@@ -33,18 +39,19 @@ def build_install_command(
     """
     destination = destination or Destination()
     text = _build_move_command(plan, manifest, destination)
-    if destination.is_root and not plan.options.chmod:
+    if destination.is_root and not plan.options.chmod:  # root's new files get the modes that cp(1) would give them
         text = f"restrict_modes && {{ {text}; }}"
     return remote_path(plan.destination), read_stripped_script(_FUNCTIONS) + text
 
 
 def _build_move_command(plan: TransferPlan, manifest: ArchiveManifest, destination: Destination) -> str:
     """Return shell text that moves the unpacked files: with one rename where that is possible, or else with rsync."""
+    # Drop the user's extra rsync options (`more`), and add those that this node needs.
     options = destination.adapt_options(replace(plan.options, more=()))
     rsync = _build_rsync_command(plan, options)
     path = quote(remote_path(plan.destination))
 
-    if destination.kept:
+    if destination.kept:  # in a broadcast, this set can only hold the destination itself
         # The destination directory must keep its owner and mode, so rsync gets only a list of what goes into it.
         source_directories = " ".join(f"{number}/." for number in range(len(plan.sources)))
         list_options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
@@ -65,6 +72,7 @@ def _build_rsync_command(plan: TransferPlan, options: TransferOptions) -> str:
     With `--link-dest` pointing at the source, rsync links instead of copying. So each file appears atomically, and is
     written only once. Existing files that differ are replaced by a rename.
     """
+    # The first word runs rsync through the script that takes the destination's lock.
     words = [command.build_remote_command(plan), quote(*command.build_file_options(options), *options.more)]
     if not options.sparse:  # only a real copy can have holes
         linked_sources = min(len(plan.sources), _MAX_LINK_DESTS)

@@ -1,6 +1,8 @@
 """Measure which nodes of a broadcast can reach each other, and how fast.
 
-The members are the nodes that take part. Each runs onnode.sh, which answers the command `reach` with a message `trip`.
+The members are the nodes that take part. Each runs onnode.sh, which answers the command `reach NUMBER ADDRESS PORT`
+with the message `trip NUMBER REPLY`. NUMBER identifies the other member. A member's `ready` holds what its script has
+reported at the start, such as the address and port of its sshd.
 """
 
 from __future__ import annotations
@@ -30,9 +32,12 @@ async def measure_latencies(
 ) -> Latencies:
     """Measure the time that neighbours need to connect to each other's SSH port.
 
+    The result has the seconds for each pair of names, or None where the first cannot reach the second. A pair without
+    an answer is left out.
+
     `events` delivers the fields of the nodes' messages. `on_lost` receives a node whose channel ends, and the reason.
     """
-    pending = set()
+    pending = set()  # the pairs whose first node has not answered yet
     for member, other in _choose_pairs(sorted(members, key=_address_key)):
         assert other.ready
         member.send("reach", str(other.number), other.ready.address, str(other.ready.port))

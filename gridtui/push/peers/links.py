@@ -2,6 +2,8 @@
 
 A part is a numbered piece of the archive. A link leads from a feeder, which is the controller (this machine) or a node,
 to a receiver. Members are the nodes that take part; each runs onnode.sh, which takes the commands that are sent here.
+In these commands, a node is known by its `number`. A member's `ready` holds what its script has reported at the start,
+such as its address and its private directory. The swarm is the object that chooses each node's feeder.
 
 For a link between nodes, the receiver adds a grant: a line in authorized_keys for one key, one address, one command and
 one minute. The feeder logs in with the controller's agent, and the grant is removed. All parts then use that login.
@@ -44,7 +46,7 @@ class ControllerFeed:
         self._node = member.node
         self._directory = member.ready.directory
         self._parts = parts
-        self._prints = member.prints
+        self._shell_prints_text = member.prints
         self._first = first
         self._skip = skip
         self._queue: asyncio.Queue[int] = asyncio.Queue()
@@ -101,24 +103,24 @@ class ControllerFeed:
             last_words = (stdout + stderr).split()[-60:]
             return clean(b" ".join(last_words), 300) or f"rsync exited with status {process.returncode}"
         finally:
-            await children.terminate(process, 0)
+            await children.terminate(process, grace=0)
 
     def _build_argv(self, link: MasterConnection, part: int) -> list[str]:
         """Return the rsync command that delivers one part."""
         ssh = link.argv
         print_marker = ""
         more_options = []
-        if self._prints:
+        if self._shell_prints_text:
             # The node's login shell prints text. So the node prints a marker, and a filter drops all text up to it.
             ssh = preamble.wrap_with_filter(ssh)
             print_marker = f"{preamble.BEGIN};"
             more_options = [preamble.BLOCKING]
         return [
             "rsync",
-            "-W",
+            "-W",  # send whole files, without the delta algorithm
             "--timeout=30",
             f"--rsh={system.rsh(ssh)}",
-            # `take` runs rsync and then notifies the node's script.
+            # `take` is a script that onnode.sh has written. It runs rsync, and then reports the delivery to onnode.sh.
             f"--rsync-path={print_marker} cd {self._directory} && /bin/sh ./take",
             *more_options,
             "--",
@@ -157,6 +159,7 @@ class RelayLinks:
         self._on_link = on_link
         self._on_part_failed = on_part_failed
         self._feeds: dict[str, ControllerFeed] = {}
+        """The links that begin at the controller, by the receiver's name."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting: dict[tuple[str, int, int], asyncio.Future[str]] = {}
         """The replies that `_wait_for_reply` is waiting for, by its first three arguments."""
@@ -192,7 +195,11 @@ class RelayLinks:
             self._instruct_feeder(feeder, "again", receiver, str(part))
 
     def handle_reply(self, member: RelayMember, fields: list[str]) -> bool:
-        """Handle a message if it is a reply about a grant or a link. Return whether it was."""
+        """Pass a message to `_wait_for_reply` if it is a reply about a grant or a link. Return whether it is one.
+
+        A receiver answers `allowed GRANT` or `notallowed GRANT`. A feeder answers `linked RECEIVER` or
+        `nolink RECEIVER REASON...`.
+        """
         match fields:
             case ["allowed" | "notallowed" as verb, grant] if is_digits(grant):
                 key = ("grant", member.number, int(grant))
@@ -256,7 +263,7 @@ class RelayLinks:
         """Start sending parts from this machine to a node, unless the node has got another feeder meanwhile."""
         member = self._members[receiver]
         assert member.ready
-        attach = self._swarm.build_attach(receiver)
+        attach = self._swarm.build_attach(receiver)  # the node's present feeder, and the parts that it needs
         if attach.feeder != CONTROLLER:
             return
         feed = ControllerFeed(self._masters, member, self._packer.directory, attach.first, frozenset(attach.skip))
@@ -282,6 +289,7 @@ class RelayLinks:
         self._grants += 1
         grant = self._grants
         try:
+            # The source logs in with a key in our agent, which signs only for the hosts that it is told about.
             await source.forward_agent()
             algorithms, known_hosts_text, host_key = target.host_key()
             source.agent.hosts.add(host_key)
@@ -290,23 +298,23 @@ class RelayLinks:
             attach = self._swarm.build_attach(receiver)
             if attach.feeder != feeder:  # the swarm has chosen another feeder meanwhile
                 return
-            source.send("key", str(target.number), known_hosts_text)
+            source.send("key", str(target.number), known_hosts_text)  # so that it can verify the target
             await self._request_login(source, target, algorithms, attach)
-            self._on_link(feeder, receiver, "")
+            self._on_link(feeder, receiver, "")  # no error
         except (RelayError, KeyError) as error:  # KeyError: the swarm has removed the receiver
-            source.send("stop", str(target.number))
+            source.send("stop", str(target.number))  # it may have begun to feed the target
             self._on_link(feeder, receiver, str(error) or "the node was lost")
         finally:
-            target.send("forbid", str(grant))
+            target.send("forbid", str(grant))  # removes the grant
 
     async def _request_grant(self, source: RelayMember, target: RelayMember, grant: int) -> None:
         """Make the target add the grant with this number, so that the source can log in. Raises RelayError."""
         assert source.ready
         # If the target's login shell prints text, a marker shows the source where that text ends.
         print_marker = f"{preamble.BEGIN};" if target.prints else ""
-        target.send(
-            "allow", str(grant), source.ready.address, source.agent.public, print_marker, source.ready.server_command
-        )
+        public_key = source.agent.public
+        allowed_command = source.ready.server_command  # rsync's server, which receives the parts
+        target.send("allow", str(grant), source.ready.address, public_key, print_marker, allowed_command)
         error = await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT)
         if error:
             raise RelayError(error)
@@ -314,10 +322,11 @@ class RelayLinks:
     async def _request_login(self, source: RelayMember, target: RelayMember, algorithms: str, attach: Attach) -> None:
         """Make the source log in to the target, and start sending the parts in `attach`. Raises RelayError.
 
-        `algorithms` are those of the target's host key.
+        These are the parts from `attach.first` on, except those in `attach.skip`. `algorithms` are those of the
+        target's host key.
         """
         assert target.ready
-        if target.prints:
+        if target.prints:  # its login shell prints text, which the source must filter out
             source.send("prints", str(target.number))
         login = (target.ready.user, target.ready.address, str(target.ready.port))
         skipped_parts = ",".join(map(str, attach.skip)) or "-"  # a field must not be empty

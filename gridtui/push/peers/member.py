@@ -150,18 +150,24 @@ class RelayMember:
     ) -> None:
         """Start the node's script. Raises SshError, RelayError.
 
+        `install_command` is the shell text that will move the unpacked files to the path `destination`.
+
         `gzip` says whether the archive is compressed. The node reports whether one of the `top_names` already exists at
         the destination.
         """
-        if connection.ssh is None:
+        if connection.ssh is None:  # only a connection of asyncssh can forward the agent's socket
             raise RelayError("its login needs the system's ssh")
         self._ssh = connection.ssh
         archive_format = "gzip" if gzip else "tar"
         text = portable(load_script(), destination, install_command, archive_format, str(_LIFETIME), *top_names)
-        self._channel = await connection.open(f"exec {text}", self)
+        self._channel = await connection.open(f"exec {text}", self)  # it calls our `received` and `closed`
 
     def host_key(self) -> tuple[str, str, bytes]:
-        """Return the verified host key as (algorithms, known_hosts text, wire format). Raises RelayError."""
+        """Return the host key that our own login has verified, in three forms. Raises RelayError.
+
+        They are the value for ssh's HostKeyAlgorithms, the text `TYPE BASE64` for known_hosts, and the key's bytes as
+        they appear in SSH messages.
+        """
         key = self._ssh.get_server_host_key() if self._ssh else None
         if key is None:
             raise RelayError("unknown host key")
@@ -179,6 +185,7 @@ class RelayMember:
                 return
             try:
                 async with time_limit(_FORWARD_TIMEOUT):
+                    # asyncssh calls the lambda for each client of the socket, and expects that client's handler.
                     self._listener = await self._ssh.start_unix_server(
                         lambda: self.agent.serve, f"{self.ready.directory}/agent", encoding=None
                     )
@@ -192,9 +199,9 @@ class RelayMember:
 
     async def close(self, timeout: float = 5.0) -> None:
         """End the node's script and wait for its cleanup."""
-        self.agent.open = False
+        self.agent.open = False  # it signs no more logins
         if self._channel:
-            self._channel.write_eof()
+            self._channel.write_eof()  # the script exits at the end of its input
             with contextlib.suppress(TimeoutError):
                 async with time_limit(timeout):
                     await self.ended.wait()
@@ -202,7 +209,7 @@ class RelayMember:
         if self._listener is not None:
             self._listener.close()
 
-    # ssh.Receiver
+    # The channel calls `received` and `closed`, as the protocol `ssh.Receiver` defines.
 
     def received(self, data: bytes) -> None:
         """Pass each complete line to `on_message`. A node that sends too much counts as lost."""
@@ -213,6 +220,7 @@ class RelayMember:
             self._ignore("message too long")
             return
 
+        # Limit the rate of lines: each one raises a counter, which falls by `_MAX_RATE` per second.
         now = time.monotonic()
         allowed_meanwhile = (now - self._last_received_at) * _MAX_RATE
         self._recent_lines = max(0.0, self._recent_lines - allowed_meanwhile) + len(lines)

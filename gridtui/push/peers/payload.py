@@ -85,7 +85,7 @@ class ArchiveManifest:
     """Bytes of content."""
     files: int
     top_names: list[str] = field(default_factory=list)
-    """The top-level names at the destination."""
+    """The top-level names at the destination. A node checks them to see whether it has some of the data."""
 
     def uses_gzip(self, plan: TransferPlan) -> bool:
         """Whether the archive is compressed: on request, or because its files are small on average."""
@@ -104,7 +104,7 @@ def _build_manifest(entries: Sequence[SourceEntry]) -> ArchiveManifest:
     """Count the entries' files and bytes, and give each entry its name in the archive. Blocks. Raises RelayError."""
     manifest = ArchiveManifest(entries=[], size=0, files=0)
     for entry in entries:
-        path = os.path.join(entry.parent, entry.name or ".")
+        path = os.path.join(entry.parent, entry.name or ".")  # a source such as `site/` has the empty name
         try:
             status = os.lstat(path)
         except OSError as error:
@@ -120,7 +120,8 @@ def _build_manifest(entries: Sequence[SourceEntry]) -> ArchiveManifest:
         is_top_level = entry.name and "/" not in entry.name
         if is_top_level and len(manifest.top_names) < _MAX_TOP_NAMES:
             manifest.top_names.append(entry.name)
-        name_in_archive = f"t/{entry.source}/{entry.name}"
+        source_number = entry.source
+        name_in_archive = f"t/{source_number}/{entry.name}"
         manifest.entries.append(ArchiveEntry(os.fsencode(path), os.fsencode(name_in_archive)))
     return manifest
 
@@ -133,7 +134,8 @@ def _build_file_error(path: str, error: OSError) -> RelayError:
 def part_size(size: int, nodes: int) -> int:
     """Return the bytes per part, for `size` bytes of data and this number of nodes.
 
-    A chain of n nodes takes the time of n - 1 parts longer than one transfer. With 3n parts, that adds a third.
+    The nodes form a chain, in which each forwards a part only when it is complete. So n nodes need longer than one
+    transfer, by the time for n - 1 parts. With 3n parts, that adds only a third.
     """
     wanted_parts = max(12, 3 * nodes)
     wanted_size = math.ceil(size / wanted_parts)
@@ -226,6 +228,7 @@ class ArchivePacker:
                     pending = b""
                 continue
 
+            # With `hard_links`, a file's later names become links to its first one.
             first_name = entry.name
             if self._plan.options.hard_links and status.st_nlink > 1:
                 first_name = name_by_inode.setdefault((status.st_dev, status.st_ino), entry.name)
@@ -253,7 +256,7 @@ class ArchivePacker:
         if not size:
             return
         compressor = None
-        if self._gzip:
+        if self._gzip:  # then the content must be a gzip member too, even if it is not to be compressed
             level = zlib.Z_BEST_SPEED if self._plan.options.compress else zlib.Z_NO_COMPRESSION
             compressor = zlib.compressobj(level, zlib.DEFLATED, _GZIP_FORMAT)
 
@@ -368,6 +371,7 @@ def _encode_exact_time(nanoseconds: int) -> bytes:
     seconds, fraction = divmod(nanoseconds, 10**9)
     if seconds < 0 or not fraction:
         return b""
+    # A record is `LENGTH mtime=SECONDS.NANOSECONDS`, such as `30 mtime=1600000000.123456789`.
     text = b" mtime=%d.%09d\n" % (seconds, fraction)
     record = b"%d%s" % (len(text) + 2, text)  # the length includes its own two digits
     info = tarfile.TarInfo("time")

@@ -4,6 +4,18 @@ The members are the nodes that take part. Each runs onnode.sh, and gets the numb
 feeder: another node, or the controller (this machine), whose name is "". `swarm` chooses the feeders, and `links`
 connects them. The swarm demotes a slow node to the end of its chain. A node that cannot take part falls back: it gets
 a direct transfer afterwards.
+
+`fanout` collects the final result of each node. The precheck looks at a node's destination before the transfer.
+onnode.sh sends these messages, each as one line of fields. A STATUS is an exit status, so 0 means success.
+
+    ready DETAILS...                        the script has started; the details become the member's `ready`
+    unfit REASON...                         the node cannot take part
+    have PART, bad PART                     a part has arrived, and matches its hash or does not
+    sent RECEIVER PART STATUS ERRORS...     the node has tried to forward a part
+    unpacked STATUS ERRORS...               it has unpacked the archive
+    placed STATUS ERRORS...                 it has moved the files to the destination, after our command `put`
+
+A member adds the message `lost REASON...` itself when the node's channel ends.
 """
 
 from __future__ import annotations
@@ -91,14 +103,19 @@ class Relay:
         self._warnings: dict[str, str] = {}
         """What the precheck has found on each node."""
         self._events: asyncio.Queue[tuple[RelayMember, list[str]]] = asyncio.Queue()
+        """The messages that wait for the main loop, each with its sender."""
         self._ready: dict[str, asyncio.Future[None]] = {}
         """Completed when a node's script has reported that it is ready, or has failed."""
         self._latencies: Latencies = {}
-        self._manifest = ArchiveManifest([], 0, 0)
-        self._swarm = Swarm([], {})
+        self._manifest = ArchiveManifest(entries=[], size=0, files=0)
+        """The files to send. Empty until `run` has listed them."""
+        self._swarm = Swarm(chains=[], latencies={})
+        """Empty until `_distribute` has arranged the members."""
         self._links: RelayLinks | None = None
         self._parts: list[ArchivePart] = []
+        """The parts that have been packed so far."""
         self._unpacked: set[str] = set()
+        """The nodes that have unpacked the whole archive."""
         self._installing: set[str] = set()
         """The nodes that have been told to move their files to the destination."""
         self._failures: dict[tuple[str, str], int] = {}
@@ -163,9 +180,10 @@ class Relay:
         """Arrange the members in chains, open the links, and handle messages until no member is left to serve."""
         chains = build_chains(list(self._members), self._latencies)
         self._swarm = Swarm(chains, self._latencies, time.monotonic())
-        self._swarm.produce(len(self._parts))
+        self._swarm.produce(len(self._parts))  # tells it how many parts are packed already
 
-        async with ControlMasters(self._settings, self._pool.keys.ask) as masters:
+        # These are the ssh logins over which the controller itself sends parts.
+        async with ControlMasters(self._settings, ask=self._pool.keys.ask) as masters:
             self._links = RelayLinks(self._swarm, self._members, masters, packer, self._on_link, self._on_part_failed)
             try:
                 for part in self._parts:
@@ -227,8 +245,13 @@ class Relay:
             raise RelayError("not enough disk space for both the parts and the files")
 
     async def _check_destination(self, destination: Destination) -> None:
-        """Raise RelayError unless the relayed files can take the place of the existing ones as they are."""
-        if destination.kept - {""}:  # "" is the destination itself, which the install command can keep
+        """Raise RelayError unless the relayed files can take the place of the existing ones as they are.
+
+        A node installs all files in the same way. Only a direct transfer can treat some of them specially.
+        """
+        # These directories must keep their owner and mode. The install command can do that only for "", which is the
+        # destination itself.
+        if destination.kept - {""}:
             raise RelayError("the sources contain directories of the system or of a home")
         if destination.in_place:
             raise RelayError("existing files must keep their owners, ACLs or extended attributes")
@@ -236,7 +259,8 @@ class Relay:
             raise RelayError("a file replaces a directory, or a directory a file")
         if destination.heirs:
             raise RelayError("new files must get the group or the ACL of their directory")
-        if await asyncio.to_thread(destination.group_files, self._plan.options):
+        files_with_other_options = await asyncio.to_thread(destination.group_files, self._plan.options)
+        if files_with_other_options:
             raise RelayError("existing files must keep their owners or modes")
         if destination.is_root and destination.existing and await self._would_root_change_modes(destination):
             raise RelayError("existing files must keep their owners or modes")
@@ -253,6 +277,7 @@ class Relay:
 
     async def _exclude_up_to_date(self) -> None:
         """Use a dry run to exclude the nodes that already have all or most of the data."""
+        # `has_data` says that some of the names to be sent exist at the node's destination.
         with_data = [member.node for member in self._members.values() if member.ready and member.ready.has_data]
         if not with_data:
             return
@@ -268,7 +293,7 @@ class Relay:
                 await self._close_member(name)
                 done = TransferResult(name, TransferStatus.OK, exit=0, seconds=self.elapsed, warning=outcome.warning)
                 self._fanout.record(done)
-            elif outcome.size <= _DELTA_FRACTION * self._manifest.size:
+            elif outcome.size <= _DELTA_FRACTION * self._manifest.size:  # `outcome.size` is that of the changed files
                 await self._fall_back(name, "most of the data is already present")
 
     async def _process_events(self, packing: asyncio.Task[int]) -> None:
@@ -279,7 +304,7 @@ class Relay:
             has_progressed = await self._handle_next_message()
             if has_progressed:
                 last_progress = time.monotonic()
-            if packing.done() and self._swarm.total is None:
+            if packing.done() and self._swarm.total is None:  # the number of parts has not been announced yet
                 self._announce_total(packing.result())
             self._install_unpacked()
 
@@ -287,7 +312,7 @@ class Relay:
             if now - last_tick < _TICK_INTERVAL:
                 continue
             last_tick = now
-            self._apply(self._swarm.tick(now))
+            self._apply(self._swarm.tick(now))  # reroutes around a slow node
 
             waiting = [name for name in self._swarm.nodes if not self._swarm.is_done(name)]
             if self._are_only_demoted_left(waiting):
@@ -347,7 +372,10 @@ class Relay:
     # messages from nodes
 
     def _on_message(self, member: RelayMember, fields: list[str]) -> None:
-        """Queue a node's message for the main loop. Until the node is ready, only its start is of interest."""
+        """Queue a node's message for the main loop.
+
+        While `_start_script` is waiting for the node, a message ends that wait instead, or is ignored.
+        """
         ready = self._ready[member.name]
         if ready.done():
             self._events.put_nowait((member, fields))
@@ -439,7 +467,7 @@ class Relay:
 
         self._on_note(f"{_describe_feeder(feeder)} cannot feed {receiver}: {clean(reason, 200)}")
         self._apply(self._swarm.on_link_failed(feeder, receiver, now, reason))
-        for name, error in self._swarm.failed.items():
+        for name, error in self._swarm.failed.items():  # the nodes for which no feeder is left
             self._drop_member(name, error or "no feeder can reach the node")
 
     def _on_part_failed(self, feeder: str, receiver: str, part: int, reason: str) -> None:
@@ -453,7 +481,7 @@ class Relay:
         if count < _MAX_PART_FAILURES:
             self._links.resend(feeder, receiver, part)
         else:
-            self._on_link(feeder, receiver, reason or "parts do not arrive")
+            self._on_link(feeder, receiver, reason or "parts do not arrive")  # with a reason, the link counts as failed
 
     def _on_packed(self, part: ArchivePart) -> None:
         """Record a new part. Before the links exist, `_distribute` announces it later."""

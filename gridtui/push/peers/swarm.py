@@ -245,7 +245,7 @@ class Swarm:
             self.total = count
 
     def on_linked(self, feeder: str, receiver: str, now: float) -> None:
-        """Record an open link."""
+        """Record an open link, unless the receiver has got another feeder meanwhile."""
         member = self._members.get(receiver)
         if member and member.feeder == feeder:
             member.linked = True
@@ -253,11 +253,11 @@ class Swarm:
             member.initial_lag = max(0, self._lead(member))
 
     def on_part(self, name: str, part: int, now: float) -> list[Instruction]:
-        """Record a verified part on a node."""
+        """Record a verified part on a node. The result says which parts can now be deleted."""
         member = self._members.get(name)
         if member is None or part in member.parts:
             return []
-        if member.parts and member.linked:
+        if member.parts and member.linked:  # the wait for the first part includes the start, so it is no usual gap
             gap = now - member.last_arrival
             self._gaps = [*self._gaps, gap][-_GAPS_OF_ALL_NODES:]
             member.gaps = [*member.gaps, gap][-_GAPS_PER_NODE:]
@@ -275,7 +275,7 @@ class Swarm:
         return self._reroute(member, now, reason)
 
     def remove(self, name: str, now: float) -> list[Instruction]:
-        """Remove a node and move its receivers up."""
+        """Remove a node, give its receivers other feeders, and delete the parts that only this node still needed."""
         gone = self._members.pop(name, None)
         if gone is None:
             return []
@@ -301,6 +301,7 @@ class Swarm:
             is_falling_behind = self._lead(member) >= member.initial_lag + MAX_LAG
             if is_falling_behind and member.feeder != CONTROLLER:
                 return self._handle_slow_link(member, now)
+            # `usual_gap` is set when a slow feeder is replaced. If that has not helped, the node itself is slow.
             if member.usual_gap is not None and self._is_still_slow(member, member.usual_gap, now):
                 return self._demote(member, now)
         return []
@@ -309,7 +310,7 @@ class Swarm:
 
     def _stall_timeout(self) -> float:
         """Return the seconds without a part after which a link counts as stalled. It is longer at the start."""
-        if not self._gaps:
+        if not self._gaps:  # no time between two parts is known yet
             return 4 * MIN_STALL_TIMEOUT
         return max(MIN_STALL_TIMEOUT, STALL_FACTOR * statistics.median(self._gaps))
 
@@ -349,9 +350,10 @@ class Swarm:
         Either end may be the cause. So replace the feeder first, and demote the receiver if that does not help.
         """
         member.strikes += 1
-        if member.strikes > 1 or member.feeder == CONTROLLER:
+        if member.strikes > 1 or member.feeder == CONTROLLER:  # the controller cannot be moved
             return self._demote(member, now)
         feeder = self._members[member.feeder]
+        # Remember how fast the feeder has received its parts, so that `tick` can judge whether the swap has helped.
         member.usual_gap = statistics.median(feeder.gaps) if feeder.gaps else None
         return self._swap(member, now)
 
@@ -374,7 +376,7 @@ class Swarm:
         return instructions
 
     def _move_receivers_up(self, member: _SwarmNode, now: float) -> list[Instruction]:
-        """Give a node's receivers another feeder, preferably its own."""
+        """Give a node's receivers another feeder, preferably the one that feeds the node itself."""
         instructions: list[Instruction] = []
         for name in self.receivers(member.name):
             receiver = self._members[name]
@@ -403,7 +405,7 @@ class Swarm:
                 return instructions
 
         new_feeder = self._choose_feeder(member, preferred=above)
-        if not self._can_reach(new_feeder, member.name):
+        if not self._can_reach(new_feeder, member.name):  # the last resort, the controller, has failed too
             self.failed[member.name] = reason
             return self.remove(member.name, now)
         return self._attach(member, new_feeder, now)
@@ -464,7 +466,7 @@ class Swarm:
         if feeder == member.feeder:
             return []
         instructions: list[Instruction] = []
-        if member.feeder == CONTROLLER or member.feeder in self._members:
+        if member.feeder == CONTROLLER or member.feeder in self._members:  # a removed node takes no instructions
             instructions.append(Detach(member.feeder, member.name))
         member.feeder = feeder
         member.last_arrival = now
@@ -474,7 +476,10 @@ class Swarm:
         return [*instructions, self.build_attach(member.name)]
 
     def build_attach(self, name: str) -> Attach:
-        """Return the instruction for a node's current feeder, without the parts that the node has."""
+        """Return the instruction that the node's current feeder sends it the parts that it lacks.
+
+        For a node with the parts 0, 1 and 4, `first` is 2 and `skip` is (4,).
+        """
         member = self._members[name]
         first = 0
         while first in member.parts:

@@ -3,6 +3,9 @@
 An entry is a file or directory of the sources. Its name is its path below the destination. An entry is critical if
 logins or the system depend on the path that it gets on the node. A kept directory is one on the node that keeps its
 owner and mode, although the sources contain a directory of that name.
+
+`layout` knows the paths on the node. It calls a directory protected if that must keep its owner and mode, and vital if
+logins would fail without it. A `Place` says what is at a path on the node now.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ class EntryCheck:
             if path in new_files:
                 self._check_login_file(new_files[path], place, replies[path])
             elif entry.is_directory:
-                if place.may_be_directory:
+                if place.may_be_directory:  # it is one, or we cannot see what it is
                     kept.add(entry.name)
             elif place.is_directory and not _is_same_link(entry, place):
                 self._refuse_lockout(path, "it would replace a directory")
@@ -81,6 +84,7 @@ class EntryCheck:
         for entry in self._sources.walk(enters=self._is_protected):
             if not entry.name:  # the destination itself
                 continue
+            # If the destination is the new name of a single file, the file's own name is no part of the path.
             path = self._layout.locate("" if self._layout.is_renamed else entry.name)
             is_protected_directory = self._is_protected(entry.name) and entry.is_directory
             if is_protected_directory or self._logins.depend_on(path) or self._layout.is_vital(path):
@@ -109,6 +113,7 @@ class EntryCheck:
         file_answers = answers[: len(file_calls)]
         place_answers = answers[len(file_calls) :]
 
+        # Each answer is a list of fields. The answer about a file has only one.
         replies = {new.path: reply for new, [reply] in zip(new_files, file_answers, strict=True)}
         return replies, [Place(*answer) for answer in place_answers]
 
@@ -116,6 +121,7 @@ class EntryCheck:
         """Refuse a file that logins depend on, if it would make them fail. `reply` comes from `_ask_node`."""
         if is_sshd_config(new.path) and reply:
             first_line = reply.splitlines()[0]
+            # sshd has read the text from its input, so its messages begin with that file name.
             error = first_line.removeprefix("/dev/stdin").strip(": ")
             reason = f"sshd rejects it: {clean(error)}"
         else:
@@ -146,7 +152,7 @@ class EntryCheck:
 
         # A file that replaces another keeps the old mode. If root writes it, it keeps the old owner too.
         mode = stat.S_IMODE(info.st_mode)
-        uid = "0"
+        uid = "0"  # the owner of a new file, if root writes it
         replaced = self._existing.get(entry.name)
         if replaced and stat.S_ISREG(replaced.mode):
             mode = stat.S_IMODE(replaced.mode)

@@ -3,6 +3,10 @@
 A real path has no links in it. The rules about dangerous paths know only the usual names, so a real path is turned back
 into its usual one: if /home is a link to /data/home, then /data/home/ann counts as /home/ann. An entry is a file or
 directory of the sources. Its name is its path below the destination, and "" is the destination itself.
+
+The login is the account on the node that gridtui logs in to. A `Place` says what is at a path; its `real` is the real
+path of a directory, or empty if that is unknown. `guard` judges paths by their names: `explain_danger` returns a reason
+for a directory such as `/`, /etc or a home, and "" for a harmless one.
 """
 
 from __future__ import annotations
@@ -50,7 +54,9 @@ class NodeLayout:
         homes = [self._real_home] + [account.home for account in self.logins.accounts.values()]
         self._homes = {home for home in homes if home.startswith("/")}
         self._homes_and_above = _add_ancestors(self._homes)
+        """The home directories of all accounts, and the directories above them."""
         self._above_keys = _add_ancestors(posixpath.dirname(path) for path in self.logins.key_files)
+        """All directories on the way to a file that sshd may read as authorized_keys."""
 
         destination = remote_path(sources.plan.destination)
         self._real_destination = self._resolve_destination(destination)
@@ -80,7 +86,7 @@ class NodeLayout:
         if contains_ssh_directory or self._is_needed_for_login(path):
             dependant = "logins depend"
         else:
-            dependant = guard.find_dependant(path)
+            dependant = guard.find_dependant(path)  # "logins depend", "the system depends", or "" for nobody
         if dependant:
             raise RefusedError(f"nothing was deleted: {dependant} on {clean(real)}; add --yes-delete to delete anyway")
 
@@ -93,9 +99,10 @@ class NodeLayout:
         if parent in self._homes and name.startswith("."):  # such as ~/.config
             return True
 
-        # With --chown, the user means the directories of a program, unless the destination is the system itself.
-        is_meant = self._has_chown and not guard.explain_danger(self.locate(""))
-        return guard.is_in_system(path) and not is_meant
+        # Directories below /etc, /usr and /var are protected too. But whoever gives --chown with a harmless
+        # destination, such as /var/lib/myapp, wants to change the directories there.
+        is_change_wanted = self._has_chown and not guard.explain_danger(self.locate(""))
+        return guard.is_in_system(path) and not is_change_wanted
 
     def is_vital(self, path: str) -> bool:
         """Whether logins would fail if a file replaced the directory at this usual path."""
@@ -109,7 +116,9 @@ class NodeLayout:
         if ".ssh" in directory.split("/"):
             return True
         own_key_files = [path for path, account in self.logins.key_files.items() if account == self.logins.own]
-        needed = (self._home, self._real_home, *self._usual_paths, *own_key_files, *self.logins.other_files)
+        link_targets = self._usual_paths.keys()  # where /home and ~/.ssh really are
+        sshd_files = self.logins.other_files  # host keys and certificate authorities
+        needed = (self._home, self._real_home, *link_targets, *own_key_files, *sshd_files)
         return any(is_within(path, directory) for path in needed)
 
     def _find_usual_paths(self) -> dict[str, str]:

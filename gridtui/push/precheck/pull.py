@@ -3,6 +3,9 @@
 A source may be a pattern with wildcards. The paths that the sources match are called the roots. A root's name is its
 path below the node's local directory; it is "" for a source such as `logs/`, which means the directory's contents.
 A conflict is a file that the pull would lose.
+
+`script.ask` runs shell functions of questions.sh on the node. It takes calls such as `("list_tree", path)`, and returns
+a list of text fields for each call.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ async def check_pull(
 ) -> str:
     """Check the sources of a pull from one node, and return a warning about them, or "".
 
+    `run` runs commands on the node, and `password` is for sudo there.
+
     Without `has_patterns`, the transport takes the sources as names and expands no wildcards. Raises RefusedError if a
     file would be lost, or if root would read through another user's link. Also raises what `run` raises.
     """
@@ -57,6 +62,7 @@ async def check_pull(
 
 async def _find_roots(script: NodeScript, patterns: Sequence[str]) -> list[SentFile]:
     """Return the paths that the patterns match. Raises RefusedError if root would follow another user's link."""
+    # A foreign link belongs neither to root nor to our login. The answer is the link, its owner and its target.
     link_calls = [("find_foreign_source", pattern) for pattern in patterns]
     expand_calls = [("expand_source", pattern) for pattern in patterns]
     answers = await script.ask([*link_calls, *expand_calls])
@@ -102,7 +108,7 @@ async def _refuse_conflicts(
         listings = await script.ask([("list_tree", tree.path) for tree in trees])
 
     def find_conflicts() -> list[Conflict]:
-        files = [root for root in roots if root.name]
+        files = [root for root in roots if root.name]  # a root without a name sends only its contents
         for tree, [listing] in zip(trees, listings, strict=True):
             files += _parse_tree(tree, listing)
         same_names = list(conflicts.find_same_names(files))
@@ -129,7 +135,7 @@ def _choose_trees(roots: Sequence[SentFile], directory: str, options: TransferOp
     def can_conflict(root: SentFile) -> bool:
         if name_counts[root.name] > 1 or mixes_contents:
             return True
-        if options.delete:
+        if options.delete:  # then the pull may replace local files
             return False
         try:
             local_names = os.listdir(os.path.join(directory, root.name))
@@ -167,7 +173,8 @@ async def _drop_excluded(candidates: Sequence[Conflict], options: TransferOption
 
     with tempfile.TemporaryDirectory(prefix="gridtui-pull-") as top:
         await asyncio.to_thread(create_files, top)
-        plan = TransferPlan((f"{top}/",), ".", options=TransferOptions(filters=options.filters))
+        # This push never runs. It only serves to list the files that pass the filters.
+        plan = TransferPlan(sources=(f"{top}/",), destination=".", options=TransferOptions(filters=options.filters))
         entries = await PushSources(plan).list_all()
     sent_names = {entry.name for entry in entries}
     return [conflict for conflict in candidates if conflict.file.name in sent_names]

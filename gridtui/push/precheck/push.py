@@ -4,7 +4,13 @@ An entry is a file or directory of the sources. Its name is its path below the d
 the node that keeps its owner and mode, although the sources contain a directory of that name. The destination itself
 has the name "" among the entries and kept directories, and "." among the node's existing files.
 
-The login is the account on the node that gridtui logs in to.
+The login is the account on the node that gridtui logs in to. A link or file is foreign if it belongs to another user.
+The roots are the entries for the sources themselves. The push is "renamed" if its destination is the new name of its
+only file. A shared directory hands its group or its default ACL down to new files, which are its heirs.
+
+`script.ask` runs shell functions of questions.sh on the node. It takes calls such as `("show_link", path)`, and returns
+a list of text fields for each call. A `Place` says what is at a path. It is hidden if we cannot tell, because we may
+not enter a directory above it, or because the node cannot run commands and so has not answered.
 """
 
 from __future__ import annotations
@@ -44,7 +50,8 @@ async def inspect_destination(
 ) -> Destination:
     """Return what the push must respect on the node on which `run` runs commands.
 
-    `on_no_aes` is called if the node lacks AES instructions. Raises RefusedError, and what `run` raises.
+    `password` is for sudo. `on_no_aes` is called if the node's processor lacks AES instructions, so that the caller can
+    choose a faster cipher. Raises RefusedError, and what `run` raises.
     """
     try:
         await _refuse_same_names(sources)
@@ -94,8 +101,9 @@ async def _ask_for_overview(sources: PushSources, script: NodeScript, on_no_aes:
     destination = remote_path(plan.destination)
     parent = get_parent(destination)
     deletion_targets = []
-    if plan.options.careful and guard.deletes_on_nodes(plan):
+    if plan.options.careful and guard.deletes_on_nodes(plan):  # without `careful`, the user has waived this check
         deletion_targets = guard.find_targets(plan)
+    # The layout looks these paths up later. A `.ssh` in a target shows that logins depend on that directory.
     ssh_directories = [f"{target}/.ssh" for target in deletion_targets]
     paths = [destination, parent, *FIXED_PATHS, *deletion_targets, *ssh_directories]
 
@@ -148,6 +156,7 @@ class _Inspection:
         self._local: Mapping[SourceEntry, os.stat_result] = {}
         """All entries with their lstat(2). They are not read if nothing on the node affects them."""
         self._survey = Survey()
+        """The node's files in the place of the entries. Its `in_place` are those that must be overwritten."""
         self._kept: set[str] = set()
         """The names of the kept directories."""
 
@@ -161,9 +170,10 @@ class _Inspection:
             self._layout.check_deletion(directory)
 
         await self._survey_destination()
+        # This also refuses entries that would make logins fail.
         self._kept = await EntryCheck(self._sources, self._script, self._layout, self._survey.existing).finish()
         await self._check_links()
-        if not self._options.delete:
+        if not self._options.delete:  # with --delete, the user accepts that files are removed
             await asyncio.to_thread(self._check_types)
         self._refuse_foreign_files()
         if self._must_keep_destination():
@@ -192,7 +202,7 @@ class _Inspection:
             self._refuse_hidden(self._path)
         elif place.is_missing:
             self._survey = await self._surveyor.survey_parent(self._parent)
-            if self._survey.shared:
+            if self._survey.shared:  # all entries will be heirs
                 self._local = await self._sources.stat_all()
         else:
             self._local = await self._sources.stat_all()
@@ -243,6 +253,7 @@ class _Inspection:
             return escape_wildcards(destination)
 
         # It cannot be escaped, so it is safe only if it matches nothing else.
+        # Despite its name, this call suits a destination too: it lists the paths that a pattern matches.
         [listing] = await self._script.ask_one("expand_source", self._path)
         matches = {posixpath.normpath(path) for path, _ in parse_listing(listing)}
         other_matches = matches - {posixpath.normpath(self._path)}
@@ -306,7 +317,9 @@ class _Inspection:
         to a snapshot.
         """
         for entry, new, old in replacements:
-            if entry.name in self._survey.in_place and old.links > 1 and not old.looks_like(new):
+            has_other_names = old.links > 1
+            # rsync skips a file that `looks_like` the source in size and time.
+            if entry.name in self._survey.in_place and has_other_names and not old.looks_like(new):
                 path = clean(self._layout.get_target(entry))
                 raise RefusedError(
                     f"nothing was copied, because {path} has hard links, and also another owner, an ACL or "
@@ -325,13 +338,14 @@ class _Inspection:
             return False
         if self._options.chmod or self._options.chown or self._kept:
             return True
+        # Sending the directory does no harm if it has the same mode and owner on both sides.
         return _format_mode_and_owner(content_roots[0].path) != self._overview.mode_and_owner
 
     def _build_destination(self) -> Destination:
         """Compare the entries with the node's files, and collect what the push must respect. Raises RefusedError."""
         same_type = []
-        replaced_directories = []
-        replaced_files = []
+        replaced_directories = []  # on the node, where the source has something else
+        replaced_files = []  # on the node, where the source has a directory
         for replacement in self._list_replacements():
             entry, new, old = replacement
             if replacement.has_same_type:
@@ -349,7 +363,7 @@ class _Inspection:
             new_names = {entry.name for entry in self._local}.difference(existing, self._kept)
             heirs = find_heirs(new_names, self._survey.shared)
 
-        uid = self._script.login.uid
+        uid = self._script.login.uid  # empty if the node has not answered
         return Destination(
             kept=frozenset(self._kept),
             existing=existing,
@@ -366,9 +380,11 @@ class _Inspection:
         )
 
     def _needs_checksum(self, replacements: list[_Replacement]) -> bool:
-        """Whether rsync must compare contents, because it would skip a file whose size and second are unchanged.
+        """Whether rsync must compare the contents of files.
 
-        A small push always compares such files. A large one does so only if a time differs within the second.
+        By itself, rsync skips a file whose size and time, in whole seconds, are the same on both sides. That can hide a
+        change. A small push compares contents as soon as there is such a file. That is too slow for a large push, which
+        does so only if the milliseconds of such a file differ.
         """
         total_size = sum(info.st_size for info in self._local.values() if stat.S_ISREG(info.st_mode))
         look_unchanged = [(new, old) for _, new, old in replacements if old.looks_like(new)]
@@ -379,7 +395,7 @@ class _Inspection:
     def _predict_new_group(self) -> int | None:
         """Return the group that new files get. None means that it is unknown, or depends on their directory."""
         for file in self._survey.existing.values():
-            if stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID:
+            if stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID:  # new files there get the directory's group
                 return None
         gid = "0" if self._options.sudo else self._script.login.gid
         return int(gid) if gid.isdecimal() else None

@@ -99,7 +99,10 @@ class Login(NamedTuple):
 
 
 class NodeScript:
-    """Calls the functions of questions.sh on one node, as root if the transfer uses sudo."""
+    """Calls the functions of questions.sh on one node, as root if the transfer uses sudo.
+
+    `run` runs a command on the node. `password` is for sudo, or None if that needs none.
+    """
 
     def __init__(self, plan: TransferPlan, run: RunCommand, password: str | None) -> None:
         self._sudo = plan.options.sudo
@@ -121,7 +124,7 @@ class NodeScript:
         """Run the calls in one command, and return the fields of each call's answer.
 
         A node that has never answered may be unable to run commands, so it gets answers that mean "unknown". If a node
-        has answered before, an incomplete reply raises RefusedError.
+        has answered before, an incomplete reply raises RefusedError. A complete reply also sets `login`.
         """
         script = await asyncio.to_thread(_build_script, calls)
         output = await self._run_script(script)
@@ -165,10 +168,14 @@ class NodeScript:
             )
 
     async def _run_script(self, script: bytes) -> bytes:
-        """Give a script to a shell on the node, through start.sh, and return the output."""
+        """Give a script to a shell on the node, through start.sh, and return the output.
+
+        start.sh takes the way to become root as its arguments. If sudo refuses, it runs the script as the login.
+        """
         if self._password:
-            as_root = build_root_shell("")
-            as_login = build_root_shell("", "")  # the same command without sudo
+            # Both commands skip the password at the start of the input, and run the rest as a script.
+            as_root = build_root_shell(name="")
+            as_login = build_root_shell(name="", sudo="")
             method = ["password", as_root, as_login]
             script = build_password_input(self._password) + script
         elif self._sudo:
@@ -186,7 +193,10 @@ def build_calls_for_names(call: Call, names: Sequence[str]) -> list[Call]:
 
 
 def parse_listing(text: str) -> Iterator[tuple[str, int]]:
-    """Yield each path and its type, such as `stat.S_IFDIR`, in an answer of `expand_source` or `list_tree`."""
+    """Yield each path and its type, such as `stat.S_IFDIR`, in an answer of `expand_source` or `list_tree`.
+
+    A record is a letter for the type, and then the path: `f./a/b` is the regular file ./a/b.
+    """
     for record in text.split(RECORD_END):
         letter = record[:1]
         path = record[1:]

@@ -2,6 +2,9 @@
 
 A name is a path below the directory that receives the push, and "." is that directory itself. The login is the account
 on the node that gridtui logs in to. A shared directory hands its group or its default ACL down to new files.
+
+`script.ask` runs shell functions of questions.sh on the node. It takes calls such as `("find_ids", user, group)`, and
+returns a list of text fields for each call. In a call, a name is written as `./NAME`, so the directory itself is `./.`.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class Surveyor:
 
     def __init__(self, script: NodeScript, chown: str) -> None:
         self._script = script
-        self._user, _, self._group = chown.partition(":")
+        self._user, _, self._group = chown.partition(":")  # from `--chown`; each is empty if it is not given
         self._owner_ids: OwnerIds | None = None
         """Known after `look_up_owner`."""
 
@@ -52,9 +55,10 @@ class Surveyor:
         return self._owner_ids
 
     async def survey_directory(self, directory: str, entry_names: Mapping[str, str]) -> Survey:
-        """Look at the files in a directory on the node.
+        """Find out which files exist in a directory on the node, and which of them must be overwritten in place.
 
-        `entry_names` maps each name to look for to the name of the source's entry that will take its place.
+        The keys of `entry_names` are the names to look for on the node. The values are the names of the same files in
+        the sources, which the result uses. They differ only if the push gives a single file a new name.
         """
         calls = build_calls_for_names(("describe_files", directory), list(entry_names))
         answer = await self._script.ask_many(calls)
@@ -106,7 +110,10 @@ class Surveyor:
     def _must_overwrite(
         self, name: str, files: Mapping[str, ExistingFile], with_attributes: set[str], foreign_gids: set[int]
     ) -> bool:
-        """Whether a new file in the place of this one would have another owner, another group or other attributes."""
+        """Whether a new file in the place of this one would have another owner, another group or other attributes.
+
+        `with_attributes` is the result of `_find_attributes`, and `foreign_gids` that of `_find_foreign_groups`.
+        """
         file = files[name]
         if not stat.S_ISREG(file.mode):
             return False
