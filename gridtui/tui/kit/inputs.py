@@ -1,4 +1,8 @@
-"""Text inputs with history and completion."""
+"""Text inputs with history and completion.
+
+`StyledText` is a tuple of (text, role) pairs. A role, such as "dim", names the style of the text, and a surface, such
+as "raised", names its background. `strip` draws such text as one line. Widths are in cells of the terminal.
+"""
 
 from __future__ import annotations
 
@@ -91,28 +95,31 @@ class Candidates(Widget):
             return
 
         self.styles.height = rows
-        lines_below = self.screen.size.height - self.owner.region.y if self.owner.region.height else 1
-        self.styles.offset = (0, -max(1, lines_below))
+        # The list is docked at the bottom of the screen, so move it up by the input and all that is below the input.
+        is_input_laid_out = self.owner.region.height > 0
+        lines_to_clear = self.screen.size.height - self.owner.region.y if is_input_laid_out else 1
+        self.styles.offset = (0, -max(1, lines_to_clear))
 
         chosen = self._chosen or 0
         last_start = len(self._completions) - visible
-        self._first = max(0, min(self._first, chosen, last_start))
-        self._first = max(self._first, chosen - visible + 1)
+        self._first = max(0, min(self._first, chosen, last_start))  # scroll up if needed
+        self._first = max(self._first, chosen - visible + 1)  # scroll down if needed
         self.refresh()
 
     def _max_rows(self) -> int:
         return min(MAX_VISIBLE_COMPLETIONS, max(0, (self.screen.size.height - 2) // SCREEN_FRACTION))
 
     def render_line(self, y: int) -> Strip:
+        """Draw row `y`. The error, if there is one, takes the first row, and the completions follow."""
         colours = palette(self.app)
         cells = self.size.width
         if self._error:
             if y == 0:
-                return strip(((" ", "text"), *self._error), colours, cells, "raised")
+                return strip(((" ", "text"), *self._error), colours, cells, surface="raised")
             y -= 1
         index = self._first + y
         if index >= len(self._completions):
-            return strip((), colours, cells, "raised")
+            return strip((), colours, cells, surface="raised")
         surface = "cursor" if index == self._chosen else "raised"
         return strip(self._format_completion(index, cells), colours, cells, surface)
 
@@ -188,7 +195,12 @@ class CompletingInput(PrintableInput):
         submits_when_left: bool = True,
         id: str | None = None,
     ) -> None:
-        """With `submits_when_left`, a click on a list acts like Enter. The input must then hide itself."""
+        """`complete` returns the completions of a text. `history` is a function so that it can load on first use.
+
+        `on_submit` receives the text at Enter, and `on_cancel` is called at Esc. With `submits_when_left`, it counts
+        as Enter if the focus moves to something that is no input, as after a click on a list. `on_submit` must then
+        hide the input, or else `on_cancel` is called too.
+        """
         super().__init__(placeholder=placeholder, select_on_focus=False, id=id)
         self._submits_when_left = submits_when_left
         self._complete = complete
@@ -218,11 +230,11 @@ class CompletingInput(PrintableInput):
     def render_line(self, y: int) -> Strip:
         """Draw the input, with the note at its right end if there is room."""
         line = super().render_line(y)
-        space = self.scrollable_content_region.width - width(self._note)
-        if y or not self._note or self.content_width + NOTE_GAP > space:
+        note_start = self.scrollable_content_region.width - width(self._note)
+        if y != 0 or not self._note or self.content_width + NOTE_GAP > note_start:
             return line
         note = Segment(self._note, self.get_component_rich_style("input--placeholder"))
-        return Strip([*line.crop(0, space), note])
+        return Strip([*line.crop(0, note_start), note])
 
     @property
     def history(self) -> InputHistory:
@@ -260,6 +272,7 @@ class CompletingInput(PrintableInput):
 
     def _show(self) -> None:
         """Update the suggestion behind the cursor and the list above the input."""
+        # Textual's `Input` draws `_suggestion` as faint text.
         self._suggestion = inline_suggestion(self.value, self._completions) if self._chosen is None else ""
         try:
             candidates = self.screen.query_one(Candidates)
@@ -392,6 +405,7 @@ class Prompt(PrintableInput):
         self.value = ""
 
     def remember(self, text: str) -> None:
+        """Make `text` the newest line of the history, and end browsing."""
         if text in self._history:
             self._history.remove(text)
         self._history.append(text)

@@ -1,7 +1,10 @@
 """Validate the user's key bindings, and convert between Textual's key names and their display form.
 
 A scope is the screen, dialog or kind of widget in which an action works. An action can have several keys, which are
-written with commas between them. An "added" action came after the first release, and must not take a user's key.
+written with commas between them. `REGISTRY` lists all actions, and an action's `key` holds its default keys.
+
+An update of gridtui must not make valid settings invalid. So an "added" action, which came after the first release,
+does without a default key that the user has bound to something else.
 """
 
 from __future__ import annotations
@@ -80,6 +83,7 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
 
     keymap = dict(user_keys)
     owners: dict[tuple[Scope, str], str] = {}  # the action that has each key on each screen
+    # The user's bindings claim their keys first, so that the added actions see which keys are taken.
     user_bound_first = sorted(REGISTRY, key=lambda action: action.name not in user_keys)
     for action in user_bound_first:
         screens = sorted(_active_screens(action))
@@ -88,7 +92,7 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
         # An added action gives up those of its default keys that the user has taken.
         if action.is_added and action.name not in user_keys:
             free = [key for key in wanted if not _is_bound_by_user(key, screens, owners, user_keys)]
-            if action.added is Added.AFTER_CUSTOM:
+            if action.added is Added.AFTER_CUSTOM:  # it is newer than the feature of custom commands
                 free = [key for key in free if key not in custom_keys]
             if free != wanted:
                 keymap[action.name] = ",".join(free) or _NO_KEY
@@ -127,24 +131,29 @@ def _is_bound_by_user(
 
 def _may_share_key(owner: str, other: str, scope: Scope, user_keys: Mapping[str, str]) -> bool:
     """Whether the action `other` may have a key on a screen on which the action `owner` already has it."""
-    if owner == other or _take_turns(owner, other):
+    if owner == other or _are_never_active_together(owner, other):
         return True
-    return owner in user_keys and _did_not_meet(owner, other, scope)
+    return owner in user_keys and _came_together_later(owner, other, scope)
 
 
-def _take_turns(*names: str) -> bool:
-    """Whether one action works only in a replay, and the other only outside."""
-    has_time_action = any(name in TIME_NAMES for name in names)  # these yield their keys to a replay
+def _are_never_active_together(*names: str) -> bool:
+    """Whether one of two actions works only while a recording is replayed, and the other only at other times."""
+    has_time_action = any(name in TIME_NAMES for name in names)  # these move the plots, unless a replay runs
     has_replay_action = any("replay" in BY_NAME[name].scopes for name in names)
     return has_time_action and has_replay_action
 
 
-def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
-    """Whether a release had both actions, but not both on this screen. The user's key then hides the default there."""
+def _came_together_later(first: str, second: str, scope: Scope) -> bool:
+    """Whether two actions of the first release came to share the screen `scope` only in a later release.
+
+    A user may have given both the same key while that was no conflict. Such settings stay valid, and on this screen
+    the user's binding hides the default one.
+    """
     actions = (BY_NAME[first], BY_NAME[second])
     if any(action.is_added for action in actions):
         return False
-    return scope in ADDED_SCOPES or any(action.added_to == scope for action in actions)
+    is_new_screen = scope in ADDED_SCOPES
+    return is_new_screen or any(action.added_to == scope for action in actions)
 
 
 def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[Scope, ...]) -> str:
@@ -167,14 +176,14 @@ def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[
 
 def format_key(key: str) -> str:
     """Convert Textual's name of a key to the form that users see, such as `?`, `Enter` or `Ctrl+P`."""
-    if key == "+":
+    if key == "+":  # the plus key itself, not a separator
         return key
     *modifiers, last = key.split("+")
     if last in _DISPLAY_NAMES:
         last = _DISPLAY_NAMES[last]
-    elif len(last) > 1:
+    elif len(last) > 1:  # a name, such as `question_mark` or `enter`
         last = _CHARACTERS.get(last) or last.capitalize()
-    elif modifiers:
+    elif modifiers:  # without a modifier, `p` and `P` are different keys
         last = last.upper()
     shown_modifiers = [modifier.capitalize() for modifier in modifiers]
     return "+".join([*shown_modifiers, last])
@@ -204,7 +213,11 @@ def _parse_key(key: str, where: str) -> str:
 
 
 def _active_screens(action: Action) -> set[Scope]:
-    """The screens on which an action's key is active."""
+    """The screens on which an action's key is active.
+
+    Most scopes are a screen or dialog themselves. The others span screens, or are part of one: "app" has the global
+    keys, "list" the keys of all lists, "map" those of the fleet screen's map, and "replay" those that steer a replay.
+    """
     screens: set[Scope] = set()
     for scope in action.scopes:
         if scope in ("app", "list"):

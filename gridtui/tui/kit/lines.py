@@ -4,7 +4,11 @@ Textual's tables repaint every visible row when one cell changes. This list uses
 until its text, the width, the cursor or the theme changes.
 
 Each line has a "line key", such as a node's name, that identifies it when the list is reordered. A line is "displaced"
-if an update has just moved it away from under the cursor. A surface is the name of a background colour.
+if an update has just moved it away from under the cursor. A key that is pressed right after that was still meant
+for the displaced line.
+
+`StyledText` is a tuple of (text, role) pairs. A role, such as "accent", names the style of the text, and a surface,
+such as "raised", names its background. `strip` draws such text as one line.
 """
 
 from __future__ import annotations
@@ -161,22 +165,22 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         before = self._cursor
         was_visible = self._in_view(self._cursor)
         if count != self._count:
-            if not self._count:
+            if self._count == 0:
                 self.post_message(self.Filled())
             self._count = count
             self.virtual_size = Size(self.size.width, count + self.HEADER_LINES)
 
         wanted = self._follow_cursor() if cursor is None else cursor
-        self._cursor = self._nearest_stop(max(0, min(count - 1, wanted)), 1)
+        self._cursor = self._nearest_stop(max(0, min(count - 1, wanted)), direction=1)
         self._track_cursor(automatic=cursor is None)
         if self._cursor != before:
-            if was_visible or cursor is not None:
+            if was_visible or cursor is not None:  # do not scroll back to a cursor that the user has scrolled away from
                 self._show_cursor()
             self.post_message(self.Moved())
 
         self.update_lines()
         if at_once and self._unpainted:
-            self.refresh()
+            self.refresh()  # all lines now, instead of a few per frame
 
     def _follow_cursor(self) -> int:
         """Return where the cursor belongs after the content changed. Usually that is the new position of its line."""
@@ -184,7 +188,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             return self.top()  # the user has not used the list yet
         index = None if self._cursor_key is None else self.find(self._cursor_key)
         if index is None:
-            return self._cursor
+            return self._cursor  # its line is gone or has no key, so it keeps its position
 
         is_idle_at_top = self.scroll_offset.y == 0 and time.monotonic() - self._last_input >= IDLE_TIMEOUT
         if is_idle_at_top and not self._in_view(index):
@@ -196,7 +200,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         return first <= index < last
 
     def _track_cursor(self, automatic: bool = False) -> None:
-        """Record which line is now under the cursor. `automatic` means that an update, not the user, put it there."""
+        """Record which line is now under the cursor.
+
+        `automatic` means that an update, not the user, put it there. The previous line then counts as displaced.
+        """
         key = self.line_key(self._cursor) if self._cursor < self._count else None
         if key == self._cursor_key:
             return
@@ -206,6 +213,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self._note_displaced(previous_key if is_displaced else None)
 
     def _note_displaced(self, key: Hashable) -> None:
+        """Let input apply to the line with this key for `REACTION_TIME`. None means that no line is displaced."""
         self._displaced = key, time.monotonic() + REACTION_TIME
 
     def pin_cursor(self) -> None:
@@ -215,7 +223,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
 
     @property
     def removed_key(self) -> Hashable:
-        """The key of the selected line if it was removed within the user's reaction time, otherwise None."""
+        """The key of the line that an update has just removed from under the cursor; None after `REACTION_TIME`."""
         key, until = self._displaced
         is_recent = key is not None and time.monotonic() < until
         if is_recent and self.find(key) is None:
@@ -277,7 +285,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         index = y - self.HEADER_LINES + self.scroll_offset.y
         width = self.scrollable_content_region.width
         if y < self.HEADER_LINES:
-            return strip(self.heading(y), colours, width, "raised")
+            return strip(self.heading(y), colours, width, surface="raised")
         if index >= self._count:
             is_placeholder_row = self._count == 0 and index == 0
             content = (("  ", "text"), *self.placeholder) if is_placeholder_row else ()
@@ -322,8 +330,9 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         direction = 1 if index >= self._cursor else -1
         index = self._nearest_stop(max(0, min(self._count - 1, index)), direction)
         if index == self._cursor:
+            # Line 0 may be a group's header, on which the cursor cannot stop. Scroll it into view all the same.
             if index <= 1:
-                self.scroll_to(y=0, animate=False)  # reveal a group's header above the first node
+                self.scroll_to(y=0, animate=False)
             return
         before = self._cursor
         self._cursor = index
@@ -372,10 +381,12 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self.virtual_size = Size(event.size.width, self._count + self.HEADER_LINES)
         self._line_cache.clear()
         self._strips.clear()
-        # Restore the scroll position when the terminal grows again.
+
+        # Go back to the scroll position from before the terminal shrank, if there is one.
         top = self.scroll_offset.y if self._saved_top is None else self._saved_top
         self.scroll_to(y=top, animate=False)
         self._show_cursor()
+        # If the old position is not possible at this size, keep it for the next resize.
         self._saved_top = top if self.scroll_offset.y != top else None
 
     def on_focus(self) -> None:
@@ -385,7 +396,10 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         self.repaint_line(self._cursor)
 
     def on_click(self, event: events.Click) -> None:
-        # A separate method that subclasses can override: Textual calls the `on_` handlers of all base classes.
+        """Pass the click to `clicked`.
+
+        Subclasses override that method instead of this one, because Textual calls the `on_` handlers of all bases.
+        """
         if event.button == RIGHT_BUTTON:  # only selects; the page then opens the menu
             with self.prevent(self.Chosen, self.Marked):
                 self.clicked(event)
@@ -399,7 +413,7 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             return
         if event.shift or event.ctrl or event.meta:
             self.move_cursor(index)
-            self.post_message(self.Marked(event.shift))
+            self.post_message(self.Marked(extend=event.shift))
         elif index == self._cursor:
             self.post_message(self.Chosen())
         else:
@@ -477,4 +491,4 @@ class ColumnTitles(Widget):
     def render_line(self, y: int) -> Strip:
         width = self.size.width
         titles = self._titles(width - 3)  # the cursor, the marker and the scrollbar take one cell each
-        return strip((("  ", "header"), *titles), palette(self.app), width, "raised")
+        return strip((("  ", "header"), *titles), palette(self.app), width, surface="raised")

@@ -19,6 +19,7 @@ TAB = 8
 _MAX_BYTES_PER_CELL = 4
 """In UTF-8. Lines with many combining characters are cut short."""
 _DIFF_ROLES = {"+": "ok", "-": "critical", "@": "accent", "~": "warning"}
+"""The role of a line in a run with the role "diff", by the line's first character."""
 SHIFT_CELLS = 16
 """Cells per step of horizontal scrolling."""
 MAX_TAIL_LINES = 20_000
@@ -73,7 +74,8 @@ class OutputText:
         role, line = self._at(index)
         if role == "diff":
             role = _DIFF_ROLES.get(str(line[:1]), "text")
-        content = _sanitise(line, (start + width + 1) * _MAX_BYTES_PER_CELL)
+        # A line can be huge, so sanitise only what is visible, and one more cell to see whether the line goes on.
+        content = _sanitise(line, limit=(start + width + 1) * _MAX_BYTES_PER_CELL)
         shown = text.window(content, start, width)
         if text.width(content.rstrip()) > start + width:
             shown = text.window(content, start, width - 1) + "…"
@@ -107,12 +109,15 @@ def _sanitise(line: Line, limit: int) -> str:
 
 
 def _highlight(shown: str, needle: str, role: str) -> Iterable[Span]:
-    """Split a text into spans. The matches of `needle` get the role "match", and the rest gets `role`."""
+    """Split a text into spans. The matches of `needle` get the role "match", and the rest gets `role`.
+
+    Case is ignored if `needle` is in lower case.
+    """
     searched = shown.lower() if needle.islower() else shown
     if len(searched) != len(shown):
         searched = shown  # lower-casing changed the offsets
 
-    done = 0
+    done = 0  # the text before this index has been yielded
     start = searched.find(needle)
     while start >= 0:
         if start > done:
@@ -125,6 +130,7 @@ def _highlight(shown: str, needle: str, role: str) -> Iterable[Span]:
 
 
 def _split_lines(output: bytes) -> list[bytes]:
+    """Split output at its newlines. A final newline does not start another line."""
     lines = output.split(b"\n")
     if not lines[-1]:
         lines.pop()
@@ -139,7 +145,7 @@ def from_result(outcome: ExecResult) -> OutputText:
     notes = [summary.describe_failure(outcome)] if outcome.error else []
     if outcome.truncated:
         notes.append("output truncated")
-    if outcome.left:
+    if outcome.left:  # gridtui could not make sure that the command has ended
         notes.append("processes may still be running on the node")
     runs.append(("critical", notes))
     if not any(lines for _, lines in runs):
@@ -148,7 +154,7 @@ def from_result(outcome: ExecResult) -> OutputText:
 
 
 def from_diff(common: OutputGroup, other: OutputGroup) -> OutputText:
-    """A diff of one group's output against the most common output."""
+    """A diff of the output of `other` against `common`, the most common one. A group is nodes with equal results."""
     lines = list(compare(common, other))
     if not lines:
         return OutputText([("faint", ["the output is the same; only the status differs"])])
@@ -172,14 +178,15 @@ class OutputLines(Lines):
         self.needle = ""
         """The search text, whose matches are highlighted."""
         self._start = 0
+        """The number of cells by which the lines are scrolled sideways."""
 
     def set_output(self, page: OutputText, rewind: bool) -> None:
-        """Show other output, optionally from its first line."""
+        """Show other output. With `rewind`, go to its top left corner; otherwise keep the position."""
         self.page = page
         if rewind:
             self._start = 0
             self.scroll_to(y=0, animate=False)
-        self.reload_lines(page.count, 0 if rewind else None)
+        self.reload_lines(page.count, cursor=0 if rewind else None)
 
     def follow(self) -> None:
         """Scroll to the last line, even if the cursor is already there."""
@@ -216,7 +223,9 @@ class OutputTail:
     def __init__(self) -> None:
         self._lines: list[bytes] = []
         self._partial = b""
+        """The start of a line whose newline has not arrived yet."""
         self._size = 0
+        """The number of bytes in `_lines`."""
         self._ended = False
         self.dropped = 0
         """The number of lines dropped from the start."""

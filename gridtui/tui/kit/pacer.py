@@ -51,8 +51,9 @@ class FramePacer:
         self._round_trips: deque[float] = deque(maxlen=16)
         self._transfers: deque[tuple[int, float]] = deque(maxlen=7)
         """The bytes of the latest large frames, each with the seconds that the link needed for them."""
-        self._last = _SentFrame(-1, -math.inf, 0)
+        self._last = _SentFrame(number=-1, time=-math.inf, size=0)
         self._replied_at = -math.inf
+        """When the latest reply arrived."""
         self.rate = math.inf
         """Bytes per second; infinite on a fast link."""
 
@@ -74,19 +75,22 @@ class FramePacer:
 
     def note_reply(self, number: int, now: float) -> None:
         """Record the reply to a frame, and update the estimates. A reply also confirms all earlier frames."""
-        if all(frame.number != number for frame in self._unanswered):
+        is_expected = any(frame.number == number for frame in self._unanswered)
+        if not is_expected:
             return
         frame = self._unanswered.popleft()
         while frame.number != number:
             frame = self._unanswered.popleft()
 
         elapsed = now - frame.time
+        # A frame of any size counts if it was faster than all before: the round trip cannot be longer than that.
         if frame.size <= SMALL or elapsed < min(self._round_trips):
             self.note_round_trip(elapsed)
         if frame.size >= LARGE:
             # Neither the round trip nor the wait for the previous frame counts as transfer time.
             began = max(frame.time + min(self._round_trips), self._replied_at)
-            self._transfers.append((frame.size, max(now - began, 1e-6)))
+            transfer_seconds = max(now - began, 1e-6)  # never zero, because the size is divided by it
+            self._transfers.append((frame.size, transfer_seconds))
             self.rate = self._estimate_rate()
         self._replied_at = now
 
@@ -109,7 +113,7 @@ class FramePacer:
     def delay(self, urgent: bool, now: float) -> float:
         """Return the seconds until the next frame may be sent; 0 or less means now."""
         last = self._last
-        if not self.measured:
+        if not self.measured:  # nothing is known about the link, so assume `SILENT_RATE` for routine updates
             if urgent:
                 return 0
             return last.time + min(RETRY, last.size / SILENT_RATE) - now
@@ -117,13 +121,14 @@ class FramePacer:
         # Estimate when the link will have carried all frames that have no reply yet.
         round_trip = min(self._round_trips)
         max_unanswered_bytes = 2 * WINDOW if urgent else WINDOW
-        empty_at = self._replied_at - round_trip
+        empty_at = self._replied_at - round_trip  # when it had carried the last frame that has a reply
         unanswered_bytes = 0
         for frame in self._unanswered:
             empty_at = max(empty_at, frame.time) + frame.size / self.rate
             unanswered_bytes += frame.size
             is_overdue = now > empty_at + round_trip + OVERDUE
             if is_overdue or unanswered_bytes > max_unanswered_bytes:
+                # The link seems stuck. Send only now and then, until a reply arrives.
                 cautious_rate = min(self.rate, SILENT_RATE)
                 return last.time + max(RETRY, last.size / cautious_rate) - now
 

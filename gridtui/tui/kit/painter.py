@@ -100,7 +100,8 @@ class TerminalPainter:
     def start(self) -> None:
         """Take over an empty screen. May be called from a signal handler."""
         self._active = True
-        if self._probed_at == -math.inf:
+        is_first_start = self._probed_at == -math.inf
+        if is_first_start:
             self._probed_at = time.monotonic()
             self._write(_PROBE)
         self._loop.call_soon_threadsafe(self.redraw)
@@ -115,8 +116,10 @@ class TerminalPainter:
         if not was_active:
             return
 
-        deadline = self._probed_at + PROBE_TIMEOUT if self._asked is None else time.monotonic() + REPLY_TIMEOUT
+        has_sent_only_probe = self._asked is None
+        deadline = self._probed_at + PROBE_TIMEOUT if has_sent_only_probe else time.monotonic() + REPLY_TIMEOUT
         while reading() and time.monotonic() < deadline:
+            # Any reply answers the probe. A frame's query is answered only by its own number.
             is_last_query_answered = self._answered is not None and self._asked in (None, self._answered)
             if is_last_query_answered:
                 return
@@ -134,13 +137,13 @@ class TerminalPainter:
         self._expects_large_change = True
 
     def note_reply(self, x: int, y: int) -> None:
-        """Take a cursor position that the terminal has reported. This is called in the input thread."""
-        if self._answered is None:  # the first reply answers the probe
+        """Take a cursor position, counted from 0, that the terminal has reported. This runs in the input thread."""
+        if self._answered is None:  # the first reply answers `_PROBE`, which explains these positions
             number = _PROBE_NUMBER
             self._features.repeat = x == 3
             self._features.vertical_tab = y == 2 and x > 0
         else:
-            number = (y - 1) * _COLUMNS + x
+            number = (y - 1) * _COLUMNS + x  # the reverse of the position that `_send` computes
         self._answered = number
         self._loop.call_soon_threadsafe(self._acknowledge, number, time.monotonic())
 
@@ -177,16 +180,21 @@ class TerminalPainter:
                 changed_lines.add(y)
 
         if urgent:
-            self._buffer.prefer(changed_lines - self._streamed)  # such as a prompt below streaming output
+            # Paint first what is not part of streaming output, such as a prompt below it.
+            self._buffer.prefer(changed_lines - self._streamed)
         if len(changed_lines) > height / 2:
-            if not self._expects_large_change:
-                self._large_changes.append(time.monotonic())
-            self._expects_large_change = False
-            self._streamed = changed_lines
+            self._note_large_change(changed_lines)
 
         self._cursor = cursor
         self._features.synchronise = synchronise
         self._paint()
+
+    def _note_large_change(self, changed_lines: set[int]) -> None:
+        """Record a large change, to detect streaming output. The first one after a key is only that key's effect."""
+        if not self._expects_large_change:
+            self._large_changes.append(time.monotonic())
+        self._expects_large_change = False
+        self._streamed = changed_lines
 
     def _paint_in(self, seconds: float) -> None:
         if self._timer is not None:
@@ -197,7 +205,8 @@ class TerminalPainter:
         """Send frames until no line is pending. If the link is not ready, set a timer to continue later."""
         while self._active and self._buffer.pending:
             now = time.monotonic()
-            is_streaming = now - self._large_changes[0] < STREAM_TIME
+            oldest_large_change = self._large_changes[0]
+            is_streaming = now - oldest_large_change < STREAM_TIME
             urgent, budget = self._plan_frame(is_streaming)
 
             delay = _POLL if self._blocked() else self._pacer.delay(urgent, now)
@@ -214,7 +223,7 @@ class TerminalPainter:
                 self._paint_in(_POLL)
                 return
 
-            # Erasing can flicker, and a fast link gains nothing from it.
+            # Erasing cells takes fewer bytes than writing blanks, but can flicker. A fast link gains nothing from it.
             never_replies = self._answered is None and now > self._probed_at + PROBE_TIMEOUT
             self._features.erase = self._can_erase and (never_replies or is_slow_link)
             text = self._buffer.render(self._features, budget)
@@ -224,8 +233,9 @@ class TerminalPainter:
     def _plan_frame(self, is_streaming: bool) -> tuple[bool, float]:
         """Return whether the next frame counts as urgent, and how many bytes it may have."""
         if is_streaming and not self._pacer.measured:
+            # The terminal has never replied. Urgent frames would be sent without any pause, and could flood the link.
             return False, SILENT_RATE * STREAM_SLICE
-        if not self._buffer.urgent:
+        if not self._buffer.urgent:  # no urgent change waits to be painted
             return False, self._pacer.budget(ROUTINE_SLICE)
         seconds = STREAM_SLICE if is_streaming else URGENT_SLICE
         return True, self._pacer.budget(seconds)
@@ -246,6 +256,7 @@ def _measure_screen(update: LayoutUpdate | ChopsUpdate) -> tuple[int, int]:
     """Return the width and height of the screen that an update belongs to."""
     if isinstance(update, LayoutUpdate):
         return update.region.size
+    # Each line is cut into pieces, the "chops". The last one ends at the right edge of the screen.
     ends_in_first_line = update.chop_ends[0] if update.chop_ends else []
     return max(ends_in_first_line, default=0), len(update.chops)
 

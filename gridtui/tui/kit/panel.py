@@ -1,8 +1,10 @@
-"""Titled blocks of text, and a layout that puts each block into the shortest column."""
+"""Titled blocks of text, and a layout that puts each block into the shortest column.
+
+`StyledText` is one line, as (text, role) pairs; a role such as "title" names a style. `strip` draws such a line.
+"""
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Sequence
 from fractions import Fraction
 from typing import ClassVar
@@ -40,10 +42,10 @@ class Panel(Widget):
         self._width = 0
 
     def show(self, make: Callable[[int], Sequence[StyledText]]) -> None:
-        """Replace the text. An empty panel is hidden."""
+        """Replace the text. `make` returns its lines for a width in cells. An empty panel is hidden."""
         self._make = make
         before = self._lines
-        text_width = max(1, self._width - 1) if self._width else _ASSUMED_WIDTH
+        text_width = max(1, self._width - 1) if self._width else _ASSUMED_WIDTH  # each line is indented by one cell
         self._lines = list(make(text_width))
         self.display = bool(self._lines)
         if len(before) != len(self._lines):
@@ -57,9 +59,9 @@ class Panel(Widget):
 
     def get_content_height(self, container: Size, viewport: Size, width: int) -> int:
         """Rebuild the text if the width has changed. Return its height, with the title and an empty line below it."""
-        if width != self._width and width:
+        if width != self._width and width != 0:
             self._width = width
-            self._lines = list(self._make(max(1, width - 1)))
+            self._lines = list(self._make(max(1, width - 1)))  # each line is indented by one cell
         return len(self._lines) + 2 if self._lines else 0
 
     def render_line(self, y: int) -> Strip:
@@ -80,9 +82,11 @@ def count_columns(width: int) -> int:
 def place_panels(
     heights: list[int], spans: list[bool], count: int, before: list[int] | None = None, gap: int = GAP
 ) -> list[tuple[int, int]]:
-    """The (column, line) of each panel, given its height and whether it spans all columns.
+    """Place panels in `count` columns, `gap` lines apart. Return the column and the first line of each panel.
 
-    `before` keeps panels in their previous columns, so that they do not jump when heights change.
+    `heights` has the height of each panel, which is 0 for a hidden one. `spans` tells whether it spans all columns.
+    A panel goes into the shortest column, unless `before` has the previous column of each panel. Panels then stay
+    there, so that they do not jump when heights change.
     """
     free_lines = [0] * count  # the first free line of each column
     places: list[tuple[int, int]] = []
@@ -107,7 +111,7 @@ class _Masonry(Layout):
     name: ClassVar[str] = "masonry"
 
     def __init__(self) -> None:
-        self._key: tuple[object, ...] = ()
+        self._arrangement: tuple[object, ...] = ()
         """The number of columns and the visible panels in the last layout."""
         self._columns: list[int] = []
         self._heights: list[int] = []
@@ -127,12 +131,12 @@ class _Masonry(Layout):
             heights.append(int(box.height))
 
         visible = [child for child, height in zip(children, heights, strict=True) if height]
-        key = (count, *visible)
-        changed_heights = sum(map(operator.ne, heights, self._heights))
-        is_steady = key == self._key and changed_heights <= MAX_STEADY_CHANGES
+        arrangement = (count, *visible)
+        changed_heights = sum(new != old for new, old in zip(heights, self._heights, strict=False))
+        is_steady = arrangement == self._arrangement and changed_heights <= MAX_STEADY_CHANGES
         gap = GAP if viewport.height >= MIN_AIRY_HEIGHT else 0
-        places = place_panels(heights, spans, count, self._columns if is_steady else None, gap)
-        self._key = key
+        places = place_panels(heights, spans, count, before=self._columns if is_steady else None, gap=gap)
+        self._arrangement = arrangement
         self._columns = [column for column, _ in places]
         self._heights = heights
 

@@ -48,7 +48,8 @@ class Plot(Widget):
 
     def show(self, curves: Sequence[Curve], axis: TimeAxis, note: str = "") -> None:
         """Set the curves and their time axis. `note` is shown if there are no values."""
-        if (curves, axis, note) != (self._curves, self._axis, self._note):  # gaps are equal, being the same NaN object
+        # Gaps in a curve do not spoil this comparison: they are all one NaN object, which containers treat as equal.
+        if (curves, axis, note) != (self._curves, self._axis, self._note):
             self._curves = curves
             self._axis = axis
             self._note = note
@@ -56,6 +57,7 @@ class Plot(Widget):
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
+        """Return row `y` of the chart. The whole chart is drawn at once, and kept until it is outdated."""
         colours = palette(self.app)
         width, height = self.size
         key = (colours, self.chart, width, height)
@@ -69,7 +71,10 @@ class Plot(Widget):
         self.post_message(self.Resized())
 
     def on_click(self, event: events.Click) -> None:
-        """Report the time in the middle of the clicked cell. A cell holds two buckets of time."""
+        """Report the time in the middle of the clicked cell.
+
+        The plotted window starts at `since`, and has `length` buckets of `step` seconds. A cell shows two buckets.
+        """
         if not self._axis:
             return
         window = self._axis.window

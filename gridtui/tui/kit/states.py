@@ -25,7 +25,10 @@ STATE_ROLES = {State.OK: "ok", State.WARNING: "warning", State.CRITICAL: "critic
 
 
 def usage_role(percent: float | None) -> str:
-    """Return the role for a bar of usage. Busy is not a problem, so the bar only gets brighter."""
+    """Return the role for a bar of usage. Busy is not a problem, so the bar only gets brighter.
+
+    The roles `flow0` to `flow6` are colours for amounts, from dark to bright.
+    """
     is_busy = percent is not None and percent >= 69.5  # what is displayed as 70% or more
     return "flow5" if is_busy else "flow2"
 
@@ -114,9 +117,11 @@ def display_state(status: Status) -> DisplayState:
     verdict = status.verdict
     if reach.needs_login:
         return _NEEDS_LOGIN
-    if reach.pending and verdict.layer is None:
+    is_confirmed_down = verdict.layer is not None
+    if reach.pending and not is_confirmed_down:  # the first attempt still runs, or the node cannot be observed
         if not verdict.reasons:
             return _PENDING
+        # The verdict names problems, but there are no current values to judge by.
         kind = StateKind.MAINTENANCE if verdict.maintenance else StateKind.UNKNOWN
         return DisplayState(kind, STATE_LABELS[kind], no_data=True)
 
@@ -126,7 +131,7 @@ def display_state(status: Status) -> DisplayState:
 
     if verdict.maintenance:
         return _MAINTENANCE
-    if verdict.flapping and verdict.state is not State.CRITICAL:
+    if verdict.flapping and verdict.state is not State.CRITICAL:  # its state changes too often
         return _FLAPPING
     return _BY_STATE[verdict.state]
 
@@ -141,10 +146,10 @@ def _display_unreachable(status: Status, layer: Layer) -> DisplayState:
         return DisplayState(StateKind.MAINTENANCE, "rebooting", no_data=True)
     if verdict.maintenance:
         return DisplayState(StateKind.MAINTENANCE, f"off: {layer}", no_data=True)
-    if verdict.blamed is not None:
+    if verdict.blamed is not None:  # it is cut off by the failure of this other node, such as its parent
         return DisplayState(StateKind.EXPLAINED, f"behind {verdict.blamed}", no_data=True)
     if verdict.layer is None:  # the verdict has not confirmed the failure yet
         return DisplayState(StateKind.WARNING, f"failing: {layer}")
-    if answers_now:
+    if answers_now:  # the verdict has not confirmed the recovery yet
         return _RETURNING
     return DisplayState(StateKind.DOWN, f"down: {layer}", no_data=True)

@@ -37,7 +37,10 @@ class DashboardStorage:
         self._histories: dict[str, InputHistory] = {}
 
     def history(self, kind: str) -> InputHistory:
-        """The input history of one kind of prompt, including earlier sessions."""
+        """The input history of one kind of prompt, including earlier sessions.
+
+        All histories are stored in the document "typed", as lists of lines by kind.
+        """
 
         def save(lines: list[str]) -> None:
             document = self.get("typed")
@@ -72,7 +75,7 @@ class DashboardStorage:
         """Write the changed documents to their files, one after the other."""
         while self._dirty:
             name = self._dirty.pop()
-            document = {"schema": 1, **self._documents[name]}
+            document = {"schema": 1, **self._documents[name]}  # "schema" is the version of the file format
             try:
                 await asyncio.to_thread(_write, name, document)
             except StateError as error:
@@ -108,6 +111,7 @@ def _path(name: str) -> Path:
 
 
 def _write(name: str, document: dict[str, Any]) -> None:
+    """Write a document to its file, and create the directory if needed. Blocks. Raises StateError."""
     path = _path(name)
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -143,7 +147,10 @@ class InputHistory:
         return list(self._lines)
 
     def remember(self, line: str, kept: bool = True) -> None:
-        """Add a line. Lines that are not `kept` stay in memory only."""
+        """Make `line` the newest line, unless it is blank, too long or not printable. End browsing.
+
+        A line that is not `kept` stays in memory only. If it was stored earlier, it is removed from the disk.
+        """
         self.reset()
         line = line.strip()
         if not _is_valid_line(line):

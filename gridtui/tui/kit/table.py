@@ -1,4 +1,7 @@
-"""A list with titled columns that are fitted to their content and to the terminal."""
+"""A list with titled columns that are fitted to their content and to the terminal.
+
+A `Span` is a text and its role, which names a style such as "header". Widths are in cells of the terminal.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,9 @@ class Table(Lines, Generic[RowT]):
         """Replace the columns. This takes effect with the next `set_rows`, which also measures them anew."""
         self.columns = columns
         self._wanted = [width(column.title) for column in columns]
+        """For each column, the width of the longest text seen so far."""
         self._widths: list[int] = []
+        """The width that each column gets, or 0 if it is dropped. Empty until the columns are measured."""
 
     def set_rows(self, rows: Sequence[RowT], cursor: int | None = None) -> None:
         """Replace the rows. The cursor follows its row, unless `cursor` gives it a new index."""
@@ -121,7 +126,7 @@ class Table(Lines, Generic[RowT]):
             if column_width:
                 content, role = cell(column)
                 gap = " " * GAP if spans else ""
-                spans.append((gap + fit(content, column_width, column.right), role))
+                spans.append((gap + fit(content, column_width, right=column.right), role))
         return tuple(spans)
 
     def heading(self, y: int) -> StyledText:
@@ -131,6 +136,7 @@ class Table(Lines, Generic[RowT]):
         return self._join(lambda column: column.cell(self.rows[index]))
 
     def cells(self, index: int) -> list[tuple[str, str]]:
+        """Return the (title, full text) of each column of a row, for the clipboard."""
         cells = []
         for column in self.columns:
             content, _ = column.cell(self.rows[index])

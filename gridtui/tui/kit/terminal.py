@@ -69,6 +69,7 @@ class ForegroundProgram:
             _signal(process.pid, signal.SIGCONT)
             waiting = asyncio.get_running_loop().run_in_executor(None, _wait, process)
             try:
+                # The shield keeps `waiting` alive after a cancellation, so that the exit can still be awaited.
                 status = await asyncio.shield(waiting)
             except asyncio.CancelledError:
                 self.hang_up()
@@ -79,11 +80,14 @@ class ForegroundProgram:
             try:
                 self._reclaim_terminal(own_group, own_modes, status)
             except (OSError, termios.error):
-                self.orphaned = True
+                self.orphaned = True  # the terminal is gone
         return status
 
     def _reclaim_terminal(self, own_group: int, own_modes: list[Any], status: int | None) -> None:
-        """Put our process group into the foreground again, and undo what the program has done to the terminal."""
+        """Put our process group into the foreground again, and undo what the program has done to the terminal.
+
+        `own_group` and `own_modes` are from before the program ran. `status` is the result of `run`.
+        """
         _set_foreground(self._keys, own_group)
         self._modes = termios.tcgetattr(self._keys)
         termios.tcsetattr(self._keys, termios.TCSANOW, own_modes)

@@ -154,7 +154,10 @@ def age(value: float | None) -> str:
 
 
 def bar(value: float | None, width: int) -> tuple[str, str]:
-    """A percentage bar as (filled, rest). Line weight makes it readable without colour."""
+    """Draw the percentage `value` as a bar of `width` cells, and return its filled part and the rest.
+
+    For example, 50 in four cells is `━━` and `──`. The weight of the line makes it readable without colour.
+    """
     if value is None or math.isnan(value):
         return "", " " * width
     share = max(0.0, min(100.0, value)) / 100
@@ -170,8 +173,8 @@ def bar(value: float | None, width: int) -> tuple[str, str]:
 def spark(values: Sequence[float], width: int, least: float = 0.0) -> str:
     """Draw the latest values as a right-aligned sparkline. Infinity is `LOST`, and NaN a blank.
 
-    The scale runs from the smallest value to at least twice that value, and spans at least `least`. A steady series
-    therefore stays flat.
+    The scale starts at the smallest value. So that small changes do not look dramatic, it ends no lower than twice
+    that value, and no lower than that value plus `least`.
     """
     recent = values[-width:] if width > 0 else ()
     finite = list(filter(math.isfinite, recent))
@@ -222,8 +225,8 @@ def window(text: str, start: int, width: int) -> str:
     """
     if text.isascii():
         return text[start : start + width]
-    position = 0
-    used = 0
+    position = 0  # the cell of `text` at which `char` begins
+    used = 0  # the width of `shown`
     shown: list[str] = []
     for char in text:
         char_width = cell_len(char)
@@ -232,7 +235,7 @@ def window(text: str, start: int, width: int) -> str:
                 break
             shown.append(char)
             used += char_width
-        elif position + char_width > start:
+        elif position + char_width > start:  # only its right half is in the window
             shown.append(" ")
             used += 1
         position += char_width

@@ -215,40 +215,40 @@ class Palette:
 
         if self._ansi:
             # The 16 ANSI colours cannot be blended, so use dim and reverse. None leaves an attribute unset.
-            is_dim = background_share > 0.3
+            is_dim = background_share > 0.3  # the role "faint" is, but "dim" is not
             is_reversed = surface.startswith("cursor")
-            if role == "match":
+            if role == "match":  # a search match is the opposite of its line, so it also stands out under the cursor
                 is_reversed = not is_reversed
             return Style(color=_ANSI.get(variable), bold=bold or None, dim=is_dim or None, reverse=is_reversed or None)
 
-        background = self._colour("background", Color(0, 0, 0))
+        background = self._colour("background", fallback=Color(0, 0, 0))
         back = self._background(surface, background)
-        fore = self._colour(variable, Color(204, 204, 204))
+        fore = self._colour(variable, fallback=Color(204, 204, 204))
         if second_share:
-            fore = fore.blend(self._colour(second_variable, fore), second_share)
+            fore = fore.blend(self._colour(second_variable, fallback=fore), second_share)
         fore = fore.blend(back, background_share)
 
         text_contrast, graphic_contrast = _THEME_CONTRAST.get(self.name, _MIN_CONTRAST)
         if role in ("banner", "match"):  # these are inverted: their colour is the background of the text
             back = _ensure_contrast(fore, background, text_contrast)
             fore = background
-        elif role != "track":
+        elif role != "track":  # the empty part of a bar needs no contrast
             minimum = graphic_contrast if role in _GRAPHIC_ROLES else text_contrast
             fore = _ensure_contrast(fore, back, minimum)
         return Style(color=fore.rich_color, bgcolor=back.rich_color, bold=bold or None)
 
     def _background(self, surface: str, background: Color) -> Color:
         """Return the colour of a surface, which is laid over the theme's `background`."""
-        if surface in _RAMPS:
+        if surface in _RAMPS:  # a weak tint of a step of a scale; the dimmer the step, the weaker the tint
             variable, second_variable, second_share, background_share = _RAMPS[surface]
-            second_colour = self._colour(second_variable, background)
-            tint = self._colour(variable, background).blend(second_colour, second_share)
+            second_colour = self._colour(second_variable, fallback=background)
+            tint = self._colour(variable, fallback=background).blend(second_colour, second_share)
             return background.blend(tint, TINT * (1 - background_share / 2))
 
         variable, opacity = _SURFACES[surface]
         if surface.startswith("cursor") and background.brightness > 0.5:
             opacity /= 2  # on a light background, the full tint would hide coloured text
-        return background.blend(self._colour(variable, background), opacity)
+        return background.blend(self._colour(variable, fallback=background), opacity)
 
     def _colour(self, variable: str, fallback: Color) -> Color:
         try:

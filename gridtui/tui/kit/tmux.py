@@ -99,6 +99,7 @@ def _list_ssh_commands(argv: Sequence[str], name: str, variables: Mapping[str, s
     """Return the shell commands that export the variables and then run `argv`, which connects to the node `name`."""
     exports = [("export", f"{key}={value}") for key, value in variables.items()]
     message = f"gridtui: ssh to {name} exited with status {SSH_FAILED}; press Enter to close "
+    # `run_ssh` in `tmux.sh` runs the command. If the connection fails, it shows the message and waits for Enter.
     return [*exports, ("run_ssh", message, *argv)]
 
 
@@ -109,7 +110,10 @@ def _build_script(*commands: Sequence[str]) -> str:
 
 
 async def new_window(argv: Sequence[str], name: str, variables: Mapping[str, str], behind: bool) -> TmuxWindow:
-    """Run a command in a new window; `behind` does not switch to it. Raises UsageError."""
+    """Run `argv`, which connects to the node `name`, in a new window. Raises UsageError.
+
+    `variables` are added to its environment. With `behind`, tmux does not switch to the window.
+    """
     safe_name = window_name(name)
     options = ["-d"] if behind else []
     options += ["-P", "-F", "#{window_id} #{pane_pid}"]  # print a reply such as `@3 4711`
@@ -160,15 +164,19 @@ class PaneSession:
         """How tmux commands name the session's window. The `=` asks for exactly this name."""
 
     async def create(self, commands: Mapping[str, Sequence[str]], variables: Mapping[str, str]) -> list[str]:
-        """Create a pane for each title and command, and return the program that shows them. Raises UsageError."""
+        """Create the panes, and return the command line of a program that shows them. Raises UsageError.
+
+        `commands` maps each node's name to its ssh command, and `variables` are added to their environment. A pane
+        runs its command only after that program has signalled the pane's channel (tmux(1), wait-for).
+        """
         await _require_pane_support()
 
         channels = []
         for index, (name, argv) in enumerate(commands.items()):  # one call each: tmux limits a command to 16 kB
             title = re.sub(_UNSAFE_IN_NAME, "_", name)
             channel = f"{self._name}-{index}"
-            delay = index // LOGINS_PER_SECOND
-            wait = ("wait_for_turn", channel, str(delay))
+            delay_seconds = index // LOGINS_PER_SECOND
+            wait = ("wait_for_turn", channel, str(delay_seconds))  # a function of `tmux.sh`
             script = _build_script(wait, *_list_ssh_commands(argv, title, variables))
             await self._add_pane(title, script, is_first=index == 0)
             channels.append(channel)
@@ -178,12 +186,13 @@ class PaneSession:
     async def _add_pane(self, title: str, script: str, is_first: bool) -> None:
         """Add a pane that runs a script. The first pane also configures the server and creates the session."""
         if is_first:
+            # No terminal is attached yet, so give the session a size that has room for all panes.
             open_pane = _chain(*_PANE_SETUP, ("new-session", "-d", "-s", self._name, "-x", "240", "-y", "120"))
         else:
             open_pane = ["split-window", "-t", self._target]
         commands = _chain(
             (*open_pane, "/bin/sh", "-c", script),
-            ("set", "-p", "-t", self._target, "@node", title),
+            ("set", "-p", "-t", self._target, "@node", title),  # the pane's border and the status line show this
             ("select-layout", "-t", self._target, "tiled"),
         )
         await _tmux(*_PANE_SERVER, *commands)
@@ -202,6 +211,7 @@ class PaneSession:
             ("select-pane", "-t", f"{self._target}.0"),
             *start_panes,
         )
+        # `show_panes` in `tmux.sh` runs these tmux commands, and ends the session if they fail.
         return ["/bin/sh", "-c", _build_script(("show_panes", socket, self._target, *commands))]
 
     async def close(self) -> None:
