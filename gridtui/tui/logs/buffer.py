@@ -49,6 +49,7 @@ class LogFilter:
     def __init__(self, text: str = "") -> None:
         self.text = text
         self._terms: list[tuple[bool, re.Pattern[str]]] = []
+        """For each term, whether it is negated, and a pattern that matches any of its words."""
         self.words: list[str] = []
         """The words to highlight."""
         for negated, phrase, choices in _TERM.findall(text.lower()):
@@ -82,7 +83,9 @@ class LogBuffer:
         self.shown: list[LogRow] = []
         """The rows that pass the filter. The list is replaced, unless rows were only appended."""
         self.waiting: list[LogRow] = []
+        """The new rows that `flush` has not moved into `rows` yet."""
         self.dropped = 0
+        """The number of lines that were lost to a limit."""
         self._size = 0
         """The number of characters in `rows`."""
         self._waiting_size = 0
@@ -126,7 +129,7 @@ class LogBuffer:
             self.shown += self.filter.select(fresh)
 
     def _trim(self) -> None:
-        """Drop the oldest rows until the buffer is within its limits."""
+        """Drop the oldest rows until the buffer is within its limits, but keep the newest matches of the filter."""
         spared = self._rows_to_spare()
         kept: list[LogRow] = []
         remaining = len(self.rows)

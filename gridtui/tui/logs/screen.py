@@ -3,6 +3,9 @@
 Besides lines, each source of each node reports notices: that it is ready, has failed or is unreachable. The screen has
 two text boxes: "search" filters the lines, and "highlight" only marks words. The filter is the page's "subview", which
 the breadcrumbs show and Escape closes.
+
+A span is a text and its role, which names a style such as "dim". A chunk is a tuple of spans, and `TextLine.show` takes
+each line as (left chunks, right chunks). `fleet.fold` turns names into a node set, such as `web[01-03]`.
 """
 
 from __future__ import annotations
@@ -76,16 +79,24 @@ class LogsScreen(DetailPage):
         self._stale = False
         """Whether something has arrived since the last redraw."""
         self._node_set = ""
+        """`names` in short form."""
 
     def compose(self) -> ComposeResult:
         history = InputHistory()  # not stored: search terms may contain secrets
-        yield TextLine("raised", cut=True, id="summary")
-        yield TextLine("raised", cut=True, id="problems")
+        yield TextLine(surface="raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="problems")
         yield self.lines
         for name, hint in _HINTS.items():
             close = partial(self._close_box, name)
-            yield CompletingInput(lambda text: (), close, partial(close, ""), lambda: history, hint, id=name)
-        yield TextLine("raised", cut=True, id="detail")
+            yield CompletingInput(
+                complete=lambda text: (),
+                on_submit=close,
+                on_cancel=partial(close, ""),
+                history=lambda: history,
+                placeholder=hint,
+                id=name,
+            )
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions("logs"), self.context.keys, id="keys")
 
     @property
@@ -109,6 +120,7 @@ class LogsScreen(DetailPage):
         return [("all listed lines", lambda: format_rows(self.buffer.shown))] if self.buffer.shown else []
 
     def applies(self, action: str) -> bool:
+        """Return whether an action would do anything now, so that its key is offered."""
         if action in ("next_match", "previous_match"):
             return bool(self._highlight.words)
         if action in ("log_problems", "reload_log"):
@@ -135,7 +147,7 @@ class LogsScreen(DetailPage):
 
     def _start(self) -> None:
         """Clear the screen, and start to read the current query."""
-        if self.context.refuses("logs"):
+        if self.context.refuses("logs"):  # this also tells the user why it is not allowed
             return
         self._reading = True
         self._states = {}
@@ -149,10 +161,12 @@ class LogsScreen(DetailPage):
     async def _read(self) -> None:
         """Read lines from the nodes into the buffer, until the query ends or the worker is cancelled."""
         fleet = self.context.fleet
+        # Each node's earlier lines are wanted as soon as they arrive, because the buffer sorts them in by time.
         query = replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         try:
+            # A dashboard that is served to a web browser may be forbidden to read files. In a terminal, this is "".
             refusal = self.context.browser_refusal("follow_file") if query.files else None
             if refusal:
                 raise UsageError(refusal)
@@ -165,7 +179,7 @@ class LogsScreen(DetailPage):
                         await asyncio.sleep(REDRAW_INTERVAL)
         except GridtuiError as error:
             for name in self.names:
-                self._on_notice(LogNotice(name, "", "failed", str(error)))
+                self._on_notice(LogNotice(name, source="", kind="failed", text=str(error)))
 
     def _on_notice(self, notice: LogNotice) -> None:
         """Record the state of a source. A notice that only informs becomes a line of the log instead."""
@@ -175,7 +189,10 @@ class LogsScreen(DetailPage):
             return
         self.buffer.dropped += notice.dropped
         if not self.buffer.is_full:
-            self.buffer.add([LogLine(self.context.clock(), notice.node, "gridtui", notice.text, _WARNING_PRIORITY)])
+            line = LogLine(
+                self.context.clock(), notice.node, source="gridtui", text=notice.text, priority=_WARNING_PRIORITY
+            )
+            self.buffer.add([line])
 
     # ---- drawing ----
 
@@ -184,12 +201,14 @@ class LogsScreen(DetailPage):
             self.show()
 
     def show(self) -> None:
+        """Take in the new lines unless the log is paused, and redraw the whole page."""
         self._stale = False
         if not self.lines.paused:
             self.buffer.flush()
 
         fleet = self.context.fleet
         ready = {notice.node for notice in self._states.values() if notice.kind == "ready"}
+        # A node that has sent no notice yet is still connecting, unless the monitor knows that it is down.
         silent = set(self.names) - {node for node, _source in self._states}
         down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
         connecting = len(silent - down)
@@ -346,10 +365,10 @@ class LogsScreen(DetailPage):
         box.start(text)
 
     def _close_box(self, name: str, text: str) -> None:
-        """Hide the text box `name`, and apply `text` as its final value."""
+        """Hide the text box `name` ("search" or "highlight"), and apply `text` as its final value."""
         box = self.query_one(f"#{name}", CompletingInput)
         box.display = False
-        box.history.remember(text, kept=False)
+        box.history.remember(text, kept=False)  # in memory only
         self.set_focus(self.lines)
         self._set_words(name, text)
 
@@ -364,7 +383,7 @@ class LogsScreen(DetailPage):
             self._highlight = LogFilter(text.strip())
         elif text.strip() != self.subview:
             self.buffer.set_filter(text.strip())
-        self.lines.set_marks(self.buffer.filter, self._highlight)
+        self.lines.set_marks(filtered=self.buffer.filter, highlighted=self._highlight)
         self.show_message("")
         self.show_breadcrumbs()
 
@@ -409,7 +428,7 @@ class LogsScreen(DetailPage):
             self.context.navigator.open_node(name)
 
     def action_log_problems(self) -> None:
-        entries = [MenuEntry(name, partial(self._open_node, name), text) for name, text in self._problems]
+        entries = [MenuEntry(name, run=partial(self._open_node, name), detail=text) for name, text in self._problems]
         if entries:
             self.app.push_screen(MenuScreen("Problems", entries))
 

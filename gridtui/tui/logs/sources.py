@@ -38,17 +38,17 @@ def describe_query(query: LogQuery) -> str:
 
 def build_fields(query: LogQuery, nodes: str) -> list[FormField]:
     """The fields of the form that changes the source, filled in from the current query and node set."""
-    # The last priority includes all others, so "all" takes its place.
+    # A priority means "this severe or worse". The last one selects every line, so it is called "all".
     priorities = ("all", *reversed(PRIORITIES[:-1]))
     return [
-        FormField("units", _join(query.units), "nginx php*  (no source: the whole journal)"),
-        FormField("files", _join(query.files), "/var/log/nginx/*.log"),
-        FormField("containers", _join(query.containers), "web db-*"),
+        FormField("units", _join(query.units), hint="nginx php*  (no source: the whole journal)"),
+        FormField("files", _join(query.files), hint="/var/log/nginx/*.log"),
+        FormField("containers", _join(query.containers), hint="web db-*"),
         FormField("priority", query.priority or "all", choices=priorities),
-        FormField("since", _format_limit(query.since), "2h, 14:30"),
-        FormField("until", _format_limit(query.until), "empty: follow"),
-        FormField("lines", "" if query.lines is None else str(query.lines), "earlier lines per node"),
-        FormField("nodes", nodes, "@web"),
+        FormField("since", _format_limit(query.since), hint="2h, 14:30"),
+        FormField("until", _format_limit(query.until), hint="empty: follow"),
+        FormField("lines", "" if query.lines is None else str(query.lines), hint="earlier lines per node"),
+        FormField("nodes", nodes, hint="@web"),
     ]
 
 

@@ -25,6 +25,7 @@ from .buffer import LogFilter, LogRow
 
 NODE_ROLES = ("primary", "ok", "violet", "curve4", "accent", "heat3", "curve1")
 _PRIORITY_ROLES = {0: "critical", 1: "critical", 2: "critical", 3: "critical", 4: "warning", 7: "dim"}
+"""The role of a line by its syslog priority: 0 to 3 are errors or worse, 4 is a warning, and 7 is for debugging."""
 _INFO_PRIORITY = 6
 _WIDE = 100
 """Cells from which times have milliseconds."""
@@ -80,18 +81,20 @@ class LogLines(Lines):
         """The settings for which `_starts` was computed."""
         self._columns = _ColumnWidths(0, 0, 0)
         self._text_cells = 1
+        """The width that the columns leave for the text."""
         self.set_nodes(())
 
     def set_nodes(self, names: Sequence[str]) -> None:
         """Prepare for the log of these nodes: give each a colour, and forget the widths of the columns."""
         self._node_roles = dict(zip(names, cycle(NODE_ROLES)))
         self._node_cells = 0
+        """The width of the longest name among the nodes that have sent a line."""
         self._source_labels: dict[str, str] = {}
 
     def set_marks(self, filtered: LogFilter, highlighted: LogFilter) -> None:
         """Highlight the words of both filters, each in its own style."""
         self._marks = []
-        for log_filter, role in ((filtered, "key"), (highlighted, "match")):
+        for log_filter, role in ((filtered, "key"), (highlighted, "match")):  # bold, and inverted
             if log_filter.words:
                 any_word = "|".join(map(re.escape, log_filter.words))
                 self._marks.append((re.compile(any_word, re.IGNORECASE), role))
@@ -112,7 +115,7 @@ class LogLines(Lines):
         selected = self.selected
         cursor = self.cursor
         lines_above_cursor = cursor - self.scroll_offset.y
-        rebuilt = self._lay_out_rows(rows)
+        rebuilt = self._lay_out_rows(rows)  # if so, the selected row may be on another screen line now
         line_count = self._starts[-1]
 
         lost_selection = self.paused and rebuilt and selected not in rows
@@ -121,9 +124,10 @@ class LogLines(Lines):
             lines_above_cursor = 0
         elif rebuilt:
             cursor = self._starts[rows.index(selected)]
-        with self.prevent(self.Moved):
+        with self.prevent(self.Moved):  # the screen must not take this for a move by the user
             self.reload_lines(line_count, cursor)
 
+        # Scroll so that the cursor is at the same height as before, or to the end.
         if rebuilt or not self.paused:
             lines_above_cursor = max(0, min(lines_above_cursor, self.size.height - 1))
             self.scroll_to(y=cursor - lines_above_cursor, animate=False, force=True)
@@ -179,7 +183,7 @@ class LogLines(Lines):
         self._text_cells = max(4, cells - used)
 
     def _characters_per_line(self, row: LogRow) -> int:
-        """The number of characters that surely fit on a line."""
+        """The number of characters that surely fit on a line, even if all wide ones (two cells each) are on it."""
         return max(self._text_cells // 2, self._text_cells - row.extra_cells)
 
     def parts(self, index: int) -> StyledText:
@@ -255,6 +259,7 @@ class LogLines(Lines):
         self.call_next(lambda: self.set_rows(self.rows))
 
     def move_cursor(self, index: int) -> None:
+        """Move the cursor. Moving it to any line but the last pauses the log."""
         is_above_last_line = max(0, index) < self.count - 1
         if is_above_last_line:
             self.paused = True
@@ -264,6 +269,7 @@ class LogLines(Lines):
     @on(ScrollUp)
     @on(ScrollTo)
     def _pause(self) -> None:
+        """Pause the log when the user scrolls with the mouse, and have the screen show that."""
         if self.count:
             self.paused = True
         self.post_message(self.Moved())

@@ -100,6 +100,7 @@ class Rollout:
         is_confirmed = False
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
+            """Ask the user about the plans. The nodes are changed only if this returns True."""
             nonlocal is_confirmed
             self.outcomes = {plan.node: _describe(operation, plan) for plan in plans}
             due = [plan.node for plan in operation.list_due(plans)]
@@ -108,7 +109,7 @@ class Rollout:
 
         name = self.name
         outcomes: Mapping[str, Outcome[Any]] = {}
-        self._announce(nodes[0], has_ended=False)
+        self._announce(nodes[0], has_ended=False)  # one node is enough to make the screens redraw
         try:
             outcomes = await self._context.feed.fleet.operations.run(
                 operation,
@@ -131,7 +132,7 @@ class Rollout:
             self._report(operation, name, outcomes)
             return
         self.steps = {}
-        # The plan of an upgrade has refreshed the package lists, so the screens must read the nodes again.
+        # The plan of an upgrade has refreshed the package lists. `has_ended` makes the screens read the nodes again.
         needs_reload = isinstance(operation, InstallUpdates)
         for node in nodes:
             self._announce(node, has_ended=needs_reload)
@@ -150,7 +151,7 @@ class Rollout:
         return await context.prompter.confirm(f"{title}: {context.marks.describe(due)}?", lines)
 
     def _announce(self, node: str, has_ended: bool) -> None:
-        """Tell all open screens that follow the rollout that a node has made progress."""
+        """Tell the open screens that a node has made progress. `has_ended` means that the work on it is over."""
         for screen in self._context.app.screen_stack:
             if screen.is_mounted and isinstance(screen, RolloutViewer):
                 screen.show_progress(node, has_ended)
@@ -170,14 +171,14 @@ class Rollout:
         for outcome in outcomes.values():
             self._show_result(operation, outcome)
         errors = {node: operation.describe(outcome) for node, outcome in outcomes.items() if not outcome.ok}
-        context.activity.record_change(name, outcomes, errors, audited=True)
-        context.posture.invalidate(outcomes)
+        context.activity.record_change(name, outcomes, errors, audited=True)  # the audit log has it already
+        context.posture.invalidate(outcomes)  # the security reports of these nodes may be outdated now
 
-        # Nodes on which there was nothing to do are not counted, unless that is true of all.
+        # `Status.OK` without an error means that there was nothing to do. Such nodes count only if all are like that.
         concerned = [outcome for outcome in outcomes.values() if outcome.status is not Status.OK or not outcome.ok]
         nodes = plural(len(concerned) or len(outcomes), "node")
         head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
-        lines = [head, *group_nodes(errors, context.fleet.fold, 2)]
+        lines = [head, *group_nodes(errors, context.fleet.fold, limit=2)]
         context.app.notify("; ".join(lines), severity="error" if errors else "information")
 
 
@@ -193,7 +194,10 @@ def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
 
 
 def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcome[Any]]) -> list[Span]:
-    """Return the confirmation's lines for any operation: each warning once, and then the plans."""
+    """Return the confirmation's lines for any operation: each warning once, and then the plans.
+
+    In the plans, a line of the kind NODES is a heading that names some nodes. The items below it share one line.
+    """
     lines = operation.describe_plans(plans, fold)
     warnings = dict.fromkeys(line.text for line in lines if line.kind is LineKind.WARNING)
     spans: list[Span] = [(f"▲ {text}", "critical") for text in warnings]
@@ -215,14 +219,14 @@ def _join_names(items: Sequence[PlanLine]) -> str:
 def _preview_reboot(operation: Reboot, fold: Fold, plans: Sequence[RebootOutcome]) -> list[Span]:
     """Return the confirmation's lines for a reboot: the warnings, and then what happens to which nodes."""
     reasons = {plan.node: operation.describe_plan(plan) for plan in plans}
-    lines: list[Span] = [(line, "text") for line in group_nodes(reasons, fold, MAX_LINES)]
+    lines: list[Span] = [(line, "text") for line in group_nodes(reasons, fold, limit=MAX_LINES)]
     return _list_warnings(operation.list_due(plans), fold) + lines
 
 
 def _preview_upgrade(operation: InstallUpdates, fold: Fold, plans: Sequence[UpgradeOutcome]) -> list[Span]:
     """Return the confirmation's lines for an upgrade: which nodes may reboot, and then the plans."""
-    states = [plan.require_value() for plan in operation.list_due(plans)]
-    reboots = [state.reboot for state in states if state.reboot]
+    upgrades = [plan.require_value() for plan in operation.list_due(plans)]
+    reboots = [upgrade.reboot for upgrade in upgrades if upgrade.reboot]  # the plans of the reboots that may follow
     lines = _list_warnings(reboots, fold)
     may_reboot = [reboot.node for reboot in reboots if reboot.ok]
     if may_reboot:
@@ -236,4 +240,4 @@ def _list_warnings(reboots: Sequence[RebootOutcome], fold: Fold) -> list[Span]:
     for reboot in reboots:
         if reboot.value and reboot.value.warning:
             warnings[reboot.node] = reboot.value.warning
-    return [(f"▲ {line}", "critical") for line in group_nodes(warnings, fold, 2)]
+    return [(f"▲ {line}", "critical") for line in group_nodes(warnings, fold, limit=2)]

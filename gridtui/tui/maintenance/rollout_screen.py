@@ -1,4 +1,7 @@
-"""The progress of any operation that has a plan, such as an uninstall: one row for each node."""
+"""The progress of any operation that has a plan, such as an uninstall: one row for each node.
+
+Such a run is a rollout, and has a `name` only while it runs. A `Span` is a text and its role, which names a style.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ class RolloutScreen(TablePage[StepRow]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("rollout")]
 
     def __init__(self, rollout: Rollout) -> None:
-        super().__init__(COLUMNS, lambda row: row.node)
+        super().__init__(COLUMNS, key=lambda row: row.node)
         self._rollout = rollout
 
     @property
@@ -63,6 +66,7 @@ class RolloutScreen(TablePage[StepRow]):
         self.show_detail()
 
     def show(self) -> None:
+        # A node shows its current step if it has one, and otherwise its plan or result.
         steps = self._rollout.outcomes | self._rollout.steps
         self.fill([StepRow(node, step) for node, step in steps.items()])
         super().show()
@@ -75,7 +79,8 @@ class RolloutScreen(TablePage[StepRow]):
         rollout = self._rollout
         if not rollout.name:
             return "ended", "dim"
-        if rollout.stop.count:
+        is_stop_requested = rollout.stop.count > 0
+        if is_stop_requested:
             return "stopping: no further step is started", "warning"
         return f"{len(rollout.waiting)} left", "accent"
 
@@ -92,7 +97,7 @@ class RolloutScreen(TablePage[StepRow]):
         detail = self.query_one("#detail", TextLine)
         detail.styles.height = max(len(lines), 1)
         left_sides = [[((line, role),)] for line in lines]
-        detail.show(*((left, ()) for left in left_sides))
+        detail.show(*((left, ()) for left in left_sides))  # each line has a left and a right side
 
     def action_show_node(self) -> None:
         row = self.table.selected

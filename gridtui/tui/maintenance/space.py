@@ -43,9 +43,10 @@ class SpaceRow(NamedTuple):
 
 
 def _format_share(row: SpaceRow) -> Span:
+    """Return the row's share as a bar, in the theme's darkest colour for amounts."""
     if row.share is None:
         return "", "flow0"
-    filled_part = text.bar(row.share, BAR_WIDTH)[0]
+    filled_part, _empty_part = text.bar(row.share, BAR_WIDTH)
     return filled_part, "flow0"
 
 
@@ -70,7 +71,8 @@ def _describe_caches(path: str, caches: Sequence[Cache]) -> str:
 def _build_difference_rows(report: SpaceReport) -> Iterator[SpaceRow]:
     """Yield a row for each part of the used space that is not among the files, such as deleted but open files."""
     for used, description in report.explain_difference():
-        # The name is the start of the description, up to a colon or a parenthesis.
+        # The name is the start of the description, up to a colon or a parenthesis. For example,
+        # `deleted, but open in nginx (process 812 of root): /var/log/x` gives `deleted, but open in nginx`.
         name, _, _ = description.partition(":")
         name, _, _ = name.partition(" (")
         yield SpaceRow(used, name, note=description.removeprefix("not seen: "), role="warning")
@@ -94,7 +96,7 @@ class SpaceScreen(TablePage[SpaceRow]):
 
     def __init__(self, node: str, path: str = "", by_files: bool = False) -> None:
         """Start at `path`, or else at the fullest file system. `by_files` sorts by the number of files, not by size."""
-        super().__init__(COLUMNS, lambda row: row.directory or row.name)
+        super().__init__(COLUMNS, key=lambda row: row.directory or row.name)
         self.node = node
         self._path = path
         self._by_files = by_files
@@ -129,14 +131,16 @@ class SpaceScreen(TablePage[SpaceRow]):
         self._reports.append(report)
 
         def on_change(_: SpaceReport) -> None:
-            if self._path == requested_path:
-                self._path = report.path  # the node resolves links
+            """Show what the node has reported so far."""
+            if self._path == requested_path:  # the user is still in this directory
+                self._path = report.path  # the node has resolved the symbolic links in it
             has_first_scan_ended = not report.is_running and len(self._reports) == 1
-            if has_first_scan_ended and report.lacks_inodes:
+            if has_first_scan_ended and report.lacks_inodes:  # the number of files is the problem, not their size
                 self._by_files = True
             self._fill()
 
         async def scan() -> None:
+            """Fill `report`. If that fails or is cancelled, mark the report as failed."""
             try:
                 fleet = self.context.fleet
                 if self.node not in fleet.nodes:
@@ -154,7 +158,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                     report.fail(Cause.STOPPED, "stopped before its end")
 
         self.run_worker(scan, group="scan")  # type: ignore[arg-type]
-        self._fill(0)
+        self._fill(cursor=0)
 
     def _fill(self, cursor: int | None = None) -> None:
         """Fill the table for the current directory and view. `cursor` is the row to select, if that should change."""
@@ -184,7 +188,7 @@ class SpaceScreen(TablePage[SpaceRow]):
                 yield SpaceRow(cache.bytes, format_name(cache.path), share, note=note, directory=cache.path)
         else:
             yield from self._build_entry_rows(report, directory, caches)
-            if self._path == report.path:
+            if self._path == report.path:  # only the top directory of a scan is compared with the file system
                 yield from _build_difference_rows(report)
 
     def _build_entry_rows(
@@ -222,6 +226,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         return 100 * (used / max(1, directory.bytes))
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the directory, its size, the state of the scan, and the file system."""
         chunks = [format_location(self.node, self._path, self.size.width)]
         report = self._find_report()
         if not report:
@@ -240,7 +245,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         if self._view != "directories":
             singular = self._view.removesuffix("s")
             spans.append((f"by {singular}", "accent"))
-        if report.mount:
+        if report.mount:  # the file system is known
             spans.append((report.describe_system(), "dim"))
         return chunks + [((text.plain(content), role),) for content, role in spans if content]
 
@@ -266,6 +271,7 @@ class SpaceScreen(TablePage[SpaceRow]):
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action would do anything now, so that its key is offered."""
         if action == "open_directory":
             row = self.table.selected
             return bool(row and row.directory)
@@ -286,11 +292,11 @@ class SpaceScreen(TablePage[SpaceRow]):
         previous_path = self._path
         self._path = path
         self._view = VIEWS[0]
-        self.close_subview()
+        self.close_subview()  # clears the filter
         if self._find_report() is None:
             self._scan()
             return
-        self._fill(0)
+        self._fill(cursor=0)
         paths = [row.directory for row in self.table.rows]
         self.table.move_cursor(paths.index(previous_path) if previous_path in paths else 0)
 
@@ -309,11 +315,11 @@ class SpaceScreen(TablePage[SpaceRow]):
     def action_switch_view(self) -> None:
         next_index = (VIEWS.index(self._view) + 1) % len(VIEWS)
         self._view = VIEWS[next_index]
-        self._fill(0)
+        self._fill(cursor=0)
 
     def action_sort_space(self) -> None:
         self._by_files = not self._by_files
-        self._fill(0)
+        self._fill(cursor=0)
 
     def action_sudo(self) -> None:
         self._sudo = not self._sudo

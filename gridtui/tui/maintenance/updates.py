@@ -1,7 +1,8 @@
 """The pending updates of some nodes, by node or by package, and the keys that upgrade and reboot them.
 
 The rollout runs an upgrade or a reboot in the background, and has a `name` only while it runs. A `Span` is a text with
-its role, which names a style such as "dim".
+its role, which names a style such as "dim". A chunk is a tuple of spans. `fold` shortens a list of nodes, as in
+`web[1-3]`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from .rollout import Rollout
 
 
 class UpdateRow(NamedTuple):
-    """A node with its report, or a package with its nodes."""
+    """A node with its report, or a package with its nodes. The field that does not apply keeps its empty default."""
 
     nodes: tuple[str, ...]
     report: NodeUpdates = NodeUpdates("", Status.OK)
@@ -37,7 +38,10 @@ class UpdateRow(NamedTuple):
 def _count_column(
     title: str, count: Callable[[NodeUpdates], object], role: str, optional: bool = False
 ) -> TableColumn[UpdateRow]:
-    """Return a right-aligned column for a number from each node's report. A zero is left blank."""
+    """Return a right-aligned column for what `count` reads from each node's report, such as `12`, `12?` or `none`.
+
+    A zero is left out: `0` becomes blank, and `0?` (none known, but there may be some) becomes `?`.
+    """
 
     def format_cell(row: UpdateRow) -> Span:
         number = str(count(row.report))
@@ -65,6 +69,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         super().__init__(nodes, self._list_columns(), _identify_row)
 
     def _list_columns(self) -> list[TableColumn[UpdateRow]]:
+        """Return the columns of the current view: by package or by node."""
         if self._by_package:
             return [
                 TableColumn("PACKAGE", lambda row: (row.package.name, "text"), min_width=24),
@@ -78,12 +83,12 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             ]
         return [
             TableColumn("NODE", lambda row: (row.nodes[0], "strong")),
-            _count_column("UPDATES", lambda report: report.format_count("updates"), "text"),
-            _count_column("SECURITY", lambda report: report.format_count("updates.security"), "warning"),
+            _count_column("UPDATES", lambda report: report.format_count("updates"), role="text"),
+            _count_column("SECURITY", lambda report: report.format_count("updates.security"), role="warning"),
             TableColumn("REBOOT", lambda row: ("needed" if row.report.reboot else "", "warning")),
-            _count_column("LISTS", NodeUpdates.format_age, "dim"),
-            _count_column("HELD", lambda report: report.count("held"), "text", optional=True),
-            _count_column("KEPT BACK", lambda report: report.count("kept-back"), "text", optional=True),
+            _count_column("LISTS", NodeUpdates.format_age, role="dim"),  # the age of the package lists
+            _count_column("HELD", lambda report: report.count("held"), role="text", optional=True),
+            _count_column("KEPT BACK", lambda report: report.count("kept-back"), role="text", optional=True),
             TableColumn("NOTE", self._describe, min_width=24),
         ]
 
@@ -116,10 +121,12 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         return [node for node in self.nodes if node in nodes and not nodes[node].ping_only]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action would do anything now, so that its key is offered."""
+        is_rollout_running = bool(self._rollout.name)
         if action == "stop_rollout":
-            return bool(self._rollout.name)
+            return is_rollout_running
         if action in ("apply_updates", "apply_security", "apply_and_reboot", "reboot", "reboot_when_free"):
-            return not self._rollout.name
+            return not is_rollout_running
         if action == "open_packages":
             return not self._by_package
         return True
@@ -134,7 +141,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         """Read the pending updates of one node. Raises GridtuiError if they cannot be read."""
         outcomes = await self.context.fleet.operations.run(ListUpdates(), [node])
         report = NodeUpdates.from_outcome(outcomes[node])
-        if report.pending is None:
+        if report.pending is None:  # not even an empty list of updates
             raise GridtuiError(report.error)
         return report
 
@@ -154,6 +161,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         return {node: note for node, note in (notes | steps).items() if note}
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: how many nodes have replied, and how many need updates or a reboot."""
         reports = self.replies.values()
         with_updates = [report for report in reports if report.packages]
         with_security = [report for report in reports if any(package.security for package in report.packages)]
@@ -171,6 +179,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         return chunks
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the selected package's versions, or the node's note and last upgrade."""
         row = self.table.selected
         if row is None:
             return []
@@ -194,8 +203,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def action_switch_view(self) -> None:
         self._by_package = not self._by_package
         self.table.set_columns(self._list_columns())
-        self.set_rows(self.build_rows(self.replies, self.problems), self.EMPTY, 0)
-        self.rebuild()
+        self.set_rows(self.build_rows(self.replies, self.problems), empty=self.EMPTY, cursor=0)
+        self.rebuild()  # the base class may still be building rows for the other view
 
     def action_refresh_list(self) -> None:
         if not self._rollout.name:
@@ -213,7 +222,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
                 self.show_message(str(error))
                 return
             errors = {node: outcome.message for node, outcome in outcomes.items() if not outcome.ok}
-            self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, 2)))
+            self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, limit=2)))
             self.action_refresh_list()
 
         self.show_message("downloading the package lists…", "dim")
@@ -232,7 +241,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def action_reboot(self, when_free: bool = False) -> None:
         """Reboot those of the listed nodes that need it."""
         nodes = [node for node in self._known_nodes if node in self.replies and self.replies[node].reboot]
-        self.show_message("" if nodes else "no listed node needs a reboot", "text")
+        self.show_message("" if nodes else "no listed node needs a reboot", role="text")
         self._rollout.reboot(nodes, when_free=when_free)
 
     def action_reboot_when_free(self) -> None:

@@ -1,4 +1,7 @@
-"""The screen that lists the login accounts of some nodes. Nodes on which an account is the same share a row."""
+"""The screen that lists the login accounts of some nodes. Nodes on which an account is the same share a row.
+
+A `Span` is a text and its role, which names a style such as "dim". A chunk is a tuple of spans.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +70,9 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
     breadcrumb = "users"
 
     def __init__(self, nodes: Sequence[str]) -> None:
-        super().__init__(nodes, COLUMNS, lambda row: (row.account.name, row.nodes[0]))
+        super().__init__(nodes, COLUMNS, key=lambda row: (row.account.name, row.nodes[0]))
         self._sudo: SudoSession | None = None
+        """Shared by all queries, so that the sudo password is asked only once. None starts a new session."""
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -88,10 +92,14 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         return report
 
     def build_rows(self, replies: Mapping[str, NodeAccounts], problems: Mapping[str, str]) -> list[AccountRow]:
+        """Return a row for each account and each group of nodes on which it is the same."""
         groups = group_accounts(replies[node] for node in self.nodes if node in replies)
-        differing = find_differing_uids(account for account, _ in groups)
+        names_with_several_uids = find_differing_uids(account for account, _ in groups)
         fold = self.context.fleet.fold
-        return [AccountRow(account, nodes, fold(nodes), account.name in differing) for account, nodes in groups]
+        return [
+            AccountRow(account, nodes, folded=fold(nodes), has_other_uid=account.name in names_with_several_uids)
+            for account, nodes in groups
+        ]
 
     def list_notes(self) -> Mapping[str, str]:
         return {node: report.note for node, report in self.replies.items() if report.note}
@@ -102,6 +110,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         return " ".join((super().search_text(row), *row.nodes, *row.account.groups, *keys))
 
     def summary(self) -> list[StyledText]:
+        """Return the top line: the numbers of accounts, of nodes that have replied, and of accounts with sudo."""
         names = {row.account.name for row in self.rows}
         admins = {row.account.name for row in self.rows if row.account.sudo in ("yes", "nopasswd")}
         chunks: list[StyledText] = [((text.plural(len(names), "account"), "strong"),), self.coverage()]
@@ -110,6 +119,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         return chunks
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: why the selected account cannot log in, its keys and its groups."""
         row = self.table.selected
         if row is None:
             return []
@@ -137,5 +147,6 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
             context.app.warn(error)
         else:
             context.navigator.open_playbook(plan, self.nodes, dry=True)
+            # The playbook may change the accounts, so read them anew.
             self._sudo = None
             self.reload(self.nodes)

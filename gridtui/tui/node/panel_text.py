@@ -209,7 +209,7 @@ def probe_value(status: Status, name: str) -> Any:
 def format_missing(status: Status, value: Any, what: str) -> list[StyledText]:
     """Return a line that says why a probe has no `value`, or no line if it has one. `what` names what it measures."""
     if isinstance(value, Unsupported):
-        message = "not on this node: " + text.plain(value.why) if value.why else f"no {what} on this node"
+        message = f"not on this node: {text.plain(value.why)}" if value.why else f"no {what} on this node"
         return [((message, "dim"),)]
     if status.sample is None or value is None:
         return [(("not measured yet", "faint"),)]
@@ -230,15 +230,16 @@ def format_gauge(
     Without a `role`, the percentage decides the colour of the bar.
     """
     number_width = 5
-    space = width - label - number_width - 1 - reserve
-    filled, rest = text.bar(value, max(4, min(24, space)))
+    space_for_bar = width - label - number_width - 1 - reserve  # one blank precedes `more`
+    bar_width = max(4, min(24, space_for_bar))
+    filled, rest = text.bar(value, bar_width)
     number = text.fit(text.percent(value), number_width, right=True)
     number_role = "faint" if value is None else "text"
     suffix = f" {more}" if more else ""
     return (
         (text.fit(name, label - 1) + " ", "dim"),
         (filled, role or usage_role(value)),
-        (rest, "track"),
+        (rest, "track"),  # the role for the empty part of a bar
         (number, number_role),
         (suffix, "dim"),
     )

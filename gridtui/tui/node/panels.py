@@ -2,6 +2,8 @@
 
 A probe measures one part of a node's sample, such as `cpu` or `gpus`. An unsupported probe has no panel, and is listed
 with its reason under "Not on this node". Unknown values are never drawn as zero.
+
+A row holds (text, role) pairs, and the theme turns a role into a colour.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ def _cores_rows(data: PanelData, width: int) -> list[PanelRow]:
 def _connection_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Return the rows about the connection. The overview gets only one line, because the page is about the node."""
     trips = data.status.trips
-    if data.expanded or trips.avg is None:
+    if data.expanded or trips.avg is None:  # without a reply to a ping, there is nothing to sum up
         return [PanelRow(line) for line in format_connection(data.status, width)]
 
     round_trip = f"{text.seconds(trips.avg)} ± {text.seconds(trips.jitter)}"

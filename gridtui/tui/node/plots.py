@@ -15,13 +15,13 @@ from ..kit import text
 from ..kit.chart import Chart, Curve
 
 CHARTS = {
-    "cpu": Chart("CPU", text.percent, 100.0),
-    "mem": Chart("memory", text.percent, 100.0),
+    "cpu": Chart("CPU", text.percent, high=100.0),
+    "mem": Chart("memory", text.percent, high=100.0),
     "net": Chart("network", rate, least=1024.0, binary=True),
     "disk": Chart("disk I/O", rate, least=1024.0, binary=True),
-    "gpu": Chart("GPU", text.percent, 100.0),
+    "gpu": Chart("GPU", text.percent, high=100.0),
     "rtt": Chart("round trip", text.seconds, least=0.001),
-    "filesystems": Chart("space", text.percent, 100.0),
+    "filesystems": Chart("space", text.percent, high=100.0),
     "load": Chart("load", text.number),
 }
 _PAIRS = {"net": ("rx", "tx"), "disk": ("read", "write")}
@@ -41,8 +41,8 @@ def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
     if name in _PAIRS:
         first, second = _PAIRS[name]
         return [
-            Curve(first, _read_track(timeline, f"{name}.{first}"), "flow3"),
-            Curve(second, _read_track(timeline, f"{name}.{second}"), "second"),
+            Curve(first, _read_track(timeline, f"{name}.{first}"), role="flow3"),
+            Curve(second, _read_track(timeline, f"{name}.{second}"), role="second"),
         ]
     if name == "filesystems":
         return _build_fullest_curves(timeline)
@@ -51,8 +51,9 @@ def build_curves(timeline: NodeTimeline, name: str) -> list[Curve]:
         if len(gpus) > 1:
             return _build_gpu_curves(gpus)
 
+    # A single curve needs no name. The plot of the round-trip time also shows lost pings.
     loss = _read_track(timeline, "loss").means if name == "rtt" else ()
-    return [Curve("", _read_track(timeline, name), "flow3", loss=loss)]
+    return [Curve(name="", track=_read_track(timeline, name), role="flow3", loss=loss)]
 
 
 def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
@@ -61,7 +62,7 @@ def _build_gpu_curves(gpus: dict[str, Track]) -> list[Curve]:
     curves = []
     for index, number in enumerate(numbers):
         role = f"curve{index % 6}"  # the theme has six such colours
-        curves.append(Curve("", gpus[number], role, letter=number[-1]))
+        curves.append(Curve(name="", track=gpus[number], role=role, letter=number[-1]))
     return curves
 
 
@@ -76,14 +77,16 @@ def _build_fullest_curves(timeline: NodeTimeline) -> list[Curve]:
     fullest = sorted(tracks, key=rank)[:MAX_MOUNTS]
     curves = []
     for index, mount in enumerate(sorted(fullest)):
-        curves.append(Curve(_shorten(mount), tracks[mount], f"curve{2 * index}"))
+        role = f"curve{2 * index}"  # every second one of the theme's six colours for curves
+        curves.append(Curve(_shorten(mount), tracks[mount], role))
 
     # A recording of version 1 has only the series `disk`, for whichever file system was the fullest. Add it if it
     # covers clearly more time than the single file systems.
     overall = _read_track(timeline, "disk")
     most_values = max((_count_values(curve.track) for curve in curves), default=0)
-    if not curves or _count_values(overall) > 1.1 * most_values + 2:
-        curves.insert(0, Curve("fullest", overall, "flow0"))
+    clearly_more_values = 1.1 * most_values + 2
+    if not curves or _count_values(overall) > clearly_more_values:
+        curves.insert(0, Curve("fullest", overall, role="flow0"))
     return curves
 
 
@@ -93,7 +96,7 @@ def _read_track(timeline: NodeTimeline, series: str) -> Track:
 
 def build_mount_curves(timeline: NodeTimeline, mount: str) -> list[Curve]:
     """Return the curve of one file system, for the expanded panel."""
-    return [Curve(text.plain(mount), _read_track(timeline, f"disk:{mount}"), "flow3")]
+    return [Curve(text.plain(mount), _read_track(timeline, f"disk:{mount}"), role="flow3")]
 
 
 def is_shown(name: str, curves: Sequence[Curve], status: Status) -> bool:
@@ -101,7 +104,7 @@ def is_shown(name: str, curves: Sequence[Curve], status: Status) -> bool:
     if name == "cpu":  # the first plot always stays, to show outages
         return True
     if name == "rtt":
-        is_measured = bool(status.trips.sent)
+        is_measured = bool(status.trips.sent)  # the node is being pinged
     else:
         metric = _MAIN_METRICS.get(name, name)
         is_measured = status.sample is not None and metric in status.sample.metrics

@@ -71,8 +71,8 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
 
     def __init__(self, nodes: Sequence[str], search: str = "") -> None:
         self._order = ("cpu", False)
-        super().__init__(nodes, _columns(self._order), lambda row: (row.node, row.process.pid, row.process.started))
-        self.filter = search
+        super().__init__(nodes, _columns(self._order), key=lambda row: (row.node, row.process.pid, row.process.started))
+        self.filter = search  # the search is the base class's filter of rows
         self._asked_for = search, self._order
         """The search and the order for which the incomplete replies were cut."""
 
@@ -101,7 +101,8 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         """Return all processes of a node if they fit its share of the rows, otherwise the first matches."""
         quota = max(1, MAX_ROWS // len(self.nodes))
         words = search_words(self.filter)
-        rows = [NodeProcess(node, process) for process in processes.sort_processes(node_processes, *self._order)]
+        column, is_reversed = self._order
+        rows = [NodeProcess(node, process) for process in processes.sort_processes(node_processes, column, is_reversed)]
         if len(rows) <= quota:
             return ProcessReply(rows, complete=True)
 
@@ -111,12 +112,12 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
     def build_rows(self, replies: Mapping[str, ProcessReply], problems: Mapping[str, str]) -> Sequence[NodeProcess]:
         """Merge the processes of all nodes that have replied, in the current order."""
         column, is_reversed = self._order
-        key, descending = processes.SORT_ORDERS[column]
+        key, is_usually_descending = processes.SORT_ORDERS[column]
         rows: list[NodeProcess] = []
         for node in self.nodes:
             if node in replies:
                 rows += replies[node].rows
-        return sorted(rows, key=lambda row: key(row.process), reverse=descending != is_reversed)
+        return sorted(rows, key=lambda row: key(row.process), reverse=is_usually_descending != is_reversed)
 
     def show(self) -> None:
         """Redraw the page. After a new search or order, the nodes whose replies were cut are asked again."""
@@ -169,5 +170,5 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         """Show the rows in a new order at once, with the cursor at the top."""
         self._order = order
         self.table.set_columns(_columns(order))
-        self.set_rows(self.build_rows(self.replies, self.problems), self.EMPTY, cursor=0)
-        self.rebuild()  # a merge in the old order may be under way
+        self.set_rows(self.build_rows(self.replies, self.problems), empty=self.EMPTY, cursor=0)
+        self.rebuild()  # the base class may still be building rows in the old order, in a thread

@@ -88,6 +88,7 @@ MAX_INDENT = 48
 
 
 def sort_processes(processes: Sequence[Process], order: str, reverse: bool) -> list[Process]:
+    """Sort by the column `order`, a key of `SORT_ORDERS`. `reverse` inverts that column's usual direction."""
     key, descending = SORT_ORDERS[order]
     return sorted(processes, key=key, reverse=descending != reverse)
 
@@ -130,10 +131,11 @@ def build_tree(processes: Sequence[Process]) -> list[tuple[Process, str]]:
     pids = {process.pid for process in processes}
     roots = [process for process in processes if process.parent not in pids]
 
-    # An entry is a process, its branch, and the indent of its children. The stack is filled in reverse, so that the
-    # first one comes out first. Every process is tried as a root in the end, because the reuse of a PID during a
-    # reading can produce a cycle, which no root leads to.
-    stack = [(root, "", "") for root in reversed([*roots, *processes])]
+    # If a PID was reused while the list was read, parents can form a cycle, which no root leads to. So after the real
+    # roots, every process that has not been placed yet is treated as a root too.
+    starts = [*roots, *processes]
+    # An entry is a process, its branch, and the indent of its children. They are pushed in reverse, to pop in order.
+    stack = [(root, "", "") for root in reversed(starts)]
     rows: dict[int, tuple[Process, str]] = {}
     while stack:
         process, branch, indent = stack.pop()
@@ -154,7 +156,7 @@ def process_titles(data: PanelData, width: int) -> StyledText:
     The time of an old list takes the place of the title COMMAND.
     """
     result = data.processes
-    if result is None or result.message:
+    if result is None or result.message:  # a message, such as an error, is shown instead of the list
         return ()
 
     def format_title(title: str) -> Span:
@@ -179,7 +181,8 @@ def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
     if result.message:
         return [PanelRow(((result.message, result.role),))]
 
-    processes = sort_processes(result.value or (), *data.order)
+    column, is_reversed = data.order
+    processes = sort_processes(result.value or (), column, is_reversed)
     is_tree = data.tree and data.expanded
     items = build_tree(processes) if is_tree else [(process, "") for process in processes]
 
@@ -190,7 +193,9 @@ def process_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
         line = _format_line(process, branch, width, data.shift)
         return dim(line) if data.has_old_processes else line
 
-    return LazyRows(items, format_item, lambda item: search_text(item[0]), lambda item: process_key(item[0]))
+    return LazyRows(
+        items, format_item, search_text=lambda item: search_text(item[0]), key=lambda item: process_key(item[0])
+    )
 
 
 def _fit_columns(format_cell: Callable[[str], Span], panel_width: int) -> Iterator[Span]:
@@ -262,8 +267,10 @@ def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: 
             context.app,
             f"Send {signal}?",
             _preview_signal(node, process, signal),
-            lambda: context.app.run_worker(_send_signal(context, node, process, signal, on_sent), group="signal"),
-            lambda: context.app.notify("nothing was sent", timeout=3),
+            on_yes=lambda: context.app.run_worker(
+                _send_signal(context, node, process, signal, on_sent), group="signal"
+            ),
+            on_no=lambda: context.app.notify("nothing was sent", timeout=3),
         )
 
     context.app.push_screen(SignalScreen("Send a signal", "to " + _describe_process(process)), confirm_signal)
@@ -299,12 +306,12 @@ async def _send_signal(
             raise UsageError("not sent: the node is no longer in the inventory")
         result = await context.fleet.changes.signal(node, process, signal, sudo=needs_sudo, ask=ask_password)
     except GridtuiError as error:
-        context.activity.record_change(action, [node], str(error))
+        context.activity.record_change(action, [node], error=str(error))
         context.app.notify(str(error), severity="error")
         return
 
     failure = "" if result.ok else result.text
-    context.activity.record_change(action, [node], failure, audited=True)
+    context.activity.record_change(action, [node], error=failure, audited=True)  # the audit log has it already
     context.app.notify(f"{action}: {result.text}", severity="information" if result.ok else "error")
     if result.ok:
         on_sent()

@@ -51,7 +51,10 @@ class NodeQuery:
     """A repeatable query. Its last result stays available until the next one arrives."""
 
     def __init__(self, on_change: Callable[[], None], clock: Callable[[], float] | None = None) -> None:
-        """With a `clock`, results are dated, and a failure keeps the last value."""
+        """`on_change` is called whenever `run` has set a new `result`.
+
+        With a `clock`, each value gets the time at which it was read, and a failed query keeps the last value.
+        """
         self._on_change = on_change
         self._clock = clock
         self.result: QueryResult | None = None

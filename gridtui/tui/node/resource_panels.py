@@ -3,6 +3,9 @@
 Each function returns the lines of a panel that is `width` cells wide. A line is a tuple of (text, role) pairs, and the
 theme turns a role into a colour. `probe_value` returns one part of the node's last sample. If that part has no value,
 `format_missing` returns a line that says why.
+
+`format_pair(name, value)` returns a line with a name and a value. `format_gauge(name, percent, width, more)` returns a
+line with the name, a bar, the percentage and `more`. The `share` of a core or GPU is how busy it is, in percent.
 """
 
 from __future__ import annotations
@@ -78,7 +81,9 @@ def format_cores(cores: Sequence[Any], width: int, expanded: bool = False) -> li
 
 def _core_blocks(cores: Sequence[Any], width: int) -> list[StyledText]:
     """Return one glyph per core, in lines such as `  0 ▁▁▃▇▁▁▁▂ ▁▁▁▁▁▅▁▁` that start with their first core's number."""
-    blocks_per_line = max(1, (width - 5) // (_CORES_PER_BLOCK + 1))
+    space_for_blocks = width - 5  # without the number and one spare cell
+    block_width = _CORES_PER_BLOCK + 1  # with the blank before it
+    blocks_per_line = max(1, space_for_blocks // block_width)
     cores_per_line = blocks_per_line * _CORES_PER_BLOCK
     lines: list[StyledText] = []
     for start in range(0, len(cores), cores_per_line):
@@ -113,13 +118,13 @@ def format_memory(status: Status, width: int) -> list[StyledText]:
     free = in_bytes(memory.available)
     caches = in_bytes(memory.cached + memory.buffers)
     lines = [
-        format_gauge("memory", metrics.get("mem"), width, "of " + in_bytes(memory.total)),
-        format_pair("", f"{free} free, {caches} caches", "dim"),
+        format_gauge("memory", metrics.get("mem"), width, more="of " + in_bytes(memory.total)),
+        format_pair("", f"{free} free, {caches} caches", role="dim"),
     ]
     if memory.swap_total:
-        lines.append(format_gauge("swap", metrics.get("swap"), width, "of " + in_bytes(memory.swap_total)))
+        lines.append(format_gauge("swap", metrics.get("swap"), width, more="of " + in_bytes(memory.swap_total)))
     else:
-        lines.append(format_pair("swap", "none", "dim"))
+        lines.append(format_pair("swap", "none", role="dim"))
     return lines
 
 
@@ -142,7 +147,7 @@ def format_pressure(status: Status, width: int) -> list[StyledText]:
         note = ""
         if all_waited is not None and all_waited >= _MIN_PERCENT:
             note = "all " + text.percent(all_waited)
-        lines.append(format_gauge(name, some_waited, width, note))
+        lines.append(format_gauge(name, some_waited, width, more=note))
     return lines
 
 
@@ -179,12 +184,13 @@ def format_connection(status: Status, width: int) -> list[StyledText]:
         lines.append(format_pair("range", f"{text.seconds(trips.min)} to {text.seconds(trips.max)}"))
         lines.append(format_pair("jitter", text.seconds(trips.jitter)))
         if trips.loss:
-            lines.append(format_pair("loss", text.percent(trips.loss), "warning"))
+            lines.append(format_pair("loss", text.percent(trips.loss), role="warning"))
 
     sample = status.sample
     if sample is None:
         return lines
-    first, *rest = text.wrap(_describe_sample(sample, trips.method), max(12, width - 10))
+    value_width = max(12, width - 10)  # `format_pair` takes ten cells for the name
+    first, *rest = text.wrap(_describe_sample(sample, trips.method), value_width)
     lines.append(format_pair("sample", first))
     lines += [format_pair("", line) for line in rest]
 
@@ -196,7 +202,7 @@ def format_connection(status: Status, width: int) -> list[StyledText]:
 
 def _describe_sample(sample: Sample, method: PingMethod) -> str:
     """Return what it cost to take a sample, or its source if it came from Prometheus."""
-    if method is PingMethod.NONE:
+    if method is PingMethod.NONE:  # nodes are not pinged if their metrics come from Prometheus
         return "from Prometheus " + text.plain(sample.parts.get("target", ""))
     cost = sample.cost
     cpu_time = "CPU unknown" if cost.node_cpu is None else f"{cost.node_cpu * 1000:.1f} ms node CPU"
@@ -242,10 +248,10 @@ def format_gpus(status: Status, width: int) -> list[StyledText]:
     for number, gpu in enumerate(gpus):
         lines.append(((f"{number} ", "dim"), (text.plain(gpu.name), "text")))
         heat_and_power = f"{text.degrees(gpu.celsius)} {text.number(gpu.watts)} W"
-        lines.append(format_gauge("  use", gpu.share, width, heat_and_power))
+        lines.append(format_gauge("  use", gpu.share, width, more=heat_and_power))
         if gpu.memory:
             percent_used = None if gpu.memory_used is None else 100 * gpu.memory_used / gpu.memory
-            lines.append(format_gauge("  memory", percent_used, width, "of " + in_bytes(gpu.memory)))
+            lines.append(format_gauge("  memory", percent_used, width, more="of " + in_bytes(gpu.memory)))
     return lines
 
 
@@ -281,7 +287,8 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     mount_width = max(8, min(mount_limit, longest_mount + 1, width // 3))
     details_width = max(12, width // 3)
 
-    # The bar of a file system with a confirmed problem has the colour of that problem.
+    # The bar of a file system with a confirmed problem has the colour of that problem. A reason is a problem that a
+    # health rule has found. It is soft until it is confirmed, and for the rule "disk" its object is a mount point.
     problem_roles = {}
     for reason in data.status.verdict.reasons:
         if reason.rule == "disk" and not reason.soft:
@@ -291,13 +298,24 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     for filesystem in filesystems:
         details = _describe_filesystem(filesystem, is_wide)
         role = problem_roles.get(filesystem.mount, "")
-        gauge = format_gauge(filesystem.mount, filesystem.percent, width, details, mount_width, details_width, role)
-        rows.append(PanelRow(gauge, filesystem.mount))
+        gauge = format_gauge(
+            filesystem.mount,
+            filesystem.percent,
+            width,
+            more=details,
+            label=mount_width,
+            reserve=details_width,
+            role=role,
+        )
+        rows.append(PanelRow(gauge, key=filesystem.mount))
     return rows
 
 
 def _describe_filesystem(filesystem: Any, is_wide: bool) -> str:
-    """Return the text after a file system's bar. Inodes are named only if they will run out before the space."""
+    """Return the text after a file system's bar.
+
+    Inodes are named only if more than half of them are used, and they will run out before the space.
+    """
     details = []
     inodes = filesystem.inodes_percent
     if inodes is not None and inodes > max(50.0, filesystem.percent):

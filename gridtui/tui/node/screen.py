@@ -6,6 +6,10 @@ Most panels show the monitor's last sample. Processes, containers, journals and 
 own, which this screen runs. A line of text is a list of chunks, a chunk is a tuple of (text, role) pairs, and the theme
 turns a role into a colour. The methods `action_…` are called for keys, and `command_…` for the dashboard's command
 line.
+
+`self.plots` loads the node's history and has the time bar; the module `plots` turns that history into curves. In a
+replay (`feed.replay`), the dashboard shows a recording instead of the live fleet. `navigator.forward` holds the steps
+that the user has gone back from, as in a web browser.
 """
 
 from __future__ import annotations
@@ -69,9 +73,10 @@ class NodeScreen(Page):
     def __init__(self, name: str) -> None:
         super().__init__()
         self.node = name
-        self._processes = NodeQuery(self._query_changed, lambda: self.context.clock())
+        self._processes = NodeQuery(self._query_changed, clock=lambda: self.context.clock())
         self._containers = NodeQuery(self._query_changed)
         self._uses = NodeQuery(self._query_changed)
+        """Who or what uses the node, for the panel "Users"."""
         self._journal = NodeQuery(self._query_changed)
         self._unit = ""
         """The systemd unit whose journal was opened last."""
@@ -118,7 +123,7 @@ class NodeScreen(Page):
         """Return whether an action makes sense now, so that its key is offered."""
         if action in _PROCESS_ACTIONS:
             return self._selected_process() is not None
-        if action == "expand" and self._expanded:
+        if action == "expand" and self._expanded:  # there, the key opens the journal of a failed unit
             return self._visible_panel == "units" and bool(self._selected_unit())
         if action == "filter_lines":
             return bool(self._expanded) or isinstance(self.focused, NodePanel)
@@ -136,9 +141,9 @@ class NodeScreen(Page):
         return [("unit", self._selected_unit())]
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield NodeOverview(id="body")
-        yield ExpandedPanel(lambda: self.context.storage.history("narrow"), id="expanded")
+        yield ExpandedPanel(history=lambda: self.context.storage.history("narrow"), id="expanded")
         yield self.plots.bar
         yield KeyBar(key_bar_actions("node"), self.context.keys, id="keys")
 
@@ -148,7 +153,7 @@ class NodeScreen(Page):
 
     def on_screen_resume(self) -> None:
         self._refresh_processes()
-        self.update_view(True)
+        self.update_view(changed=True)
         self.plots.draw()
 
     # ---- display ----
@@ -161,7 +166,7 @@ class NodeScreen(Page):
         if changed:
             own_events = (event for event in context.fleet.live.log() if getattr(event, "node", "") == node)
             self._events = tuple(event for event in own_events if event_text.is_listed(event))
-        context.queue.read_node(node)
+        context.queue.read_node(node)  # updates `queue.on_node`, the node's jobs
 
         self._show_summary(status)
         data = self._panel_data(status)
@@ -180,8 +185,8 @@ class NodeScreen(Page):
         cells = self.query_one(plot_id, Plot).cells
         self.plots.bar.display = not self._expanded or self._expanded == ["filesystems"]
         if not self.plots.bar.display:
-            cells = 0
-        return PlotRequest((self.node,), plots.SERIES, cells)
+            cells = 0  # a width of zero means that nothing is plotted
+        return PlotRequest(nodes=(self.node,), series=plots.SERIES, cells=cells)
 
     @on(Lines.Moved)
     def _draw_plots(self) -> None:
@@ -190,9 +195,10 @@ class NodeScreen(Page):
         if timeline is None or not self.plots.bar.display:
             return
         axis = self.plots.build_axis([self.node])
-        note = self.plots.note
+        note = self.plots.note  # shown in a plot without values
         if self._expanded:
-            curves = plots.build_mount_curves(timeline, self.query_one(ExpandedPanel).lines.key)
+            selected_mount = self.query_one(ExpandedPanel).lines.key
+            curves = plots.build_mount_curves(timeline, selected_mount)
             self.query_one("#expanded-plot", Plot).show(curves, axis, note)
             return
         status = self.context.feed.status(self.node)
@@ -241,7 +247,7 @@ class NodeScreen(Page):
 
         if self.is_mounted and self.is_current:
             with self.app.batch_update():
-                self.update_view(False)
+                self.update_view(changed=False)
 
     def _show_summary(self, status: Status) -> None:
         """Fill the two lines at the top of the page."""
@@ -255,7 +261,7 @@ class NodeScreen(Page):
         state = display_state(status)
         chunks: list[StyledText] = [
             ((f"{state.glyph} ", state.role), (text.plain(self.node), "strong")),
-            ((text.plain(status.node.public("address")), "dim"),),
+            ((text.plain(status.node.public("address")), "dim"),),  # `<vault>` if the inventory encrypts it
         ]
 
         sample = status.sample
@@ -288,12 +294,13 @@ class NodeScreen(Page):
             if verdict.since:
                 label += " for " + text.age(now - verdict.problem_since)
             chunks.append(((label.rstrip(), state.role),))
+            # The latest attempt to connect has failed, but the verdict on the node's health does not say so yet.
             if reach.failed is not None and reach.error and not verdict.reasons:
                 chunks.append(((text.plain(reach.error), "text"),))
 
         if self._expanded:  # in the overview, the panel "Problems" shows the reasons
             for reason in verdict.reasons:
-                note = " (pending)" if reason.soft else ""
+                note = " (pending)" if reason.soft else ""  # too few samples have confirmed it so far
                 chunks.append(((text.plain(reason.text), STATE_ROLES[reason.state]), (note, "dim")))
         if reach.needs_login:
             chunks.append(((self.context.key("retry"), "key"), (" logs in", "text")))
@@ -319,7 +326,7 @@ class NodeScreen(Page):
     @on(Lines.Chosen)
     def _open_selected_row(self) -> None:
         """Open a unit's journal, a file system's use of space, or the signals for a process."""
-        key = self.query_one(ExpandedPanel).lines.key
+        key = self.query_one(ExpandedPanel).lines.key  # a unit's name or a mount point; "" if the row is a message
         match self._expanded[-1]:
             case "units" if key:
                 self._read_journal(key)
@@ -345,7 +352,7 @@ class NodeScreen(Page):
         if self._expanded:
             data = self._panel_data(self.context.feed.fresh_status(self.node))
             self.query_one(ExpandedPanel).open(_BY_NAME[self._expanded[-1]], data)
-        self.update_view(True)
+        self.update_view(changed=True)
         self.plots.draw()
 
     def _leave_panel(self) -> None:
@@ -356,7 +363,7 @@ class NodeScreen(Page):
         self._collapse()
 
     def _restore(self, expanded: Sequence[str], unit: str) -> None:
-        """Expand these panels again and repeat the query of the last one."""
+        """Expand these panels again and repeat the query of the last one. `unit` is the one whose journal was open."""
         self._expanded[:] = expanded
         match expanded[-1]:
             case "journal":
@@ -419,7 +426,7 @@ class NodeScreen(Page):
         if not self.is_current:
             return
 
-        if self._processes.active:
+        if self._processes.active:  # there is a list already; `rested_at` is the earliest time for the next query
             pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
             if time.monotonic() < self._processes.rested_at + pause:
                 return
@@ -445,7 +452,9 @@ class NodeScreen(Page):
         node = self.node
         self._processes.result = self._processes.result or LOADING  # in time for the first paint
         self._start_query(
-            self._processes, lambda: self.context.fleet.queries.top(node, MAX_PROCESSES), "no processes reported"
+            self._processes,
+            lambda: self.context.fleet.queries.top(node, MAX_PROCESSES),
+            if_empty="no processes reported",
         )
 
     def action_containers(self) -> None:
@@ -491,7 +500,7 @@ class NodeScreen(Page):
 
     def _set_order(self, order: tuple[str, bool]) -> None:
         self._order = order
-        self.update_view(False)
+        self.update_view(changed=False)
         if self._selected_process():
             self.query_one(ExpandedPanel).lines.move_cursor(0)
 
@@ -499,14 +508,14 @@ class NodeScreen(Page):
         """Switch the expanded processes between list and tree, or else expand them as a tree."""
         if self._visible_panel == "processes":
             self._tree = not self._tree
-            self.update_view(False)
+            self.update_view(changed=False)
         else:
             self._tree = True
             self.action_processes()
 
     def action_shift_left(self) -> None:
         self._shift = max(0, self._shift - SHIFT_STEP)
-        self.update_view(False)
+        self.update_view(changed=False)
 
     def action_shift_right(self) -> None:
         """Scroll the command lines to the right, but keep the end of the selected one visible."""
@@ -514,7 +523,7 @@ class NodeScreen(Page):
         if process:
             max_shift = text.width(process.command) - SHIFT_STEP
             self._shift = max(0, min(self._shift + SHIFT_STEP, max_shift))
-            self.update_view(False)
+            self.update_view(changed=False)
 
     def _selected_process(self) -> Process | None:
         return self.query_one(ExpandedPanel).process if self._expanded else None
@@ -525,7 +534,7 @@ class NodeScreen(Page):
             key = self.context.key("processes")
             self._toast(f"no process selected: press {key} to list processes")
         else:
-            ask_signal(self.context, self.node, process, self._query_processes)
+            ask_signal(self.context, self.node, process, on_sent=self._query_processes)
 
     # ---- keys ----
 
@@ -537,8 +546,8 @@ class NodeScreen(Page):
         if self._visible_panel == "units":
             return self.query_one(ExpandedPanel).lines.key
         if self.focused is not None and self.focused.id == "panel-units":
-            units = probe_value(self.context.feed.status(self.node), "units")
-            return units[0].name if isinstance(units, tuple) and len(units) == 1 else ""
+            failed_units = probe_value(self.context.feed.status(self.node), "units")  # a tuple, if they are known
+            return failed_units[0].name if isinstance(failed_units, tuple) and len(failed_units) == 1 else ""
         return self._unit if "journal" in self._expanded else ""
 
     def action_logs(self) -> None:
@@ -572,6 +581,8 @@ class NodeScreen(Page):
         self.context.navigator.open_posture(self.node)
 
     def action_drain(self) -> None:
+        """Stop new jobs from starting on the node, or allow them again."""
+
         def show_message(message: str, role: str) -> None:
             self._toast(message, "error" if role == "critical" else "information")
 

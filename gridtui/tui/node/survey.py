@@ -44,7 +44,7 @@ def group_nodes(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str]
 
 
 def _describe_groups(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str], limit: int) -> dict[str, str]:
-    """Return the lines of `group_nodes` by their reason."""
+    """Do the work of `group_nodes`, but map each reason to its line: `{"no systemd": "no systemd: pi[01-03]"}`."""
     nodes_by_reason: dict[str, list[str]] = {}
     for node, reason in reasons.items():
         nodes_by_reason.setdefault(reason, []).append(node)
@@ -118,8 +118,9 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         return ((f"on {covered}", "dim"),)
 
     def compose(self) -> ComposeResult:
+        """Add the notes about missing nodes below the summary line of the base class."""
         summary, *rest = super().compose()
-        yield from (summary, TextLine("raised", cut=True, id="notes"), *rest)
+        yield from (summary, TextLine(surface="raised", cut=True, id="notes"), *rest)
 
     def on_mount(self) -> None:
         self.run_worker(self._merge, group="survey")  # type: ignore[arg-type]
@@ -177,8 +178,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             return "not available in a replay"
         if node not in self.context.fleet.nodes:
             return "no longer in the inventory"
-        reach = self.context.feed.status(node).reach
-        if reach.method is PingMethod.NONE:  # Prometheus does not know whether SSH works
+        reach = self.context.feed.status(node).reach  # the result of the monitor's latest attempt to contact it
+        if reach.method is PingMethod.NONE:  # the metrics come from Prometheus, which does not know whether SSH works
             return ""
         if reach.up:
             return ""
@@ -192,7 +193,7 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             obstacle = self._find_obstacle(node)
             if obstacle:
                 self._set_problem(node, obstacle)
-                self.reload([node])
+                self.reload([node])  # so that it is due as soon as the obstacle is gone
             elif node not in self._asking and self._due.get(node, now) <= now:
                 due.append(node)
         if due:
@@ -204,7 +205,7 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         async with asyncio.TaskGroup() as group:
             for node in nodes:
                 group.create_task(self._ask(node))
-                pause = 1 / START_RATE if self.is_current else 0  # a hidden page skips its queries
+                pause = 1 / START_RATE if self.is_current else 0  # on a hidden page, `_ask` returns at once
                 await asyncio.sleep(pause)
 
     async def _ask(self, node: str) -> None:
@@ -237,13 +238,13 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             self._outdated.clear()
             started = time.monotonic()
             rows = await asyncio.to_thread(self.build_rows, dict(self.replies), dict(self.problems))
-            is_being_removed = len(self.query("#summary, #notes, #detail")) < 3
+            is_being_removed = len(self.query("#summary, #notes, #detail")) < 3  # one of these widgets is gone
             if is_being_removed:
                 return
 
             self._show_survey_notes()
             is_loading = WAITING in self.problems.values()
-            self.set_rows(rows, "loading …" if is_loading else self.EMPTY)
+            self.set_rows(rows, empty="loading …" if is_loading else self.EMPTY)
 
             # Rest in proportion to the work, so that a flood of replies does not block the keys.
             elapsed = time.monotonic() - started

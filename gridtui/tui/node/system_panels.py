@@ -2,7 +2,10 @@
 
 Each function returns the lines of a panel that is `width` cells wide. A line is a tuple of (text, role) pairs, and the
 theme turns a role into a colour. `probe_value` returns one part of the node's last sample. If that part has no value,
-`format_missing` returns a line that says why.
+`format_missing` returns a line that says why. `format_pair(name, value)` returns a line with a name and a value, and
+`wrap_pair(name, words, width)` wraps a long value into several such lines.
+
+Some panels show the result of a query instead. Such a result has a `value`, or a `message` to show in its place.
 
 A reason is a problem that a health rule has found. It is soft, or pending, until enough samples have confirmed it.
 """
@@ -86,6 +89,7 @@ def _join_known(separator: str, *parts: str) -> str:
 def format_inventory(status: Status, width: int) -> list[StyledText]:
     """Return what the inventory says about a node, without the values that are encrypted there."""
     node = status.node
+    # `public` returns a field's value, or `<vault>` if it is encrypted.
     address = node.public("address")
     if node.port:
         port = node.public("port")
@@ -176,7 +180,7 @@ def _build_container_table(listing: Containers, width: int) -> list[PanelRow]:
             ports = "  " + text.plain(container.ports) if container.ports else ""
             engine = f"  {container.engine}" if len(listing.engines) > 1 else ""
             line = (glyph, name, (image, "text"), status, (ports, "faint"), (engine, "faint"))
-        rows.append(PanelRow(line, container.id, container))
+        rows.append(PanelRow(line, key=container.id, item=container))
     return rows
 
 
@@ -184,14 +188,19 @@ def events_rows(data: PanelData, width: int) -> Sequence[PanelRow]:
     """Events, newest first and without the node's name."""
     return LazyRows(
         data.events[::-1],
-        lambda event: event_text.format_event(event, 0, data.now),
-        lambda event: _event_search_text(event, data.now),
-        lambda event: repr(id(event)),
+        format_item=lambda event: _format_event(event, data.now),
+        search_text=lambda event: _event_search_text(event, data.now),
+        key=lambda event: repr(id(event)),
     )
 
 
+def _format_event(event: Event, now: float) -> StyledText:
+    node_name_width = 0
+    return event_text.format_event(event, node_name_width, now)
+
+
 def _event_search_text(event: Event, now: float) -> str:
-    return "".join(words for words, _ in event_text.format_event(event, 0, now))
+    return "".join(words for words, _ in _format_event(event, now))
 
 
 def units_rows(data: PanelData, width: int) -> list[PanelRow]:
@@ -199,10 +208,10 @@ def units_rows(data: PanelData, width: int) -> list[PanelRow]:
     status = data.status
     failed_units = probe_value(status, "units")
     rows = [PanelRow(line) for line in format_missing(status, failed_units, "systemd")]
-    if not rows:
+    if not rows:  # nothing is missing, so the probe has a value
         for unit in failed_units:
             line = (("✖ ", "warning"), (text.plain(unit.name), "warning"), ("  " + text.plain(unit.text), "dim"))
-            rows.append(PanelRow(line, unit.name))
+            rows.append(PanelRow(line, key=unit.name))
 
     reboot = probe_value(status, "reboot")
     if getattr(reboot, "required", False):  # the probe may have no value
@@ -274,7 +283,8 @@ def format_users(status: Status, width: int) -> list[StyledText]:
 def users_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Return who or what uses the node: the logins from its last sample, and the uses that it reported on request.
 
-    A terminal that both know is shown as a login, which also tells where it comes from and how long it has been idle.
+    A use is a sign that the node is busy, such as an open terminal. The terminals of a user who is among the logins
+    are left out, because the login tells more: where it comes from and how long it has been idle.
     """
     logins = probe_value(data.status, "users")
     logged_in = {login.user for login in logins}
@@ -282,7 +292,8 @@ def users_rows(data: PanelData, width: int) -> list[PanelRow]:
     all_uses = result.value if result and result.value else ()
     uses = [use for use in all_uses if use.kind != "terminal" or use.user not in logged_in]
 
-    # "no users logged in" would mislead above a real use. An `unseen` use is only a note about unreadable job files.
+    # Without logins, `format_users` says "no users logged in", which would mislead above a real use.
+    # A use of the kind "unseen" is not a real one, but only a note that some job files could not be read.
     is_in_use = any(use.kind != "unseen" for use in uses)
     lines = format_users(data.status, width) if logins or not is_in_use else []
     for use in uses:
@@ -297,6 +308,7 @@ def _format_reason(reason: Reason, width: int) -> list[StyledText]:
     role = STATE_ROLES[reason.state]
     prefix = f"{_STATE_GLYPHS[reason.state]} "
     lines: list[StyledText] = []
+    # With an empty name, `wrap_pair` returns each line as an indent and the text. The prefix replaces that indent.
     for _indent, (content, _role) in wrap_pair("", reason.text.split(), width, label=2):
         lines.append(((prefix, role), (content, role)))
         prefix = "  "
@@ -306,24 +318,26 @@ def _format_reason(reason: Reason, width: int) -> list[StyledText]:
 def problem_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Return each of the node's problems with its rule and threshold.
 
-    Unlike the summary, this never truncates: the fingerprint of a host key is useful only in full.
+    If the node's alerts are muted, that comes first.
+    Unlike the page's summary line, this never truncates: the fingerprint of a host key is useful only in full.
     """
     rows: list[PanelRow] = []
     mute = data.status.verdict.mute
     if mute is not None:
         description = text.plain(describe_mute(mute, data.now))
-        label = f"{MUTE_GLYPHS[mute.hush]} {description}"
+        label = f"{MUTE_GLYPHS[mute.hush]} {description}"  # `hush` is the kind of the mute, such as silenced
         rows += [PanelRow(((line, "accent"),)) for line in text.wrap(label, max(20, width))]
 
-    # A detail belongs to the very same reason, or else to one with the same rule and state.
+    # A detail has the threshold and the sample counts of a reason. Take the detail that was made for this very reason
+    # object, or else one for a reason with the same key (its rule and what it is about) and the same state.
     details_by_identity = {id(detail.reason): detail for detail in data.explanations}
     details_by_rule = {(detail.reason.key, detail.reason.state): detail for detail in data.explanations}
     for reason in data.status.verdict.reasons:
-        rows += [PanelRow(line, reason.rule) for line in _format_reason(reason, width)]
+        rows += [PanelRow(line, key=reason.rule) for line in _format_reason(reason, width)]
         detail = details_by_identity.get(id(reason)) or details_by_rule.get((reason.key, reason.state))
         explanation = _explain_reason(reason, detail, data.now)
         for line in text.wrap(explanation, max(20, width - 2)):
-            rows.append(PanelRow(((f"  {line}", "dim"),), reason.rule))
+            rows.append(PanelRow(((f"  {line}", "dim"),), key=reason.rule))
     return rows
 
 
@@ -336,7 +350,7 @@ def _explain_reason(reason: Reason, detail: ReasonDetail | None, now: float) -> 
         parts.append("now " + format_metric(reason.rule, reason.value))
     if reason.since:
         parts.append("for " + text.age(now - reason.since))
-    if detail is not None and detail.needed:
+    if detail is not None and detail.needed:  # the number of samples in a row that change the state
         parts.append(_format_sample_count(reason, detail.count, detail.needed))
     elif reason.soft:
         parts.append("pending")
@@ -344,7 +358,10 @@ def _explain_reason(reason: Reason, detail: ReasonDetail | None, now: float) -> 
 
 
 def _format_threshold(rule: str, limit: Range) -> str:
-    """Describe the range of a rule, such as `healthy up to 90%`. Its ends may be infinite."""
+    """Describe the range of a rule, such as `healthy up to 90%`. Its ends may be infinite.
+
+    Usually the values in the range are the healthy ones. With `limit.inside`, they are the unhealthy ones.
+    """
     # A healthy range starts at 0 by default, which goes without saying.
     is_default_start = limit.start == 0 and not limit.inside
     has_start = math.isfinite(limit.start) and not is_default_start

@@ -122,7 +122,7 @@ class NodePanel(Panel, can_focus=True):
         self.refresh()
 
     def on_click(self, event: events.Click) -> None:
-        if self.has_focus and event.chain > 1:
+        if self.has_focus and event.chain > 1:  # a double click
             self.post_message(self.Chosen(self.spec.name))
 
 
@@ -193,7 +193,7 @@ class ExpandedLines(Lines):
     def set_rows(self, rows: Sequence[PanelRow], follow: bool) -> None:
         """Show these rows; with `follow` the cursor goes to the end."""
         self.rows = rows
-        self.reload_lines(len(rows), len(rows) - 1 if follow else None)
+        self.reload_lines(len(rows), cursor=len(rows) - 1 if follow else None)
         # The scroll range is known only after the next layout.
         self.call_after_refresh(self._show_cursor)
 
@@ -236,17 +236,17 @@ class ExpandedPanel(Vertical):
         """Whether no journal has arrived since the panel was opened."""
 
     def compose(self) -> ComposeResult:
-        yield TextLine("base", id="expanded-title")
-        yield TextLine("base", id="expanded-head")
+        yield TextLine(surface="base", id="expanded-title")
+        yield TextLine(surface="base", id="expanded-head")
         yield ExpandedLines(id="expanded-lines")
-        yield TextLine("raised", id="expanded-detail")
+        yield TextLine(surface="raised", id="expanded-detail")
         yield Plot(CHARTS["filesystems"], id="expanded-plot")
         yield CompletingInput(
-            lambda text: (),
-            self._filter_submitted,
-            self.clear_filter,
-            self._history,
-            "filter lines by words",
+            complete=lambda text: (),
+            on_submit=self._filter_submitted,
+            on_cancel=self.clear_filter,
+            history=self._history,
+            placeholder="filter lines by words",
             id="narrow",
         )
 
@@ -265,18 +265,18 @@ class ExpandedPanel(Vertical):
         self._cache_key = None
         self._awaits_journal = True
         self.query_one(Input).display = False
-        self.set_class(spec.name == "filesystems", "-plotted")
+        self.set_class(spec.name == "filesystems", "-plotted")  # the style sheet shows the plot only with this class
         self.lines.rows = ()
-        self.lines.reload_lines(0)
+        self.lines.reload_lines(count=0)
         self.set_data(data)
         self.screen.set_focus(self.lines)
 
     def set_data(self, data: PanelData) -> None:
-        """Show new data, unless it, the width and the filter leave the rows as they are."""
+        """Show new data. The rows are built again only if their data, the node, the width or the filter has changed."""
         self._data = data
         spec = self.spec
         row_width = self.lines.size.width - 3  # without the cursor, the marker and the scrollbar
-        if spec is None or row_width <= 0:
+        if spec is None or row_width <= 0:  # not opened or not laid out yet
             return
         cache_key = (spec.cache_key(data), data.status.node.name, row_width, self._words)
         if cache_key == self._cache_key:
@@ -329,7 +329,7 @@ class ExpandedPanel(Vertical):
         item = self.lines.item
         if not item:
             return None
-        process, _branch = item
+        process, _branch = item  # the branch is the lines that connect it to its parent in the tree
         return cast("Process", process)
 
     @on(Lines.Moved)

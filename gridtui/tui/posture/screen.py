@@ -37,7 +37,7 @@ class PostureScreen(TablePage[Finding]):
     HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (80, "-wide")]  # noqa: RUF012 - as declared by Textual
 
     def __init__(self, name: str) -> None:
-        super().__init__(posture_text.COLUMNS, lambda finding: finding.id)
+        super().__init__(posture_text.COLUMNS, key=lambda finding: finding.id)
         self.node = name
         self._checking: set[str] = set()
         """The nodes whose check is running. The user may have moved on to another node."""
@@ -108,9 +108,10 @@ class PostureScreen(TablePage[Finding]):
         now = self.context.clock()
         posture = report.posture
         if posture:
-            self.fill(posture.findings, "no findings")
+            self.fill(posture.findings, empty="no findings")
         else:
-            self.fill((), "not checked yet")
+            self.fill((), empty="not checked yet")
+        # The table is only as high as its rows, which leaves the rest of the screen to the panels.
         self.table.styles.max_height = max(1, self.table.count) + self.table.HEADER_LINES
 
         # A panel takes a function that returns its lines for a width.
@@ -171,7 +172,7 @@ class PostureScreen(TablePage[Finding]):
         if finding is None or self.node not in self.context.fleet.nodes:
             return
         if not finding.playbook:
-            self.show_message(finding.advice or "no playbook fixes this finding", "text")
+            self.show_message(finding.advice or "no playbook fixes this finding", role="text")
             return
         try:
             playbook = self.context.fleet.queries.playbooks().find(finding.playbook)

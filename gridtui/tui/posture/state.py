@@ -27,8 +27,11 @@ class PostureCache:
         self._feed = feed
         self._reports: dict[str, PostureReport] = {}
         self._stale: set[str] = set()
+        """The nodes that were changed after their last check."""
         self._checking = False
+        """Whether `check_and_notify` is running."""
         self._nodes = feed.fleet.nodes
+        """The inventory to which the reports belong."""
 
     def __bool__(self) -> bool:
         return bool(self._reports)

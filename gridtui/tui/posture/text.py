@@ -80,7 +80,8 @@ def _summarise_posture(posture: Posture, now: float) -> list[StyledText]:
 def format_fleet_summary(reports: Sequence[PostureReport]) -> str:
     """Return a text such as `posture of 40 nodes: 12 with high findings, 2 did not answer`."""
     nodes = plural(len(reports), "node")
-    high_count = sum(report.posture is not None and report.posture.high > 0 for report in reports)
+    postures = [report.posture for report in reports if report.posture is not None]
+    high_count = sum(posture.high > 0 for posture in postures)  # `high` counts the findings of high severity
     result = f"{high_count} with high findings" if high_count else "no high findings"
     unanswered_count = sum(bool(report.error) for report in reports)
     if unanswered_count:
@@ -89,7 +90,7 @@ def format_fleet_summary(reports: Sequence[PostureReport]) -> str:
 
 
 def format_details(finding: Finding, width: int) -> list[StyledText]:
-    """A finding's evidence and fix."""
+    """Return what the check has seen, the playbook that fixes it or else some advice, and the finding's id."""
     lines: list[StyledText] = [((line, "text"),) for line in text.wrap(text.plain(finding.seen), width)]
     if finding.accepted:
         lines.append((("accepted in the inventory", "dim"),))
@@ -111,7 +112,7 @@ def format_drift(report: PostureReport, now: float, width: int) -> list[StyledTe
         return []
     if drift is None:
         return [(("no earlier report to compare with", "dim"),)]
-    age = text.age(now - drift.before)
+    age = text.age(now - drift.before)  # `before` is the time of the previous report
     since = f"previous report {age} ago"
     if not drift:  # nothing has changed
         return [((f"none; {since}", "dim"),)]
@@ -120,7 +121,7 @@ def format_drift(report: PostureReport, now: float, width: int) -> list[StyledTe
     lines += [(("+ ", "critical"), (text.plain(finding.title), "text")) for finding in drift.appeared]
     lines += [(("✔ ", "ok"), (text.plain(finding.title), "text"), (" fixed", "dim")) for finding in drift.resolved]
     for port in drift.opened:
-        role = "warning" if port.public else "dim"
+        role = "warning" if port.public else "dim"  # a public port is not limited to the loopback address
         lines.append((("+ ", role), (text.plain(str(port)) + " opened", "text")))
     lines += [(("- ", "dim"), (text.plain(str(port)) + " closed", "text")) for port in drift.closed]
     for change in drift.changed:

@@ -106,7 +106,7 @@ class Activity:
     percent: float | None = None
     """The progress while running."""
     status_counts: tuple[tuple[str, int], ...] = ()
-    """Each status with its count."""
+    """Each status with its count, in the order in which they are shown."""
     failed: tuple[str, ...] = ()
     """The failed nodes."""
     user: str = ""
@@ -119,7 +119,7 @@ class Activity:
 
     @property
     def ok(self) -> bool:
-        """Whether no failure is known."""
+        """Whether no failure is known. The failures are the statuses that `STATUS_STYLES` shows as critical."""
         for status, _count in self.status_counts:
             _glyph, role = STATUS_STYLES.get(status, ("", ""))
             if role == "critical":
@@ -171,7 +171,7 @@ def _column_widths(width: int) -> tuple[int, int, int]:
     gaps = 2  # one after the time, and one after the description
     space = width - glyph_width - time_width - _KIND_WIDTH - gaps
     if width >= _MIN_WIDTH_FOR_COUNT:
-        space -= _COUNT_WIDTH + _DURATION_WIDTH + 2
+        space -= _COUNT_WIDTH + _DURATION_WIDTH + 2  # two blanks follow the duration
 
     description_width = max(4, min(64, space // 2))
     result_width = max(0, space - description_width)
@@ -221,7 +221,10 @@ def entry_cells(entry: Activity) -> list[tuple[str, str]]:
 
 
 def entry_glyph(entry: Activity) -> Span:
-    """The glyph and style role of an entry: running, otherwise its worst status."""
+    """The glyph and style role of an entry.
+
+    If it is neither running nor waiting, they are those of its first status that is not OK, or else of its first one.
+    """
     if entry.running:
         return RUNNING, "accent"
     if entry.waiting:
@@ -303,6 +306,7 @@ def format_details(
     origin = _describe_origin(entry)
     lines.append(((text.fit(origin, min(width, text.width(origin))), "dim"),))
 
+    # Without `groups`, the status of each node is unknown. Show only the counts, and all nodes in one line at the end.
     if not groups and entry.status_counts:
         lines.append(tuple(format_counts(entry)))
     if entry.note:
@@ -379,11 +383,11 @@ def store_entries(entries: Sequence[Activity]) -> None:
         try:
             before = load_entries()
         except NewerFormatError:
-            raise
+            raise  # a file of a newer gridtui must not be overwritten
         except StateError:
             pass  # a damaged file must not block new entries
-        known = {entry_key(entry): entry for entry in (*before, *entries)}
-        oldest_first = sorted(known.values(), key=lambda entry: entry.started)
+        unique = {entry_key(entry): entry for entry in (*before, *entries)}
+        oldest_first = sorted(unique.values(), key=lambda entry: entry.started)
         files.write(storage_path(), _format_file(oldest_first))
 
 
@@ -443,6 +447,7 @@ def _from_json(item: Any) -> Activity | None:
         failed=failed,
         note=note,
     )
+    # The file does not say who made an entry. Those of the running dashboard are listed from its memory instead.
     return replace(entry, id=("stored", *entry_key(entry)), user="another dashboard")
 
 

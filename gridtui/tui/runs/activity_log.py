@@ -71,6 +71,7 @@ class ActivityLog:
         self._stored_entries: Sequence[Activity] = ()
         """The entries from the activity file, including this dashboard's."""
         self._audited: Sequence[Activity] = ()
+        """The entries from the audit logs, oldest first."""
         self._unsaved: list[Activity] = []
         self._save_task: asyncio.Task[None] | None = None
         self._files_version: tuple[object, ...] = ()
@@ -134,7 +135,15 @@ class ActivityLog:
 
         now = self._feed.now()
         entry = Activity(
-            object(), kind, description, now, names, len(names), status_counts=counts, failed=failed, note=note
+            id=object(),  # differs from every other id
+            kind=kind,
+            description=description,
+            started=now,
+            names=names,
+            count=len(names),
+            status_counts=counts,
+            failed=failed,
+            note=note,
         )
         self._changes.append(entry)
         del self._changes[:-MAX_ENTRIES]
@@ -151,13 +160,14 @@ class ActivityLog:
             await self._save_task
 
     async def _save(self) -> None:
+        """Write the unsaved changes to the activity file, including those that arrive in the meantime."""
         while self._unsaved:
             entries = self._unsaved
             self._unsaved = []
             try:
                 await asyncio.to_thread(activity.store_entries, entries)
             except GridtuiError as error:
-                self._storage.report_error("deeds", error)
+                self._storage.report_error("deeds", error)  # the activity file is `deeds.json`
 
     # ---- other sources ----
 
@@ -182,7 +192,7 @@ class ActivityLog:
     async def _read(self) -> bool:
         """Read the job queue, and the files if they have changed. Return whether anything is new."""
         queue = self._feed.source.jobs
-        submissions: list[SubmissionProgress] = []
+        submissions: list[SubmissionProgress] = []  # a submission is one job, or an array of jobs
         for stage in SubmissionStage:
             submissions += queue.progress(group=stage, limit=MAX_SUBMISSIONS)
         files_version = await asyncio.to_thread(self._read_files_version)
@@ -205,7 +215,10 @@ class ActivityLog:
         return logged_runs, logged_entries, activity.load_entries()
 
     def _read_files_version(self) -> tuple[object, ...]:
-        """A value that changes whenever there is something new to read."""
+        """A value that changes whenever there is something new to read.
+
+        It covers the joblog, the stored playbook runs, the activity file and the audit logs. Blocks.
+        """
         state: list[object] = []
         for folder in (joblog.log_directory(), joblog.log_directory().parent / "playbooks"):
             try:
@@ -235,6 +248,7 @@ class ActivityLog:
 
     def _logged_elsewhere(self) -> list[Activity]:
         """The entries from the joblog and from stored playbook runs, without those of this dashboard's operations."""
+        # A command's `log` and a playbook run's `folder` are the paths at which their results are stored.
         own_paths = {operation.log for operation in self._operations if isinstance(operation, ExecOperation)}
         own_paths |= {operation.folder for operation in self._operations if isinstance(operation, PlaybookOperation)}
         return [
@@ -262,8 +276,12 @@ class ActivityLog:
         return entries + self._changes
 
     def _is_running_here(self, entry: Activity) -> bool:
-        """Whether a stored run is the one in progress here, whose directory is unknown until it ends."""
-        if entry.kind is not ActivityKind.PLAYBOOK or entry.status_counts:
+        """Whether an entry is a stored playbook run that this dashboard is still running.
+
+        The operation learns its directory only at its end, so until then the run is recognised by its nodes.
+        """
+        has_ended = bool(entry.status_counts)
+        if entry.kind is not ActivityKind.PLAYBOOK or has_ended:
             return False
         return any(
             isinstance(operation, PlaybookOperation) and operation.running and set(entry.names) == set(operation.names)
@@ -315,15 +333,17 @@ class ActivityLog:
 
         # Replay the events, with a clock that shows the time of the current event.
         now = run.time
-        run_state = PlaybookRunState(run.nodes, lambda: now, run.check)
+        is_dry_run = run.check
+        run_state = PlaybookRunState(run.nodes, lambda: now, is_dry_run)
         async for event_time, event in artefacts.read_events(run):
             now = event_time
             run_state.on_progress(event)
         run_state.finish(PlaybookResult(run.run, run.folder, artefacts.read_outcomes(run)))
 
-        plan = PlaybookPlan(tuple(Playbook(name, Path(name)) for name in run.playbooks), check=run.check)
+        plan = PlaybookPlan(tuple(Playbook(name, Path(name)) for name in run.playbooks), check=is_dry_run)
+        has_guards = bool(run.changes)  # the ids of the changes that the nodes can roll back
         operation = PlaybookOperation(
-            plan, run_state, run_state.names, run.time, stored=True, guarded=bool(run.changes)
+            plan, run_state, run_state.names, started=run.time, stored=True, guarded=has_guards
         )
         operation.duration = max((outcome.seconds for outcome in run_state.outcomes.values()), default=0.0)
         return operation
@@ -344,7 +364,8 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
 def _read_audit_entries(written: Container[int]) -> list[Activity]:
     """Read the newest entries of all users' audit logs.
 
-    Omits this user's jobs, which the queue lists, and the records whose numbers this dashboard has `written`.
+    Each user has a log, in which the records are numbered. Omitted are the records without any node, this user's jobs,
+    which the queue lists, and those that this dashboard has `written`, which it lists itself.
     """
     own_log = audit_log.own_path().stem
     records = []
@@ -357,6 +378,7 @@ def _read_audit_entries(written: Container[int]) -> list[Activity]:
 
 def _audit_entry(record: AuditRecord, is_own: bool) -> Activity:
     """The entry for an audit record. `is_own` says whether the record is from this user's log."""
+    # The user's own pushes and shells have tabs of their own. All other records go to the tab "audit".
     if is_own and record.kind in (ActivityKind.PUSH, ActivityKind.SHELL):
         kind = ActivityKind(record.kind)
         description = record.what
@@ -368,8 +390,10 @@ def _audit_entry(record: AuditRecord, is_own: bool) -> Activity:
     for status, names in record.results.items():
         statuses += [status] * len(names)
 
+    # A change may be logged when it starts and again when it ends. The first number keeps the id the same.
+    first_number = record.start or record.number
     return Activity(
-        id=("audit", record.log, record.start or record.number),
+        id=("audit", record.log, first_number),
         kind=kind,
         description=description,
         started=record.time,
@@ -416,18 +440,20 @@ def _identify_change(source: object) -> Hashable:
     if isinstance(source, AuditRecord):
         description = source.what
         if source.kind == "playbook":
-            description, _, _options = description.partition(" -")
+            description, _, _options = description.partition(" -")  # only the audit log has the options
         results: list[tuple[str, str]] = []
         for status, names in source.results.items():
             results += [(name, status) for name in names]
         return source.kind, description, frozenset(results)
 
     if isinstance(source, joblog.LoggedRun):
+        # Mask and cut the command as the audit log does.
         description = clean(mask_secrets(_describe_command(source)), MAX_TEXT)
         return "exec", description, frozenset((result.node, str(result.status)) for result in source.outcomes)
 
     run = cast("StoredRun", source)
     kind = "dry run" if run.check else "playbook"
+    # A run that has not ended has no outcomes. The audit log then has only the record of its start.
     statuses = dict.fromkeys(run.nodes, STARTED) if run.outcomes is None else run.outcomes
     return kind, " ".join(run.playbooks), frozenset(statuses.items())
 
@@ -484,6 +510,7 @@ def stored_run_entry(run: StoredRun) -> Activity:
 
 
 def _shell_status(shell: ShellSession) -> str:
+    """Return the status of a shell: suspended ("stopped"), open, killed or disconnected ("lost"), or closed."""
     if shell.stopped:
         return "stopped"
     if shell.open:
@@ -515,14 +542,15 @@ def _shell_entry(shell: ShellSession) -> Activity:
 
 def _submission_entry(submission: SubmissionProgress) -> Activity:
     """The entry for a job, or for all jobs of an array."""
+    # `counts` has the number of jobs in each state that occurs.
     unfinished = any(state not in ENDED for state in submission.counts)
-    running = any(state in PLACED for state in submission.counts)
+    running = any(state in PLACED for state in submission.counts)  # a job is on a node
     seconds = None
     if not unfinished and submission.started is not None and submission.ended is not None:
         seconds = submission.ended - submission.started
 
     array_mark = "[]" if submission.array else ""
-    display_order = list(text.GLYPHS)
+    display_order = list(text.GLYPHS)  # all states of a job
     states = sorted(submission.counts, key=display_order.index)
     return Activity(
         id=("job", submission.number),

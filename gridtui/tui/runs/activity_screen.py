@@ -1,7 +1,11 @@
 """The activity screen: list, open and repeat running and past operations.
 
 Each row is an entry of the activity log. An entry's `source` is the object that it was built from: an operation of this
-dashboard, a command from the joblog, a stored playbook run, a shell, a job's submission or an audit record.
+dashboard, a command from the joblog, a stored playbook run, a shell, a job's submission or an audit record. The
+joblog holds the results of earlier commands, and a submission is one job or an array of jobs.
+
+`StyledText` is a tuple of (text, role) pairs, and a role names a style. `TextLine.show` takes each line as a list of
+such texts for its left side, and one for its right side. The inherited `_known` drops names that the inventory lacks.
 """
 
 from __future__ import annotations
@@ -77,7 +81,7 @@ def _is_repeatable(entry: Activity) -> bool:
     if entry.running:
         return False
     if isinstance(entry.source, LoggedRun):
-        return not entry.source.stdin  # the joblog does not store standard input
+        return not entry.source.stdin  # the joblog notes that there was standard input, but not its content
     return isinstance(entry.source, Operation)
 
 
@@ -124,6 +128,7 @@ class ActivityScreen(NodeListPage):
         super().__init__()
         self._entries: list[Activity] = []
         self._tab = 0
+        """The index of the current tab in `TABS`."""
         self._details_cache: _CachedDetails | None = None
         self._details_valid_until = 0.0
 
@@ -132,7 +137,7 @@ class ActivityScreen(NodeListPage):
         return "activity"
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield TextLine(cut=True, id="tabs")
         yield ColumnTitles(format_titles)
         yield ActivityLines(id="list")
@@ -218,8 +223,9 @@ class ActivityScreen(NodeListPage):
         entry = self._selected_entry()
         if entry is None:
             return False
-        if action == "open_entry":
+        if action == "open_entry":  # without a source, there may still be a node to open
             return entry.source is not None or super().applies("show_node")
+        # "repeat" runs an entry again on all of its nodes, and "rerun" only where it has failed.
         if entry.kind is ActivityKind.JOB:
             has_jobs_to_retry = any(state in ("failed", "lost", "cancelled") for state, _ in entry.status_counts)
             return action == "rerun" and has_jobs_to_retry
@@ -277,7 +283,7 @@ class ActivityScreen(NodeListPage):
             elif len(entry.names) == 1 and self._known(entry.names):
                 self.context.navigator.open_node(entry.names[0])
             else:
-                self.show_message("no further details", "text")
+                self.show_message("no further details", role="text")
         except GridtuiError as error:
             self.show_message(str(error))
 
@@ -322,7 +328,7 @@ class ActivityScreen(NodeListPage):
             self._repeat(entry, entry.names)
 
     def _refuse(self, message: str) -> None:
-        self.show_message(message, "text")
+        self.show_message(message, role="text")
 
     def _repeat(self, entry: Activity, names: Collection[str]) -> None:
         """Repeat an entry on the nodes `names`. The screen for its kind opens, and asks for confirmation."""
@@ -342,7 +348,7 @@ class ActivityScreen(NodeListPage):
         elif isinstance(source, PushOperation):
             screen = self.context.navigator.singleton(PushScreen)
             self._open_run_screen(screen, known, lambda: screen.repeat(source, known))
-        elif isinstance(source, PlaybookOperation) and not source.stored:
+        elif isinstance(source, PlaybookOperation) and not source.stored:  # it was started here, not loaded from disk
             self._repeat_playbook(source, known)
         elif entry.kind is ActivityKind.PLAYBOOK:
             self._refuse("cannot repeat: the variables were not stored; select the playbook again")
@@ -366,17 +372,21 @@ class ActivityScreen(NodeListPage):
         screen = self.context.navigator.singleton(ExecScreen)
         self._open_run_screen(screen, names, lambda: screen.run_task(task, names, ask=True))
 
-    def _open_run_screen(self, screen: RunScreen, names: Sequence[str], call: Callable[[], None]) -> None:
-        """Open a run screen and call `call` there, unless an operation is in progress on it."""
+    def _open_run_screen(self, screen: RunScreen, names: Sequence[str], start: Callable[[], None]) -> None:
+        """Open the screen for commands, pushes or playbooks, with the nodes `names` as its targets.
+
+        `start` is called once the screen is shown, unless another operation is in progress on it.
+        """
         screen.set_targets(self._known(names))
         if not screen.running:
-            screen.call_when_shown(call)
+            screen.call_when_shown(start)
         self.context.navigator.show(screen)
 
     def _retry(self, submission: SubmissionProgress) -> None:
         """Retry the failed jobs of a submission, after confirmation."""
 
         def retry_jobs() -> str:
+            """Queue the jobs again, and return the message for the user."""
             count = len(self.context.queue.jobs.retry([JobId(submission.number)]))
             if not count:
                 return "nothing to retry"
