@@ -5,6 +5,9 @@ completion and the column dialog all follow from that entry.
 
 Widths are in terminal cells. Styled text is a tuple of (text, role) pairs. A role, such as "dim" or "critical", is a
 name that the theme turns into a colour. "Trips" are the round trips of pings.
+
+A node's "verdict" is the monitor's judgement of its health, with one "reason" for each problem. A node has `no_data`
+while it has no current values, as when it is unreachable. `text.fit` pads or truncates a text to a width.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ _LOST_OR_ANSWERED = re.compile(r"×+|[^×]+")
 """A run of lost pings in a sparkline, or a run of anything else."""
 _SYSTEM_FILLER = re.compile(r" (GNU/)?Linux| \(.*\)")
 """The parts of `Debian GNU/Linux 12 (bookworm)` that are left out."""
+_SPARKLINE_ROLE = "flow0"
 GUTTER = 2
 """Cells left of the first column, for the cursor and the marker."""
 INDENT = "  "
@@ -171,13 +175,13 @@ def metric_column(
     def cell(data: CellData, column_width: int) -> StyledText:
         value = data.metric(metric)
         role = _choose_value_role(data, metric, value)
-        is_blank = value is None and name in OPTIONAL
+        is_blank = value is None and name in OPTIONAL  # a node without a GPU, for example, is not "unknown"
         digits = "" if is_blank else form(value)
         number = (text.fit(digits, min(width, column_width), right=True), role)
         if column_width <= width:
             return (number,)
 
-        bar_role = "" if role == "text" else role
+        bar_role = "" if role == "text" else role  # with "", the percentage decides the colour
         return (number, (" ", role), *format_bar(value, column_width - width - 1, bar_role))
 
     group_total = ColumnTotal(metric, form, summed=total == "sum") if total else None
@@ -200,7 +204,7 @@ def _flatten(sparkline: str) -> str:
     return sparkline.replace(highest, lowest)
 
 
-def _history_column(name: str, priority: int, default_from: int, *metrics: str, min_top: float = 0.0) -> FleetColumn:
+def _history_column(name: str, *metrics: str, priority: int, default_from: int, min_top: float = 0.0) -> FleetColumn:
     """Define a column such as `cpu~`, with a sparkline of the sum of `metrics`.
 
     By default, the values are percentages. With `min_top`, they are rates: the scale then ends at the largest value,
@@ -213,18 +217,23 @@ def _history_column(name: str, priority: int, default_from: int, *metrics: str, 
         values = series[0]
         if len(series) > 1:
             values = [sum(samples) for samples in zip(*series, strict=False)]
-        sparkline = text.ticks(values, width, fixed_top, min_top)
-        role = "faint" if data.stale else "flow0"
+        sparkline = text.ticks(values, width, high=fixed_top, least=min_top)
+        role = "faint" if data.stale else _SPARKLINE_ROLE
         return ((_flatten(sparkline), role),)
 
     subject = name.removesuffix("~")
     title = subject.upper() + " TREND"
     about = f"history of {subject}"
-    return FleetColumn(name, title, 9, priority, cell, live=True, default_from=default_from, about=about)
+    return FleetColumn(
+        name, title, min_width=9, priority=priority, cell=cell, live=True, default_from=default_from, about=about
+    )
 
 
 def _choose_value_role(data: CellData, metric: str, value: float | None) -> str:
-    """Return the role of a metric's value: the colour of a problem if a health rule about that metric reports one."""
+    """Return the role of a metric's value: the colour of a problem if a health rule about that metric reports one.
+
+    A rule is about a metric if their names begin with the same word, as `mem.free` and `mem` do.
+    """
     if value is None or data.stale:
         return "faint"
 
@@ -242,6 +251,7 @@ def _choose_value_role(data: CellData, metric: str, value: float | None) -> str:
 def _state_cell(data: CellData, width: int) -> StyledText:
     """Show the glyph and the label of the node's state."""
     state = data.state
+    # EXPLAINED is a node behind a failed gateway. Its own label, such as `behind gw1`, goes into the column WHY.
     label = STATE_LABELS[state.kind] if state.kind is StateKind.EXPLAINED else state.label
     # `down: exporter` is too wide. It also says no more than `down`, because such a node has no other layer.
     label = label.removesuffix(f": {Layer.EXPORTER}")
@@ -264,7 +274,8 @@ def _name_cell(data: CellData, width: int) -> StyledText:
 def _age_key(status: Status) -> float | None:
     """Return minus the start time of a node's problem, which sorts like its age. None means no problem."""
     verdict = status.verdict
-    has_problem = verdict.since and verdict.known and verdict.state is not State.OK
+    was_checked = verdict.since and verdict.known
+    has_problem = was_checked and verdict.state is not State.OK
     return -verdict.problem_since if has_problem else None
 
 
@@ -276,14 +287,14 @@ def _age_cell(data: CellData, width: int) -> StyledText:
 
 
 def _rtt_cell(data: CellData, width: int) -> StyledText:
-    """Show the round-trip time of the last ping."""
+    """Show the round-trip time of the last ping, `lost` if it got no reply, or `local` for this machine."""
     trips = data.status.trips
     if trips.method is PingMethod.LOCAL:
         content = "local"
         role = "dim"
     elif trips.last is None and trips.sent:
         content = "lost"
-        role = "critical" if trips.received else "faint"
+        role = "critical" if trips.received else "faint"  # a node that never replies may just block pings
     else:
         content = rounding.round_trip(trips.last)
         role = _choose_value_role(data, "rtt", trips.last)
@@ -294,11 +305,11 @@ def _trips_cell(data: CellData, width: int) -> StyledText:
     """Show a sparkline of recent round trips, in which lost pings have the colour of a problem."""
     sparkline = _flatten(text.spark(data.trips, width, MIN_RTT_RANGE))
     if text.LOST not in sparkline:
-        return ((sparkline, "flow0"),)
+        return ((sparkline, _SPARKLINE_ROLE),)
 
     spans = []
     for run in _LOST_OR_ANSWERED.findall(sparkline):
-        role = "critical" if run[0] == text.LOST else "flow0"
+        role = "critical" if run[0] == text.LOST else _SPARKLINE_ROLE
         spans.append((run, role))
     return tuple(spans)
 
@@ -331,7 +342,7 @@ def _why_cell(data: CellData, width: int) -> StyledText:
     mute = data.status.verdict.mute
     is_dimmed = mute is not None or data.state.kind is StateKind.UP
     role = "dim" if is_dimmed else data.state.role
-    prefix = " " if mute is None else f" {MUTE_GLYPHS[mute.hush]} "
+    prefix = " " if mute is None else f" {MUTE_GLYPHS[mute.hush]} "  # `hush` is that kind
     content = prefix + fit_causes(causes, width - len(prefix))
     return ((text.fit(content, width), role),)
 
@@ -383,7 +394,9 @@ def _fact_column(name: str, width: int, read: Callable[[Status], str], about: st
         return padded or None
 
     title = " " + name.upper()
-    return FleetColumn(name, title, width, 20, cell, key, default_from=200, descending=False, about=about)
+    return FleetColumn(
+        name, title, width, priority=20, cell=cell, key=key, default_from=200, descending=False, about=about
+    )
 
 
 def _posture_cell(data: CellData, width: int) -> StyledText:
@@ -438,17 +451,17 @@ def _rtt_key(status: Status) -> float | None:
 _RTT_MEAN = ColumnTotal("rtt", rounding.round_trip)
 _LOSS_MEAN = ColumnTotal("loss", rounding.loss)
 COLUMNS: tuple[FleetColumn, ...] = (
-    # The two numbers are the minimum width and the priority. In `_history_column`, they are the priority and the
-    # table width from which the column is shown by default. `sys.maxsize` means that it is never shown by default.
+    # Two numbers in a row are the minimum width and the priority.
+    # `default_from=sys.maxsize` means that a column is never shown by default.
     FleetColumn(
         "name", "NODE", 10, 0, _name_cell, lambda status: status.node.name, descending=False, about="node name"
     ),
     FleetColumn("state", "STATE", 1, 1, _state_cell, _state_key, descending=False, about="health"),
     FleetColumn("age", "AGE", 4, 3, _age_cell, _age_key, right=True, descending=False, about="age of the problem"),
     metric_column("cpu", "CPU", 4, 4, "cpu", text.percent, about="CPU in use"),
-    _history_column("cpu~", 12, 140, "cpu"),
+    _history_column("cpu~", "cpu", priority=12, default_from=140),
     metric_column("mem", "MEM", 4, 4, "mem", text.percent, about="memory in use"),
-    _history_column("mem~", 18, sys.maxsize, "mem"),  # flat on most fleets
+    _history_column("mem~", "mem", priority=18, default_from=sys.maxsize),  # flat on most fleets
     metric_column("disk", "DISK", 5, 6, "disk", text.percent, about="fullest file system"),
     metric_column("load.cpu", "LOAD/CPU", 8, 8, "load.cpu", rounding.load, about="load average per CPU"),
     replace(metric_column("load", "LOAD", 5, 8, "load", rounding.load, about="load average"), default_from=sys.maxsize),
@@ -456,7 +469,7 @@ COLUMNS: tuple[FleetColumn, ...] = (
     metric_column("temp", "TEMP", 5, 11, "temp", text.degrees, about="hottest sensor"),
     metric_column("rx", "RX/s", 5, 14, "net.rx", rounding.traffic, total="sum", about="bytes received"),
     metric_column("tx", "TX/s", 5, 14, "net.tx", rounding.traffic, total="sum", about="bytes sent"),
-    _history_column("net~", 17, 200, "net.rx", "net.tx", min_top=10_240.0),
+    _history_column("net~", "net.rx", "net.tx", priority=17, default_from=200, min_top=10_240.0),
     metric_column("uptime", "UP", 5, 15, "uptime", rounding.age, total="", about="time since boot"),
     FleetColumn("rtt", "RTT", 6, 5, _rtt_cell, _rtt_key, right=True, live=True, total=_RTT_MEAN, about="round trip"),
     FleetColumn(
@@ -475,8 +488,8 @@ COLUMNS: tuple[FleetColumn, ...] = (
         cell=_updates_cell,
     ),
     FleetColumn("users", " USERS", 12, 7, _users_cell, live=True, about="who works there, or free"),
-    _fact_column("system", 19, format_system, "distribution"),
-    _fact_column("kernel", 22, format_kernel, "kernel release"),
+    _fact_column("system", width=19, read=format_system, about="distribution"),
+    _fact_column("kernel", width=22, read=format_kernel, about="kernel release"),
     FleetColumn("why", " WHY", 26, 2, _why_cell, about="cause of the problem"),
     FleetColumn("labels", "LABELS", 22, 21, _labels_cell, format_labels, descending=False, about="inventory labels"),
 )
@@ -544,10 +557,13 @@ def arrange_columns(
     sort: str = "",
     asked: Sequence[str] = (),
 ) -> TableLayout:
-    """Choose and stretch the columns that fit `width` cells.
+    """Choose and stretch the columns that fit `width` cells. `longest_name` is the width of the longest node name.
 
-    `without` names the columns that have no data. `only` is the user's choice and order, if there is one. The column
-    `sort` replaces less important ones, and so do those that the filter has `asked` for.
+    `without` names the columns that have no data, and may contain the flag `FAR`. `only` is the user's choice and order
+    of columns, if there is one.
+
+    `sort` is the sort column. `asked` are the columns that show why nodes match the filter, such as USERS in a search
+    for a user. If one of these does not fit, it replaces less important columns.
     """
     gap = 2 if width >= 200 else 1
     wanted = {sort, *asked}.intersection(BY_NAME)
@@ -561,12 +577,13 @@ def arrange_columns(
     candidates = {name: BY_NAME[name] for name in names if name not in hidden}
     if "rtt" in candidates and FAR in without:
         candidates["rtt"] = replace(candidates["rtt"], priority=_NEAR_RTT_PRIORITY)
-    if "users" in candidates and "users" in asked:
+    if "users" in candidates and "users" in asked:  # wider, so that more of the names are visible
         candidates["users"] = replace(candidates["users"], min_width=24)
     columns = list(candidates.values())
 
     widths = _share_width(columns, width, gap, longest_name, are_chosen=bool(only))
-    if not wanted.issubset(widths):
+    is_wanted_column_missing = not wanted.issubset(widths)
+    if is_wanted_column_missing:
         promoted = [_promote(column, sort, asked) for column in columns]
         widths = _share_width(promoted, width, gap, longest_name, are_chosen=bool(only))
 
@@ -597,7 +614,8 @@ def _share_width(
 ) -> dict[str, int]:
     """Add and widen columns by priority while there is space. Return the width of each column that fits, by name.
 
-    `are_chosen` says that the user has chosen these columns.
+    `are_chosen` says that the user has chosen these columns. `gap` is the number of cells between two columns. A step
+    that does not fit is skipped, but later and smaller ones may still be taken.
     """
     name_padding = 1 if table_width >= 100 else 0
     full_name_width = max(longest_name + name_padding, BY_NAME["name"].min_width)
@@ -616,7 +634,10 @@ def _share_width(
 
         needed = 0
         for name, width in new_widths.items():
-            needed += width - widths[name] if name in widths else width + gap
+            if name in widths:
+                needed += width - widths[name]
+            else:
+                needed += width + gap
         if needed <= space:
             widths |= new_widths
             space -= needed
@@ -637,6 +658,8 @@ def _plan_steps(
     If the user has chosen the columns, all of them are added before any gets a bar or wider text. Only the column
     STATE grows as early as usual.
     """
+    # At first, long names get only a limited width, and always leave two cells for the state's glyph and a gap. A later
+    # step of `_GROWTH` may widen them to `full_name_width`, which fits the longest name.
     name_limit = 16 if table_width < 110 else 24
     first_name_width = max(0, min(full_name_width, name_limit, table_width - GUTTER - 2))
 

@@ -2,6 +2,10 @@
 
 Values are measurements, such as the CPU in use. Facts rarely change, such as the kernel. A bounded metric has a fixed
 scale, as percentages do. Styled text is a tuple of (text, role) pairs, and the theme turns a role into a colour.
+
+Of a `DisplayMetric`, `high` is the top of the scale, or None if it is not bounded. `bad` says which values are bad:
+"high", "low", or "" for neither. `form` formats a value. A node has `no_data` while it has no current values, as when
+it is unreachable. The posture is a node's security score.
 """
 
 from __future__ import annotations
@@ -135,11 +139,12 @@ def value_rows(
     lines = [_format_header(statuses, column_width, chosen), tuple(state_row)]
 
     for metric in METRICS:
-        if metric.name == "state":
+        if metric.name == "state":  # it has its own row above
             continue
         if metric.name == "posture":
             values = scores
         else:
+            # The second argument of `value` is the posture, which the other metrics do not need.
             values = [
                 None if state.no_data else metric.value(status, None)
                 for status, state in zip(statuses, states, strict=True)
@@ -290,9 +295,9 @@ def _collect_facts(statuses: Sequence[Status]) -> list[_Fact]:
 
 
 def _format_fact_row(fact: _Fact, column_width: int) -> StyledText:
-    """Return the row of a fact, with a sign before each value that differs from the most common one.
+    """Return the row of a fact, with `≠` before each value that differs from the most common one.
 
-    Lists omit the items that all nodes share.
+    If no value occurs twice, all get the sign. Lists omit the items that all nodes share.
     """
     known = [value for value in fact.values if value]
     most_common, count = Counter(known).most_common(1)[0]
@@ -356,7 +361,7 @@ class CompareScreen(Page):
         for metric in WITH_HISTORY:
             widget_id = "plot-" + metric.name.replace(".", "-")
             self._plots[metric.name] = Plot(build_chart(metric), id=widget_id)
-        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
+        self.plots = PagePlots(self, request=self._request_plots, on_draw=self._draw_plots)
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -377,7 +382,7 @@ class CompareScreen(Page):
         return node_cells(self.context.feed.status(self.node), self.context.posture.posture(self.node))
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         with CompareBody(id="body"):
             yield Panel("Values and distance from the median", id="values")
             yield Panel("Facts that differ", id="facts")
@@ -390,11 +395,14 @@ class CompareScreen(Page):
         self.set_focus(self.query_one("#body"))
 
     def on_screen_resume(self) -> None:
-        self.update_view(True)
+        self.update_view(changed=True)
         self.plots.draw()
 
     def update_view(self, changed: bool) -> None:
-        """Show the current data. Nodes that have left the inventory are dropped, and the page closes with the last."""
+        """Show the current data. `changed` is true if states or facts have changed, and not only numbers.
+
+        Nodes that have left the inventory are dropped. If none is left, the page closes.
+        """
         context = self.context
         names = [name for name in self.names if name in context.fleet.nodes]
         if not names:
@@ -431,7 +439,7 @@ class CompareScreen(Page):
     def _request_plots(self) -> PlotRequest:
         """Return which history to load: all metrics of all nodes, for the width of the narrowest plot."""
         widths = [plot.cells for plot in self._plots.values() if plot.display and plot.cells]
-        return PlotRequest(tuple(self.names), list_series(*self._plots), min(widths, default=0))
+        return PlotRequest(nodes=tuple(self.names), series=list_series(*self._plots), cells=min(widths, default=0))
 
     def _draw_plots(self) -> None:
         """Draw one curve per node in every plot. A plot without data is hidden, except that of the CPU."""
@@ -440,8 +448,11 @@ class CompareScreen(Page):
         for metric, plot in self._plots.items():
             curves = []
             for number, name in enumerate(self.names):
+                # A track is the history of one metric. Only the plot of round trips also shows lost pings.
                 loss = timeline.track(name, "loss") if metric == "rtt" else Track()
-                curves.append(Curve("", timeline.track(name, metric), curve_role(number), LETTERS[number], loss.means))
+                track = timeline.track(name, metric)
+                curve = Curve(name="", track=track, role=curve_role(number), letter=LETTERS[number], loss=loss.means)
+                curves.append(curve)
             # The selected node is drawn last, and so on top.
             curves.append(curves.pop(self.chosen))
 
@@ -460,7 +471,7 @@ class CompareScreen(Page):
     def _pick(self, step: int) -> None:
         """Select the next (`step` 1) or previous (`step` -1) node."""
         self.chosen = (self.chosen + step) % len(self.names)
-        self.update_view(False)
+        self.update_view(changed=False)
         self.plots.draw()
 
     def action_open(self) -> None:
@@ -475,7 +486,7 @@ class CompareScreen(Page):
             return
         del self.names[self.chosen]
         self.chosen = min(self.chosen, len(self.names) - 1)
-        self.update_view(False)
+        self.update_view(changed=False)
 
     def action_back(self) -> None:
         if self.is_active:  # the key may repeat before the screen closes

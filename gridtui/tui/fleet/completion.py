@@ -5,6 +5,9 @@ range of nodes (`web[01-20]`), a group (`@web`) or a condition (`load>4`). A con
 value. The field is a metric, a label from the inventory, or a fact that nodes report, such as `kernel`.
 
 A `Word` is a suggested word with its description.
+
+`Completion(text, word, help, final)` is a suggestion: the whole input after it is accepted, the word to list,
+and its help. It is not `final` if the user must type more.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ _NUMBERED = re.compile(r"(.*?)(\d{1,9})(\D*)", re.ASCII)
 _NAME = re.compile(r"[A-Za-z0-9_](?:[A-Za-z0-9_.-]*[A-Za-z0-9_])?", re.ASCII)
 """A name of a node or group that needs no quotes, such as `web-1.eu`."""
 _LABEL = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*", re.ASCII)
+"""A label's name that can be the field of a condition, such as `site`."""
 FACTS: Mapping[str, Callable[[Facts], tuple[str, ...]]] = {
     "os": lambda facts: (facts.os,),
     "os.version": lambda facts: (facts.os_version,),
@@ -125,7 +129,10 @@ class SelectionIndex:
 
     @cached_property
     def labels(self) -> Mapping[str, Mapping[str, int]]:
-        """The node count for each value of each label."""
+        """The node count for each value of each label, the most common first, as in `{"site": {"oslo": 8, "rome": 2}}`.
+
+        Empty values are left out, and so are labels whose names cannot be used in a condition.
+        """
         counts: dict[str, Counter[str]] = {}
         for node in self._nodes.values():
             for label, value in node.labels.items():
@@ -153,7 +160,10 @@ class SelectionIndex:
         return sets
 
     def facts(self, field: str) -> Mapping[str, int]:
-        """Return the current node count for each value of a fact. Values that are not clean text are left out."""
+        """Return the current node count for each value of a fact, such as `kernel`.
+
+        Values are left out if `clean` would change them, for example because they contain control characters.
+        """
         read = FACTS[field]
         values: list[str] = []
         for name in self._nodes:
@@ -173,7 +183,10 @@ def _count_words(words: Iterable[str]) -> dict[str, int]:
 
 
 def _merge_padded(numbers_by_pattern: Mapping[_NamePattern, set[int]]) -> dict[_NamePattern, set[int]]:
-    """Move numbers without padding to the padded pattern of the same width: `web10` belongs with `web01` to `web09`."""
+    """Add the numbers that need no padding to a padded pattern of their width, if there is one.
+
+    For example, `web10` has no leading zero, but belongs with `web01` to `web09`. Other numbers keep the padding 0.
+    """
     merged: dict[_NamePattern, set[int]] = {}
     for (prefix, suffix, padding), numbers in numbers_by_pattern.items():
         if padding:
@@ -222,10 +235,11 @@ def last_token(text: str) -> LastToken:
                 return LastToken("nothing", position)
             bare_word = ""
             position += 1
+        # From here on, an operand is expected.
         elif char == "(":
             open_parentheses += 1
             position += 1
-        elif char == "!":
+        elif char == "!":  # before an operand, it negates that operand
             position += 1
         elif char in _INVALID_STARTS:
             return LastToken("nothing", position)
@@ -276,13 +290,13 @@ def complete(text: str, index: SelectionIndex) -> list[Completion]:
 
     if token.kind == "operand":
         for word, description, is_complete in _match_operands(token.typed, index):
-            completions.append(Completion(before + word, word, description, is_complete))
+            completions.append(Completion(before + word, word, description, final=is_complete))
 
     elif token.kind == "value":
         typed = token.typed.lstrip(_QUOTES)
         for value, description in best_matches(typed, _list_values(token.field, index)):
             quoted = quote(value)
-            if quoted:
+            if quoted:  # "" means that a selection cannot express the value
                 completions.append(Completion(before + quoted, value, description))
 
     elif token.kind == "operator":
@@ -299,7 +313,8 @@ def complete(text: str, index: SelectionIndex) -> list[Completion]:
 def quote(value: str) -> str:
     """Return a value as a selection needs it, in quotes if necessary.
 
-    Return "" if it cannot be quoted, or if it would act as a pattern.
+    Return "" if it would act as a pattern, if it has both kinds of quotes, or if it is not safe to show in a terminal,
+    so that `clean` changes it.
     """
     is_pattern = any(char in "*?[]" for char in value)
     if is_pattern or clean(value) != value:
@@ -324,12 +339,17 @@ class _Operand(NamedTuple):
 
 
 def _match_operands(typed: str, index: SelectionIndex) -> list[_Operand]:
-    """Return the operands that match what has been `typed`, best first."""
+    """Return the operands that match what has been `typed`, best first.
+
+    After `@`, these are only groups. Otherwise the order is: the comparisons if `typed` is a whole field (`load>`,
+    `load<`), a few groups, and then all other matches.
+    """
     if typed.startswith("@"):
         groups = ((word.removeprefix("@"), description) for word, description in _list_groups(index))
         matches = best_matches(typed.removeprefix("@"), groups)
         return [_Operand(f"@{name}", description) for name, description in matches]
 
+    # `best_matches` passes on only words and descriptions, so the generator below notes the third value here.
     is_complete_by_word: dict[str, bool] = {}
 
     def list_unique_words() -> Iterator[Word]:
@@ -355,7 +375,7 @@ def _match_operands(typed: str, index: SelectionIndex) -> list[_Operand]:
     conditions = {operand.word for operand in operands}
     for word, description in matches:
         if word not in conditions:
-            operands.append(_Operand(word, description, is_complete_by_word.get(word, True)))
+            operands.append(_Operand(word, description, is_complete_by_word.get(word, True)))  # True for groups
     return operands[:MAX_COMPLETIONS]
 
 

@@ -3,6 +3,13 @@
 A controller has the methods `action_…`, which are called for keys, and `command_…`, which are called for the
 dashboard's command line. The filter is either search words, such as `oslo free`, or a selection, such as `@web &
 load>4`. Marked nodes are the targets of the next action. A view is a saved filter, order, grouping and layout.
+
+`NodeView` holds what the screen shows. Its `selection` is the active filter of either kind, and `has_words` says
+whether that is search words. `shown` are the nodes that pass it. `pane` and `body` are both the visible table, heat map
+or latency board. `order()` filters and sorts the nodes again, and `on_change()` redraws the lines around the pane.
+
+`navigator.forward` holds the pages and filters that the user has left, and that the key "forward" brings back. A new
+filter clears it.
 """
 
 from __future__ import annotations
@@ -52,11 +59,11 @@ class FilterControls:
         """Create the input box, which the page adds to its widgets."""
         context = self.context
         return CompletingInput(
-            self._complete,
-            self._entered,
-            self.action_clear,
-            lambda: context.storage.history("filter"),
-            "a name, label, reason, user or system; free, reboot, kernel; or a selection:  @web & load>4",
+            complete=self._complete,
+            on_submit=self._entered,
+            on_cancel=self.action_clear,
+            history=lambda: context.storage.history("filter"),
+            placeholder="a name, label, reason, user or system; free, reboot, kernel; or a selection:  @web & load>4",
             id="filter",
         )
 
@@ -71,6 +78,7 @@ class FilterControls:
         if not last_word:
             return []
         matches = best_matches(last_word, self.context.selection_index.nodes.items())
+        # A completion has the whole new input, the word to list, and its description.
         return [Completion(f"{earlier_words} {name}", name, address) for name, address in matches]
 
     @property
@@ -116,7 +124,8 @@ class FilterControls:
 
         old_filter = self._nodes.selection
         if old_filter:
-            self.context.navigator.forward.push(ForwardStep(old_filter, lambda: self.command_filter(old_filter)))
+            step = ForwardStep(label=old_filter, reopen=lambda: self.command_filter(old_filter))
+            self.context.navigator.forward.push(step)
         if old_filter or self._is_open:
             self._close()
             self._show("")
@@ -131,14 +140,16 @@ class FilterControls:
         """Handle Enter: if the text is a valid filter, apply it, add it to the history and close the box."""
         query = line.strip()
         self._apply(query)
-        if self._nodes.selection == query:
+        was_accepted = self._nodes.selection == query
+        if was_accepted:
             self._box.history.remember(query)
+            # A word such as `who` asks for a column, and only the table has columns.
             if self._nodes.has_words and self._nodes.search.names_column:
                 self._nodes.set_layout("table")
             self._close()
 
     def _apply(self, query: str) -> None:
-        """Make the text of the box the active filter, or show why it is invalid."""
+        """Make `query` the active filter, or show why it is invalid, unless the box no longer holds this text."""
         if self._box.value.strip() != query or not self._is_open:
             return  # the user has typed more, or has closed the box
         try:
@@ -156,7 +167,8 @@ class FilterControls:
 
     def _reject(self, query: str, error: SelectionError) -> None:
         """Show the error of an invalid `query`."""
-        # On the way to `load>4`, `load` was applied as a search word. `load>` shows that it was not meant as one.
+        # While the user typed `load>4`, `load` was applied as a search word. The invalid `load>` shows that it was not
+        # meant as one, so return to the filter from before the box was opened.
         if self._nodes.has_words and query.startswith(self._nodes.selection):
             self._show(self._previous_filter)
         self._nodes.filter_error = error
@@ -164,6 +176,7 @@ class FilterControls:
         self._box.show_error(format_error(error))  # the completions cover the detail line
 
     def _close(self) -> None:
+        """Hide the box, and give the focus back to the nodes. The active filter stays."""
         self._page.remove_class("-filtering")
         self._box.display = False
         self._nodes.filter_error = None
@@ -195,7 +208,7 @@ class MarkControls:
         node = self._nodes.node
         if node is not None:
             self.mark_one(node)
-        elif names:
+        elif names:  # the cursor is on a group's header, and these are its members
             self.context.marks.toggle_all(names)
             self.redraw()
 
@@ -205,7 +218,7 @@ class MarkControls:
         marks = self.context.marks
         if names:
             marks.toggle_all(names)
-            if names[0] in marks:
+            if names[0] in marks:  # they were marked, not unmarked
                 self._anchor = names[0]
             if isinstance(self._nodes.body, Lines):
                 self._nodes.body.advance()
@@ -223,7 +236,8 @@ class MarkControls:
         """Mark all nodes from the last mark to the cursor."""
         names = self._nodes.selected_nodes
         if names:
-            self.context.marks.add(names)  # a range upwards ends at a group's last node
+            # The range ends at the last node of a selected group. If it goes upwards, it would miss the other members.
+            self.context.marks.add(names)
             self.mark_to(names[-1])
 
     def mark_to(self, name: str) -> None:
@@ -327,11 +341,12 @@ class ViewControls:
         nodes = self._nodes
         folded = []
         if nodes.grouping:
+            # A group's key starts with its grouping, as in `state/down`. Folds in other groupings are not saved.
             folded = sorted(key for key in nodes.folded if key.startswith(f"{nodes.grouping}/"))
 
-        pane = nodes.metric_pane
+        pane = nodes.metric_pane  # the map or the board; None for the table
         default_metric = metrics.METRICS[0]
-        metric = ""
+        metric = ""  # for the table, and for the default metric
         if pane is not None and pane.metric != default_metric:
             metric = pane.metric.name
 
@@ -366,10 +381,10 @@ class ViewControls:
         nodes.folded = frozenset(view.folded)
 
         self.show_columns(view.columns)
-        nodes.set_layout(view.look)
+        nodes.set_layout(view.look)  # table, map or board
         if view.metric and nodes.metric_pane is not None:
             metric = metrics.BY_NAME[view.metric]
-            if metric in nodes.metric_pane.metrics:
+            if metric in nodes.metric_pane.metrics:  # the board shows only some metrics
                 nodes.show_metric(metric)
 
         nodes.order()

@@ -2,6 +2,9 @@
 
 A view is a named filter, order, grouping and layout of the fleet screen. `Lines` is a list with a cursor, which calls
 `parts` for the text of each line. That text is a tuple of (text, role) pairs, and the theme turns a role into a colour.
+
+A table's `hidden_columns` are those for which no node has data. The `RARE` ones among them stay hidden even if the user
+has chosen them.
 """
 
 from __future__ import annotations
@@ -44,10 +47,10 @@ class ViewLines(Lines):
         self._views: list[tuple[str, SavedView]] = []
         self._configured: frozenset[str] = frozenset()
 
-    def set_views(self, views: Mapping[str, SavedView], settings: frozenset[str]) -> None:
-        """Show these views. `settings` names those that come from the settings file."""
+    def set_views(self, views: Mapping[str, SavedView], configured: frozenset[str]) -> None:
+        """Show these views. `configured` names those that come from the settings file."""
         self._views = list(views.items())
-        self._configured = settings
+        self._configured = configured
         self.reload_lines(len(self._views))
 
     @property
@@ -118,7 +121,7 @@ class ViewsScreen(ModalScreen[None]):
         self.query_one("#box").styles.height = max(1, len(views)) + 5  # with the border and the lines below the list
 
         message_chunk = ((text.plain(message), role),)
-        self.query_one("#message", TextLine).show(([message_chunk], ()))
+        self.query_one("#message", TextLine).show(([message_chunk], ()))  # one line: (left texts, right texts)
 
         actions = list(actions_for("views"))
         if not views:
@@ -179,6 +182,7 @@ class ViewsScreen(ModalScreen[None]):
             self._show_views(f"deleted {name}")
 
     def action_back(self) -> None:
+        """Cancel the input of a name if that is open, and otherwise close the dialog."""
         if self._box.has_focus:
             self._close_name_box()
             self._show_views()
@@ -204,7 +208,8 @@ class ColumnLines(Lines):
     def read_columns(self) -> None:
         """Set `chosen`, the ticked columns, and `names`, all columns in the order of the list.
 
-        Unless the user has chosen columns, those are ticked that the table shows, or would show if they had data.
+        If the user has not chosen any, the ticked ones are those that the table shows now, and the `RARE` ones that
+        only lack data. The list then has the default order.
         """
         table = self._table
         if table.chosen:
@@ -226,6 +231,7 @@ class ColumnLines(Lines):
         """Tick or untick the selected column. Return False, and change nothing, if it is the last ticked one."""
         name = self.selected
         if name not in self.chosen:
+            # Insert it at its place in the list, which is the order of the columns.
             self.chosen = [other for other in self.names if other in self.chosen or other == name]
         elif len(self.chosen) > 1:
             self.chosen.remove(name)
@@ -234,7 +240,7 @@ class ColumnLines(Lines):
         return True
 
     def move(self, step: int) -> None:
-        """Move the column, and the cursor with it."""
+        """Move the selected column one line down (`step` 1) or up (-1), and the cursor with it."""
         here = self.cursor
         there = self.cursor + step
         if 0 <= there < len(self.names):

@@ -37,7 +37,10 @@ _METRICS = ("cpu", "mem", "rtt", "net.rx")
 
 
 def _average_nodes(timeline: Timeline, nodes: Sequence[str], metric: str) -> Track:
-    """Return one track with the mean of a metric over all `nodes`."""
+    """Return one track with the mean of a metric over all `nodes`.
+
+    For a short range, the peaks are set to the means, so that no peaks are plotted.
+    """
     track = combine_tracks(timeline.track(node, metric) for node in nodes)
     if timeline.window.until - timeline.window.since < MIN_PEAK_RANGE:
         return Track(means=track.means, peaks=track.means)
@@ -70,6 +73,7 @@ class FleetGraphs(Horizontal):
             return
 
         names = list(_METRICS)
+        # These methods send no pings over the network, so there are no round trips to plot.
         if fleet.live.ping_method in (PingMethod.LOCAL, PingMethod.NONE):
             names.remove("rtt")
         names = names[: max(1, width // MIN_WIDTH)]
@@ -79,8 +83,10 @@ class FleetGraphs(Horizontal):
 
         has_just_started = time.monotonic() <= self._started + INTERVAL
         interval = FIRST_INTERVAL if has_just_started else INTERVAL
-        plot_width = width // len(names) - MARGIN
-        self.request = PlotRequest(tuple(fleet.nodes), frozenset(names), plot_width, interval)
+        plot_width = width // len(names) - MARGIN  # the cells that hold values
+        self.request = PlotRequest(
+            nodes=tuple(fleet.nodes), series=frozenset(names), cells=plot_width, interval=interval
+        )
 
     def draw(self, plots: PagePlots, node: str | None) -> None:
         """Draw the fleet's mean in every plot. In a fleet of several nodes, also draw the selected `node`."""
@@ -94,8 +100,8 @@ class FleetGraphs(Horizontal):
         mean_label = "mean" if has_several_nodes else ""
         axis = plots.build_axis(nodes, node)
         for name, plot in self._plots.items():
-            curves = [Curve(mean_label, self._means[name], "flow1")]
+            curves = [Curve(mean_label, self._means[name], role="flow1")]
             if node and has_several_nodes:
                 node_label = fit(plain(node), 16).rstrip()
-                curves.append(Curve(node_label, timeline.track(node, name), "second"))
-            plot.show(curves, axis, plots.note)
+                curves.append(Curve(node_label, timeline.track(node, name), role="second"))
+            plot.show(curves, axis, plots.note)  # the note appears if there are no values

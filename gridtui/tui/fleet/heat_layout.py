@@ -5,6 +5,9 @@ nodes fit on the screen, down to two cells. Beyond that, the map scrolls. In sma
 several lines, with a bar and the cause of a problem.
 
 Widths are in terminal cells. A role names the colour of a text, and a surface the colour of its background.
+
+Of a `DisplayMetric`, `form` formats a value, and `cells` is the width that this needs. A node has `no_data` while it
+has no current values, as when it is unreachable. A `Line` is a node's name or a group's header.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ TileSpan = tuple[str, str, str]
 """Text, role and surface."""
 _STATE_SURFACES = {"ok": "heat0", "warning": "heat4", "critical": "heat6", "unknown": "flow3"}
 """The background of a tile that shows a state, by the state's role."""
+_NEUTRAL_SURFACE = "group"
+"""The background of a tile that has neither a value nor a coloured state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +100,7 @@ def tile_sizes(longest_name: int, value_width: int) -> tuple[TileSize, ...]:
     """Return the possible sizes of a tile, the largest first."""
     name_width = min(longest_name, MAX_NAME_WIDTH)
     return (
+        # The largest tile also has room for a state, such as `pending`, in place of the value.
         TileSize(bars=1, name=name_width, value=max(value_width, len("pending"))),
         TileSize(bars=1, name=min(name_width, 10), value=value_width),
         TileSize(bars=1, value=value_width),
@@ -104,7 +110,10 @@ def tile_sizes(longest_name: int, value_width: int) -> tuple[TileSize, ...]:
 
 
 def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, width: int, height: int) -> TileGrid:
-    """Place all nodes with the largest tiles that fit `width` cells and `height` lines, or else with the smallest."""
+    """Place all nodes with the largest tiles that fit `width` cells and `height` lines, or else with the smallest.
+
+    Each group starts a new row. If the tiles have names and there is enough height, they grow to cards.
+    """
     blocks = _split_at_headers(lines)
     longest_name = max([text.width(line) for line in lines if isinstance(line, str)], default=0)
     longest_title = max([text.width(header.label) for header, _ in blocks if header is not None], default=0)
@@ -113,8 +122,9 @@ def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, width: int, heig
         # The title, the group's mean, and five cells for a glyph and blanks.
         label_width = min(longest_title + metric.cells + 5, max(8, width // 3))
 
+    # If no size fits, the loop ends with the smallest one in `tile` and `columns`.
     for tile in tile_sizes(longest_name, metric.cells):
-        columns = max(1, (width - label_width - 1) // tile.cells)
+        columns = max(1, (width - label_width - 1) // tile.cells)  # one cell is for the cursor's right bracket
         row_count = sum(max(1, math.ceil(len(names) / columns)) for _, names in blocks)
         if row_count <= height and label_width + tile.cells < width:
             break
@@ -133,7 +143,7 @@ def arrange_tiles(lines: Sequence[Line], metric: DisplayMetric, width: int, heig
 def _split_at_headers(lines: Sequence[Line]) -> list[tuple[GroupHeader | None, list[str]]]:
     """Return each header with the nodes that follow it. Nodes before the first header get None."""
     blocks: list[tuple[GroupHeader | None, list[str]]] = []
-    names: list[str] = []
+    names: list[str] = []  # the list of the last block, which is still being filled
     if lines and isinstance(lines[0], str):
         blocks.append((None, names))
     for line in lines:
@@ -166,21 +176,21 @@ def format_tile(
     if metric.name == "state" or state.no_data:
         glyph = state.glyph
         role = state.role
-        surface = _STATE_SURFACES.get(state.role, "group")
+        surface = _STATE_SURFACES.get(state.role, _NEUTRAL_SURFACE)
         label = STATE_LABELS[state.kind]
         if text.width(label) > size.value:
             label = ""  # the glyph is enough
     elif value is None:
         glyph = text.UNKNOWN
         role = "faint"
-        surface = "group"
+        surface = _NEUTRAL_SURFACE
         label = text.UNKNOWN
     else:
         shows_number = True
         step = scale.step(value)
         glyph = BARS[step]
         role = shade(step)
-        surface = role
+        surface = role  # each shade has a background of the same name
         label = metric.form(value)
 
     # The colour of a problem replaces the shade of the value.
@@ -198,7 +208,7 @@ def format_tile(
         if shows_number:
             # The shades are too faint for digits. Without a name, the digits get the colour of a problem.
             role = state.role if is_unhealthy and not size.name else "text"
-            if is_unhealthy and text.width(label) + 2 <= size.value:
+            if is_unhealthy and text.width(label) + 2 <= size.value:  # room for a glyph and a blank
                 label = f"{state.glyph} {label}"
         spans.append((" " + text.fit(label, size.value, right=True), role, surface))
     return tuple(spans)
@@ -237,12 +247,15 @@ def shade(step: int) -> str:
 
 
 def format_label(row: TileRow, metric: DisplayMetric, width: int) -> StyledText:
-    """Return the text left of a row: its group's name, worst state and mean. A row without a header gets blanks."""
+    """Return the text left of a row: its group's name, worst state and mean. A row without a header gets blanks.
+
+    Without a mean, it shows the number of nodes. For the metric `state`, it shows how many are up, as in `9/10`.
+    """
     group = row.group
     if group is None:
         return ((" " * width, "dim"),)
 
-    worst = min(group.counts, default=StateKind.UP)
+    worst = min(group.counts, default=StateKind.UP)  # worse states have lower numbers
     node_count = sum(group.counts.values())
     mean = group.means.get(metric.name)
     if mean is not None:
@@ -271,7 +284,7 @@ def format_legend(metric: DisplayMetric, scale: Scale, width: int, kinds: Sequen
     """
     title: list[Span] = [(" ", "text"), (metric.title, "title")]
     if metric.name == "state":
-        return _append_while_fits(title, _format_state_symbols(kinds, "dim"), width)
+        return _append_while_fits(title, _format_state_symbols(kinds, label_role="dim"), width)
 
     # The compact scale labels only its ends, and the full one each step.
     low = metric.form(scale.low)
@@ -284,8 +297,9 @@ def format_legend(metric: DisplayMetric, scale: Scale, width: int, kinds: Sequen
         full_scale += [("  " + BARS[step] * 2, shade(step)), (f" {step_start}", "dim")]
     full_scale.append((f" to {high}", "dim"))
 
+    # EXPLAINED is a node behind a failed gateway.
     kinds_without_value = [kind for kind in kinds if kind in (StateKind.DOWN, StateKind.PENDING, StateKind.EXPLAINED)]
-    symbols = [(f"   {text.UNKNOWN} unknown", "faint"), *_format_state_symbols(kinds_without_value, "faint")]
+    symbols = [(f"   {text.UNKNOWN} unknown", "faint"), *_format_state_symbols(kinds_without_value, label_role="faint")]
 
     for details in (full_scale + symbols, compact_scale + symbols, compact_scale):
         if text.total_width(title) + text.total_width(details) <= width:

@@ -3,6 +3,9 @@
 The base class `Lines` scrolls the rows of tiles, and its `cursor` is the selected row. This class adds the column. In a
 small fleet, a row is several lines of the screen high. A role names the colour of a text, and a surface the colour of
 its background.
+
+A `Line` is a node's name or a group's header. `self._grid` has the position of every tile. Its `lines` is the height of
+a row, and its `label` the width of the group headers at the left.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ class HeatMap(Lines):
         *,
         id: str | None = None,
     ) -> None:
+        """The functions take a node's name. They return its status, whether it is marked, and its security score."""
         super().__init__(id=id)
         self._status = status
         self._marked = marked
@@ -65,7 +69,7 @@ class HeatMap(Lines):
         self._scale = Scale(0.0, 100.0)
         self._kinds: tuple[StateKind, ...] = ()
         """The states that occur among the nodes, for the legend."""
-        self._grid = heat_layout.arrange_tiles((), self._metric, 80, 24)
+        self._grid = heat_layout.arrange_tiles((), self._metric, width=80, height=24)
         self._column = 0
         self._preferred_column = 0
         """The column to which the cursor returns after it has crossed a shorter row."""
@@ -74,9 +78,11 @@ class HeatMap(Lines):
         self._grid_metric = self._metric
         """The metric for which `_rows` was built."""
         self._pending_scale: SlicedWork[tuple[Scale, tuple[StateKind, ...]]] | None = None
+        """The computation of the next scale, while it is unfinished."""
         self._due_rows: list[int] = []
         """Rows that the current update has yet to rebuild."""
         self._building = False
+        """Whether a timer is set that will continue with `_due_rows`."""
 
     @property
     def metric(self) -> DisplayMetric:
@@ -99,7 +105,11 @@ class HeatMap(Lines):
         self._lay_out(node, group)
 
     def _update_scale(self, at_once: bool = False) -> None:
-        """Work on the scale for one slice of time, or compute all of it anew `at_once`. Use it once it is complete."""
+        """Continue to compute the scale and the legend, and use them once they are complete.
+
+        Each call works for only a short slice of time, so that a large fleet does not delay keys. With `at_once`, start
+        anew and finish in this call.
+        """
         if at_once or self._pending_scale is None:
             self._pending_scale = SlicedWork(self._compute_scale())
         if at_once:
@@ -123,6 +133,7 @@ class HeatMap(Lines):
         kinds: set[StateKind] = set()
         values: list[float] = []
         read_value = self._metric.value
+        # Only a scale without a fixed top depends on the values. No such metric needs the posture, so that is None.
         is_scale_automatic = self._metric.high is None
         for batch in batches(self.names):
             for name in batch:
@@ -141,6 +152,7 @@ class HeatMap(Lines):
         old_grid = self._grid
         self._grid = heat_layout.arrange_tiles(self._lines, self._metric, width, height)
 
+        # A place is a row and a column.
         place = self._find_header(lambda header: header.key == group) if node is None else self._find_node(node)
         is_node_gone = node is not None and place is None
         if place is None:  # the cursor stays where it is
@@ -151,12 +163,13 @@ class HeatMap(Lines):
         if is_node_gone:
             self.post_message(self.Moved())
 
+        # The rows that were built stay valid only for the same metric and the same positions.
         if self._grid_metric != self._metric or not heat_layout.same_positions(old_grid, self._grid):
             self._grid_metric = self._metric
             self._rows.clear()
             self._due_rows.clear()
             self.refresh()
-        self.reload_lines(len(self._grid.rows), row, at_once=False)
+        self.reload_lines(len(self._grid.rows), cursor=row, at_once=False)
         if is_node_gone:
             self._note_displaced(node)  # a key in the next moment is still meant for that node
 
@@ -183,7 +196,11 @@ class HeatMap(Lines):
 
     @property
     def node(self) -> str | None:
-        """The node under the cursor, or one that was removed there before the user could react."""
+        """The node under the cursor, or None if the row has no tiles.
+
+        If the selected node has only just disappeared, it is still that node, because a key that the user presses now
+        was meant for it. The base class remembers it as `removed_key`.
+        """
         if isinstance(self.removed_key, str):
             return self.removed_key
         if self.cursor >= len(self._grid.rows):
@@ -193,7 +210,7 @@ class HeatMap(Lines):
 
     @property
     def group(self) -> str | None:
-        """The key of the selected group if its row has no tiles."""
+        """The key of the selected group if its row has only the header, as when it is folded. Otherwise None."""
         if self.cursor >= len(self._grid.rows):
             return None
         row = self._grid.rows[self.cursor]
@@ -233,8 +250,8 @@ class HeatMap(Lines):
             self._build_rows()
 
     def _forget_hidden_rows(self) -> None:
-        first, last = self._visible()
-        self._rows = {index: rendered for index, rendered in self._rows.items() if first <= index < last}
+        first, end = self._visible()
+        self._rows = {index: rendered for index, rendered in self._rows.items() if first <= index < end}
 
     def _build_rows(self) -> None:
         """Rebuild as many due rows as one frame allows, and set a timer for the rest."""
@@ -262,7 +279,7 @@ class HeatMap(Lines):
             cards.append(heat_layout.format_card(status, value, metric, self._scale, grid))
 
         label = heat_layout.format_label(row, metric, grid.label)
-        if not cards:
+        if not cards:  # only a header
             return [(label, ())]
 
         # Each card is a list of lines. A screen line takes one of them from every card.
@@ -289,7 +306,7 @@ class HeatMap(Lines):
         colours = palette(self.app)
         width = self.size.width
         index, line_in_row = divmod(y - self.HEADER_LINES + self.scroll_offset.y, self._grid.lines)
-        if y < self.HEADER_LINES or index >= len(self._grid.rows):
+        if y < self.HEADER_LINES or index >= len(self._grid.rows):  # the legend, or the space below the map
             return super().render_line(y)
 
         if index not in self._rows:
@@ -304,6 +321,7 @@ class HeatMap(Lines):
             markers = "".join([MARK if self._marked(name) else " " for name in names])
         cursor_column = self._column if index == self.cursor else None
 
+        # `_strips` is the base class's cache. For each `y`, it has all that the line's look depends on, and the line.
         key = (rendered, markers, cursor_column, self.has_focus, width, colours)
         cached_key, line = self._strips.get(y, (None, None))
         if line is None or cached_key != key:
@@ -339,7 +357,8 @@ class HeatMap(Lines):
                 segments.append(Segment(marker, style("accent")))
 
             for text, role, surface in spans:
-                if is_selected and not surface.startswith("heat"):  # the colour of a problem stays
+                # A surface named `heat…` is the colour of a state, which stays visible under the cursor.
+                if is_selected and not surface.startswith("heat"):
                     surface = cursor_surface
                 segments.append(Segment(text, style(role, surface)))
 
@@ -380,7 +399,7 @@ class HeatMap(Lines):
         if not self._grid.rows:
             return
         row, column, preferred = heat_layout.next_position(
-            self._grid, self.cursor, self._column, self._preferred_column, rows, columns
+            self._grid, self.cursor, self._column, self._preferred_column, row_step=rows, column_step=columns
         )
         self._select_tile(row, column, preferred)
 
@@ -427,6 +446,6 @@ class HeatMap(Lines):
         was_selected = (row, column) == (self.cursor, self._column)
         self._select_tile(row, column)
         if event.shift or event.ctrl or event.meta:
-            self.post_message(self.Marked(event.shift))
+            self.post_message(self.Marked(extend=event.shift))
         elif was_selected:
             self.post_message(self.Chosen())

@@ -6,6 +6,10 @@ span, and a lost ping is worse than any value.
 The history is loaded in buckets, which are short spans of time, and `split` buckets make one cell. A track is one
 series of one node, with a mean and a peak for each bucket. These are NaN where nothing was measured. A node's presence
 says whether it was up, down, off on purpose or unseen. The cursor is the point in time that the user has selected.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour. A
+node has `no_data` while it has no current values, as when it is unreachable. Of a metric, `form` formats a value, and
+`cells` is the width that this needs.
 """
 
 from __future__ import annotations
@@ -65,7 +69,10 @@ class HistoryStats:
 
 
 def compute_stats(track: Track, loss: Track, available: float | None = None) -> HistoryStats:
-    """Return the statistics of a node's values in `track`, and of its lost pings in `loss`."""
+    """Return the statistics of a node's values in `track`, and of its lost pings in `loss`.
+
+    `available` is the percentage of the time in which the node was up. It is only passed on.
+    """
     lost = None
     if loss.means:
         lost, _peak = loss.summarise()
@@ -75,7 +82,9 @@ def compute_stats(track: Track, loss: Track, available: float | None = None) -> 
 
     p95 = known[math.ceil(0.95 * len(known)) - 1]
     _mean, peak = track.summarise()
-    return HistoryStats(known[0], statistics.median(known), p95, peak, lost, available)
+    return HistoryStats(
+        minimum=known[0], median=statistics.median(known), p95=p95, maximum=peak, lost=lost, available=available
+    )
 
 
 def list_cells(track: Track, loss: Track, presence: Sequence[Presence], split: int) -> list[float | Presence]:
@@ -83,7 +92,7 @@ def list_cells(track: Track, loss: Track, presence: Sequence[Presence], split: i
     cells: list[float | Presence] = []
     for start in range(0, len(presence), split):
         buckets = slice(start, start + split)
-        worst_presence = max(presence[buckets])
+        worst_presence = max(presence[buckets])  # the order is unseen, up, off, down
         if worst_presence > Presence.UP:  # off or down
             cells.append(worst_presence)
         elif any(percent >= MIN_LOSS for percent in loss.means[buckets]):
@@ -134,7 +143,7 @@ def arrange_board(width: int, longest: int, metric: DisplayMetric) -> BoardLayou
         name_width = max(4, min(name_width, space - MIN_TIMELINE_WIDTH))
 
     timeline_width = max(0, space - name_width - len(stats) * stat_width)
-    return BoardLayout(width, name_width, stats, stat_width, timeline_width)
+    return BoardLayout(width, name=name_width, stats=stats, cells=stat_width, timeline=timeline_width)
 
 
 def format_row(
@@ -150,7 +159,8 @@ def format_row(
 ) -> StyledText:
     """Return the row of a node: its state, name and statistics, and then its timeline, `line`.
 
-    `value` is that of now or of the cursor, and is infinite for a lost ping. A `word`, such as `down`, replaces it.
+    `value` is the metric now, or at the time of the cursor, and is infinite for a lost ping. It goes into the column
+    NOW, unless a `word` such as `down` replaces it.
     `depth` is the number of groups around the node.
     """
     quiet_role = "faint" if state.no_data else "dim"
@@ -168,7 +178,7 @@ def format_row(
     had_outage = stats.available not in (None, 100)
     cells["up"] = (format_availability(stats.available), "text" if had_outage else "dim")
 
-    indent = (INDENT * depth)[: layout.name // 2]
+    indent = (INDENT * depth)[: layout.name // 2]  # at least half of the column is left for the name
     name_role = "dim" if state.no_data else "text"
     spans = [(f"{indent}{state.glyph} ", state.role), (text.fit(name, layout.name - len(indent)), name_role)]
     for column in layout.stats:
@@ -187,6 +197,7 @@ def _format_current_value(value: float | None, metric: DisplayMetric) -> Span:
 def format_cells(cells: Sequence[float | Presence], scale: Scale, cursor: int | None = None) -> StyledText:
     """Draw the result of `list_cells` with one character per cell. `cursor` is the index of the highlighted cell."""
     bars = [(BARS[step], shade(step)) for step in range(STEPS)]
+    # The values at which the second bar and each further one begin.
     edges = [scale.edge(step) for step in range(1, STEPS)]
     presence_signs = {**PRESENCE, Presence.UP: (" ", "text")}
 
@@ -243,11 +254,16 @@ def _describe_missing_value(status: Status, state: DisplayState, metric: Display
         return None
 
     trips = status.trips
-    if trips.method is PingMethod.LOCAL:
+    if trips.method is PingMethod.LOCAL:  # the node is this machine
         return "local", "dim"
-    if trips.last is None and trips.sent:
-        return "lost", "critical" if trips.received else "faint"
+    if trips.last is None and trips.sent:  # the latest ping got no reply
+        role = "critical" if trips.received else "faint"  # a node that never replies may just block pings
+        return "lost", role
     return None
+
+
+def _create_empty_timeline() -> Timeline:
+    return Timeline(Window(first=0, length=0, step=1.0))
 
 
 class LatencyBoard(FleetLines):
@@ -268,11 +284,11 @@ class LatencyBoard(FleetLines):
         super().__init__(status, marked, id=id)
         self._metric = BY_NAME["rtt"]
         self._scale = Scale(0.0001, 0.001, log=True)
-        self._timeline = Timeline(Window(0, 0, 1.0))
+        self._timeline = _create_empty_timeline()
         self._axis = TimeAxis(self._timeline.window)
         self._rows: dict[str, tuple[HistoryStats, StyledText]] = {}
         """The statistics and the drawn timeline of each node, cached until the history or the layout changes."""
-        self._board_layout = arrange_board(80, 8, self._metric)
+        self._board_layout = arrange_board(width=80, longest=8, metric=self._metric)
 
     @property
     def metric(self) -> DisplayMetric:
@@ -292,7 +308,13 @@ class LatencyBoard(FleetLines):
         """The history that the board needs: the current metric of the visible nodes."""
         first, last = self._visible()
         names = tuple(sorted(line for line in self._lines[first:last] if isinstance(line, str)))
-        return PlotRequest(names, list_series(self._metric.name), self._board_layout.timeline, INTERVAL, self._split)
+        return PlotRequest(
+            nodes=names,
+            series=list_series(self._metric.name),
+            cells=self._board_layout.timeline,
+            interval=INTERVAL,
+            split=self._split,
+        )
 
     @property
     def _split(self) -> int:
@@ -301,7 +323,8 @@ class LatencyBoard(FleetLines):
 
     def set_timeline(self, timeline: Timeline, axis: TimeAxis) -> None:
         """Show the loaded history, and fit the scale to it."""
-        if timeline.window.length != self._split * self._board_layout.timeline:
+        bucket_count = timeline.window.length
+        if bucket_count != self._split * self._board_layout.timeline:
             return  # loaded for another width
         if timeline is not self._timeline or axis.cursor != self._axis.cursor:
             peaks = (timeline.track(name, self._metric.name).peaks for name in timeline.nodes)
@@ -313,7 +336,11 @@ class LatencyBoard(FleetLines):
         self.update_lines()
 
     def parts(self, index: int) -> StyledText:
-        """Return the text of a row."""
+        """Return the text of a row, which is a group's header or a node.
+
+        A node's statistics and timeline are empty until its history is loaded. The column NOW shows the value at the
+        cursor if that is in view, and otherwise the current one.
+        """
         line = self._lines[index]
         layout = self._board_layout
         metric = self._metric
@@ -339,7 +366,7 @@ class LatencyBoard(FleetLines):
             value = _find_value_at(track, loss, cursor_buckets)
             word = None
         else:
-            value = metric.value(status, None)
+            value = metric.value(status, None)  # None for the posture, which no metric of the board needs
             word = _describe_missing_value(status, state, metric)
         return format_row(name, state, value, stats, drawn_timeline, metric, layout, word, self._depths[index])
 
@@ -357,7 +384,8 @@ class LatencyBoard(FleetLines):
 
         baseline: Sequence[Span] = ()
         times = ""
-        if self._axis.window.length:
+        if self._axis.window.length:  # some history is loaded
+            # The axis shows no outages, because each row shows its own.
             baseline, times = draw_axis(replace(self._axis, presence=()), self._split)
         if y == 1:
             return ((" " * len(titles) + times, "header"),)
@@ -381,10 +409,11 @@ class LatencyBoard(FleetLines):
         """Fit the columns to the widget's width, and repaint. History that was loaded for another width is dropped."""
         layout = arrange_board(self.scrollable_content_region.width or 80, self.name_width, self._metric)
         if layout.timeline != self._board_layout.timeline:
-            self._timeline = Timeline(Window(0, 0, 1.0))
+            self._timeline = _create_empty_timeline()
             self._axis = TimeAxis(self._timeline.window)
         self._board_layout = layout
         self._rows = {}
+        # The base class caches the drawn rows and their text.
         self._strips.clear()
         self._line_cache.clear()
         self.refresh()

@@ -1,4 +1,7 @@
-"""The metrics of the heat map, the latency board and the comparison, each with one title, format and scale."""
+"""The metrics of the heat map, the latency board and the comparison, each with one title, format and scale.
+
+A node's `trips` are the statistics of its pings, and its posture is its security score.
+"""
 
 from __future__ import annotations
 
@@ -163,7 +166,7 @@ def find_metric(name: str) -> DisplayMetric:
 def build_chart(metric: DisplayMetric) -> Chart:
     """Return the title, format and scale for a plot of a metric."""
     scale = partial(fit_scale, metric, fine=True) if metric.log else None
-    return Chart(metric.title, metric.form, metric.high, metric.min_top, metric.binary, scale)
+    return Chart(metric.title, metric.form, high=metric.high, least=metric.min_top, binary=metric.binary, scale=scale)
 
 
 def list_series(*names: str) -> frozenset[str]:
@@ -192,10 +195,11 @@ def fit_scale(metric: DisplayMetric, values: Iterable[float], fine: bool = False
     usable = [value for value in values if 0 < value < math.inf]  # also drops NaN
     largest = max(usable, default=metric.min_top)
     if not metric.log:
-        return Scale(metric.low, ceiling((largest,), metric.min_top))
+        round_top = ceiling((largest,), minimum=metric.min_top)
+        return Scale(metric.low, round_top)
 
     # Whole powers only: finer limits would change with the jitter of the slowest node.
-    base = 32.0 if metric.binary else 10.0
+    base = 32.0 if metric.binary else 10.0  # every second power of 32 is a binary unit: 1k, 32k, 1M
     smallest = min(usable, default=metric.min_top)
     high = _round_to_power(max(largest, metric.min_top), base, up=True)
     low = _round_to_power(smallest, base, up=False)

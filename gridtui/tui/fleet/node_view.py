@@ -5,6 +5,9 @@ The map has one coloured tile per node, and the board one timeline per node. The
 fails, the nodes behind it are folded into one row.
 
 The methods `action_…` are called for keys, and `command_…` for the dashboard's command line.
+
+A line is a node's name or a group's header. A function that returns `Work[X]` is a generator with the result X, which
+`SlicedWork` runs in short slices of time, so that a large fleet does not delay keys.
 """
 
 from __future__ import annotations
@@ -70,7 +73,9 @@ class NodeView:
         self.filter_error: SelectionError | None = None
         self._search: NodeSearch | None = None
         self._groupings = group_keys(context.fleet.nodes.values())
+        """The available groupings, such as `group`, `state` and `label:site`. The first is "", for none."""
         self._paths = group_paths(context.fleet.nodes)
+        """For each node, the inventory groups that it is shown under, outermost first."""
         self.sort = "problems"
         self.descending = False
         self.grouping = ""
@@ -158,7 +163,10 @@ class NodeView:
         return list(header.members) if header is not None else []
 
     def neighbour(self, name: str, step: int) -> str | None:
-        """Move the cursor to the node `step` rows below `name`, and return that node."""
+        """Move the cursor to the node `step` rows below `name`, wrapping around, and return that node.
+
+        If `name` is not shown, return the first node, or None if there is none. The cursor then stays.
+        """
         names = self.shown
         if name not in names:
             return names[0] if names else None
@@ -167,7 +175,7 @@ class NodeView:
         return other
 
     def reload(self) -> None:
-        """Drop everything that was derived from the previous set of nodes."""
+        """Follow a changed inventory: drop all that was derived from the previous nodes, and show the new ones."""
         nodes = self.context.fleet.nodes
         self._groupings = group_keys(nodes.values())
         self._paths = group_paths(nodes)
@@ -175,7 +183,7 @@ class NodeView:
             self.grouping = ""
         for pane in (self.table, *self._metric_panes.values()):
             if pane is not self.pane:
-                pane.show(())
+                pane.show(())  # a hidden pane must not keep nodes that are gone
         self._measured_grouping = None
         self.table.hide_columns(OPTIONAL)
         self.order()
@@ -195,8 +203,9 @@ class NodeView:
             hidden.discard("updates")
         if total.means.get("loss"):
             hidden -= {"loss", "trips"}
-        if total.unsteady:
+        if total.unsteady:  # some round trips vary enough for their sparkline, the column `trips`
             hidden.discard("trips")
+        # FAR is no column, but a flag. While it is hidden, the column RTT has a low priority.
         if FAR in hidden and any(map(self._is_far, fleet.nodes)):
             hidden.discard(FAR)
         if any(grouping.startswith("label:") for grouping in self._groupings):
@@ -227,13 +236,20 @@ class NodeView:
         """Whether the filter is made of search words."""
         return bool(self.selection) and not self.search.is_selection(self.selection)
 
+    @property
+    def _is_filter_box_open(self) -> bool:
+        return self._page.has_class("-filtering")
+
     def check_filter(self, query: str) -> None:
         """Raises SelectionError for an invalid selection. Search words are always valid."""
         if query and self.search.is_selection(query):
             self.context.fleet.selector.select(query)
 
     def filtered(self) -> Work[list[str]]:
-        """The matching nodes in inventory order, or all nodes if the selection has become invalid."""
+        """Return the nodes that pass the filter, in inventory order.
+
+        If the selection has become invalid, set `filter_error` and return all nodes.
+        """
         if self.has_words:
             return (yield from self.search.find(self.selection))
         if self.selection:
@@ -243,16 +259,16 @@ class NodeView:
                 self.filter_error = error  # e.g. a group that no longer exists
             else:
                 # While the filter box is open, the error is about the text in the box.
-                if not self._page.has_class("-filtering"):
+                if not self._is_filter_box_open:
                     self.filter_error = None
                 return names
         return list(self.context.fleet.nodes)
 
     def go_to_match(self, node: str | None = None) -> None:
-        """Select the first match, or `node` if there is no filter."""
+        """Select the best match of the filter, or `node` if there is no filter."""
         if self.selection:
             node = self.search.first(self.selection, self.shown)
-            self.pane.pin_cursor()
+            self.pane.pin_cursor()  # the position counts as the user's choice, so the next key acts on the match
         if node is not None:
             self.pane.seek(node)
         self.on_change()
@@ -265,10 +281,12 @@ class NodeView:
         if layout == "map":
             from .heat_map import HeatMap
 
-            return HeatMap(context.feed.status, context.marks.__contains__, context.posture.posture, id="map")
+            return HeatMap(
+                context.feed.status, marked=context.marks.__contains__, posture=context.posture.posture, id="map"
+            )
         from .latency_board import LatencyBoard
 
-        return LatencyBoard(context.feed.fresh_status, context.marks.__contains__, id="board")
+        return LatencyBoard(context.feed.fresh_status, marked=context.marks.__contains__, id="board")
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Return a node's recent values of a metric. The fleet is looked up each time, because a replay replaces it."""
@@ -294,7 +312,7 @@ class NodeView:
             self.pane.seek(node)
         elif group is not None:
             self.pane.seek_group(group)
-        if not self._page.has_class("-filtering"):
+        if not self._is_filter_box_open:
             self._page.set_focus(self.body)
         self.on_change()
 
@@ -371,7 +389,8 @@ class NodeView:
 
     async def _finish_order(self, slices: SlicedWork[Ordered]) -> None:
         """Run the remaining slices and show the result, unless a key has started a newer order in the meantime."""
-        if await slices.finish(lambda: slices is self._pending_order):
+        is_complete = await slices.finish(lambda: slices is self._pending_order)  # stops when that becomes false
+        if is_complete:
             self._apply_order(slices)
 
     def _compute_order(self) -> Work[Ordered]:
@@ -386,11 +405,18 @@ class NodeView:
             # Tiles keep their positions unless the user sorts explicitly, so that they are easy to find again.
             sort = "inventory"
         lines = yield from arrange_nodes(
-            names, status, sort, self.descending, self.grouping, self._paths, context.posture.score, self.folded
+            names,
+            status,
+            sort,
+            self.descending,
+            group=self.grouping,
+            paths=self._paths,
+            score=context.posture.score,
+            folded=self.folded,
         )
 
         # Search words look for particular nodes, so their matches are not folded away.
-        has_cut_off_nodes = counts.get(StateKind.EXPLAINED)
+        has_cut_off_nodes = counts.get(StateKind.EXPLAINED)  # the state of nodes behind a failed gateway
         if has_cut_off_nodes and self.layout != "map" and not self.has_words:
             lines = yield from bundle_dependents(lines, status, self.expanded)
         return lines, counts
@@ -401,6 +427,8 @@ class NodeView:
         Otherwise the cursor would move to their header, and the next key would act on all of them.
         """
         pane = self.pane
+        # Only the table and the board, which are `FleetLines`, fold the nodes behind a gateway. Their `chosen_node` is
+        # the node under the cursor, or None until the user has used the list.
         name = pane.chosen_node if isinstance(pane, FleetLines) else None
         if name is None:
             return
@@ -431,6 +459,7 @@ class NodeView:
             for pane in self._page.query(FleetLines):
                 pane.name_width = 0
 
+        # The table makes room for the sort column, and for the columns in which search words matched.
         matched_columns = self.search.columns if self.has_words else ()
         self.table.set_sort(self.sort, matched_columns)
         self.pane.show(self.lines)
@@ -449,7 +478,7 @@ class NodeView:
     # ---- sorting ----
 
     def sort_by(self, name: str) -> None:
-        """Sort by a column, or `problems`."""
+        """Sort by a column in its default direction, or by one of the other orders: `problems` or `inventory`."""
         self.sort = name
         self.descending = name in BY_NAME and BY_NAME[name].descending
         self.order()
@@ -467,7 +496,7 @@ class NodeView:
             return
         if self.sort in sortable:
             index = (sortable.index(self.sort) + step) % len(sortable)
-        elif step > 0:
+        elif step > 0:  # the order is not that of a visible column, so start at one end
             index = 0
         else:
             index = -1
@@ -529,6 +558,7 @@ class NodeView:
         header = self.foldable
         if header is None:
             return
+        # Nodes behind a gateway are folded by default, and groups are unfolded. Each set holds the exceptions.
         if header.gateway:
             self.expanded ^= {header.key}
         else:
@@ -540,7 +570,7 @@ class NodeView:
         """Fold all groups, or unfold them if all are folded."""
         are_all_folded = all(header.folded for header in self.headers.values() if header.depth == 0)
         if self.grouping:
-            # What is folded in other groupings stays as it is.
+            # A key starts with its grouping, as in `state/down`. What is folded in other groupings stays as it is.
             folded = {key for key in self.folded if not key.startswith(f"{self.grouping}/")}
             if not are_all_folded:
                 folded |= {key for key, header in self.headers.items() if not header.gateway}

@@ -5,6 +5,10 @@ pause it, so that a large fleet does not delay keys. The argument `status` retur
 
 A grouping says what the nodes are grouped by: `group` (the inventory's groups), `state`, `system` or `label:NAME`. A
 gateway is a node through which others are reached. When it fails, the nodes behind it are shown as one bundle.
+
+A node's `trips` are the statistics of its pings. It has `no_data` while it has no current values, as when it is
+unreachable. Its verdict is the monitor's judgement of its health, with one reason for each problem. `StateKind` is
+ordered worst first.
 """
 
 from __future__ import annotations
@@ -107,7 +111,7 @@ class _GroupTotals:
         if trips.last is not None:
             sums["rtt"] += trips.last
             value_counts["rtt"] += 1
-            if trips.jitter and trips.jitter > MIN_RTT_RANGE / 5:
+            if trips.jitter and trips.jitter > MIN_RTT_RANGE / 5:  # enough to show in a sparkline
                 self._unsteady = True
         if trips.sent and not state.no_data:
             sums["loss"] += trips.loss
@@ -136,20 +140,20 @@ class _GroupTotals:
     def build_header(
         self, title: str, key: str = "", members: Sequence[str] = (), depth: int = 0, folded: bool = False
     ) -> GroupHeader:
-        """Return a group header with these totals."""
+        """Return a group header with these totals. The arguments become the `GroupHeader` fields of the same names."""
         value_counts = self._value_counts
         means = {name: self._sums[name] / value_counts[name] for name in ("rtt", "loss", *_MEANS) if value_counts[name]}
         sums = {name: self._sums[name] for name in _SUMS if value_counts[name]}
         return GroupHeader(
             title,
-            dict(self._counts),
-            means,
-            sums,
-            self._worst_node,
-            key,
-            members,
-            depth,
-            folded,
+            counts=dict(self._counts),
+            means=means,
+            sums=sums,
+            worst=self._worst_node,
+            key=key,
+            members=members,
+            depth=depth,
+            folded=folded,
             unsteady=self._unsteady,
         )
 
@@ -161,7 +165,7 @@ def total_nodes(names: Sequence[str], status: Callable[[str], Status]) -> Work[G
         for name in batch:
             total.add(status(name))
         yield
-    return total.build_header("")
+    return total.build_header(title="")
 
 
 def group_keys(nodes: Iterable[Node]) -> tuple[str, ...]:
@@ -256,6 +260,7 @@ def bundle_dependents(lines: Sequence[Line], status: Callable[[str], Status], ex
             verdict = status(line).verdict
             # In a chain of failed gateways, the monitor blames the topmost one. It may also blame this machine.
             gateway = verdict.blamed
+            # `layer` is the failed step of the connection, and is set only while the node is down.
             if gateway and gateway != CONTROLLER and verdict.layer and not verdict.maintenance:
                 section.behind.setdefault(gateway, []).append(line)
         yield
@@ -282,8 +287,8 @@ def _bundle_section(section: _Section, status: Callable[[str], Status], expanded
     for gateway, members in bundles.items():
         key = f"behind/{gateway}/{parent_key}"
         header = GroupHeader(
-            plural(len(members), "node"),
-            {StateKind.EXPLAINED: len(members)},
+            title=plural(len(members), "node"),
+            counts={StateKind.EXPLAINED: len(members)},  # the state of nodes behind a failed gateway
             key=key,
             members=members,
             depth=depth,
@@ -327,7 +332,10 @@ def find_parents(lines: Sequence[Line]) -> list[GroupHeader | None]:
 def _total_groups(
     direct_members: Mapping[GroupPath, Sequence[str]], status: Callable[[str], Status]
 ) -> Work[tuple[Mapping[GroupPath, Sequence[str]], Mapping[GroupPath, _GroupTotals]]]:
-    """Return the members and the totals of every group. Both include the nodes of its subgroups."""
+    """Return the members and the totals of every group. Both include the nodes of its subgroups.
+
+    `direct_members` has each node only under its innermost group.
+    """
     members: dict[GroupPath, list[str]] = {}
     totals: dict[GroupPath, _GroupTotals] = {}
     for path, names in direct_members.items():
@@ -370,7 +378,7 @@ def _build_group_path(value: Hashable, grouping: str) -> GroupPath:
 
     if grouping == "state":
         assert isinstance(value, StateKind)
-        return ((value, STATE_LABELS[value]),)
+        return ((value, STATE_LABELS[value]),)  # the state is the rank, so the worst comes first
 
     if grouping == "system":
         assert isinstance(value, tuple)  # the distribution and the kernel
@@ -405,7 +413,7 @@ def group_paths(nodes: Mapping[str, Node]) -> dict[str, tuple[str, ...]]:
     for name, node in nodes.items():
         for group in node.groups:
             members[group].add(name)
-    named_groups = set(members) - {"all", "ungrouped"}
+    named_groups = set(members) - {"all", "ungrouped"}  # Ansible's implicit groups
     partial_groups = {group for group in named_groups if len(members[group]) < len(nodes)}
     shown_groups = partial_groups or named_groups
 
@@ -419,7 +427,7 @@ def group_paths(nodes: Mapping[str, Node]) -> dict[str, tuple[str, ...]]:
         if group not in known_paths:
             # A group around this one contains each of its nodes, so the groups of any one node are enough.
             any_member = nodes[next(iter(members[group]))]
-            parent = find_smallest(other for other in any_member.groups if members[other] > members[group])
+            parent = find_smallest(other for other in any_member.groups if members[other] > members[group])  # supersets
             parent_path = () if parent is None else find_path(parent)
             known_paths[group] = (*parent_path, group)
         return known_paths[group]
@@ -439,7 +447,10 @@ def _sort_nodes(
     descending: bool,
     score: Callable[[str], int | None] | None,
 ) -> Work[Sequence[str]]:
-    """Sort nodes by a column, by `problems` or as in the `inventory`. Nodes without a value come last."""
+    """Sort nodes by a column, by `problems` or as in the `inventory`. Nodes without a value come last.
+
+    `score` returns a node's security score by its name, for the column `posture`.
+    """
     if sort == "inventory":
         return list(reversed(names)) if descending else names
 
@@ -466,5 +477,6 @@ def _rank_severity(status: Status) -> int:
     kind = display_state(status).kind
     if kind is not StateKind.CRITICAL and kind is not StateKind.WARNING:
         return kind * _MAX_REASONS
+    # A soft reason is not confirmed yet.
     reason_count = sum(not reason.soft and reason.state is not State.OK for reason in status.verdict.reasons)
     return kind * _MAX_REASONS - min(reason_count, _MAX_REASONS - 1)

@@ -61,10 +61,14 @@ def drop_key_details(cause: str) -> str:
 
 
 def list_causes(status: Status, state: DisplayState) -> list[str]:
-    """Return the causes of a node's problems, worst first. A node without current values has only one."""
+    """Return the causes of a node's problems, worst first.
+
+    A node without current values (`no_data`), such as an unreachable one, has only one.
+    """
     verdict = status.verdict
-    if state.kind is StateKind.EXPLAINED:
+    if state.kind is StateKind.EXPLAINED:  # a gateway has failed, and the label is `behind gw1`
         return [text.plain(state.label)]
+    # `reach` is the result of the last attempt to connect, and `reach.failed` the layer at which it failed.
     if state.kind is StateKind.PENDING or status.reach.needs_login:
         return [format_cause(status.reach.error) or "waiting for the first reply"]
     if status.reach.failed is not None and status.reach.error:
@@ -74,7 +78,10 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
 
 
 def fit_causes(causes: list[str], width: int) -> str:
-    """Return all causes if they fit `width`, otherwise the first and the number of others, as in `disk 95% +2`."""
+    """Return all causes if they fit `width`, otherwise the first and the number of others, as in `disk 95% +2`.
+
+    If the first cause is still too wide, it is abbreviated, and truncated only as a last resort.
+    """
     causes = [shorten_cause(cause) for cause in causes]
     if not causes:
         return ""

@@ -16,7 +16,7 @@ def round_trip(value: float | None) -> str:
         return "<1 ms"
     if value is not None and value < 0.1:
         return f"{value * 1000:.0f} ms"
-    return text.seconds(value).replace("1000 ms", "1.0 s")
+    return text.seconds(value).replace("1000 ms", "1.0 s")  # just under a second is rounded up
 
 
 def loss(value: float | None) -> str:

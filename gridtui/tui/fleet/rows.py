@@ -2,6 +2,9 @@
 
 A row is a tuple of spans. A span is a text with its role, which the theme turns into a colour. A gateway is a node
 through which other nodes are reached. WHY is the column with the cause of a node's problem.
+
+A group's `gateway` is set only if it gathers the nodes that this failed gateway has cut off. Its `counts` are the
+numbers of its nodes in each state. `GUTTER` is the space left of the first column, for the cursor and the marker.
 """
 
 from __future__ import annotations
@@ -51,7 +54,9 @@ def node_row(
 ) -> StyledText:
     """Return the row of a node.
 
-    `interval` is the time between fast samples, in seconds. `CellData` describes the other arguments.
+    `trips` are its recent round-trip times, and `posture` is its security score. `interval` is the default time between
+    samples, in seconds. `history` returns the recent values of a metric. `depth` is the number of groups around the
+    node. `usage` returns who works on a node.
     """
     stale = is_stale(status, now, interval)
     data = CellData(status, display_state(status), now, trips, stale, posture, history, depth, usage)
@@ -69,7 +74,9 @@ def node_row(
 def _format_unreachable_node(data: CellData, layout: TableLayout) -> list[Span]:
     """Return the spans of a node that has no current values.
 
-    The columns for such values stay empty. The node's error takes their place if WHY is too narrow or not shown.
+    The `live` columns, which show such values, stay empty. Their space may be used for the node's error: WHY grows into
+    the empty columns just before it if its text is truncated. If WHY is not shown, the error goes into the first run of
+    empty columns, or else at the end of the row.
     """
     why = BY_NAME["why"]
     has_place_for_error = any(column is why for column, _ in layout.columns)
@@ -111,6 +118,7 @@ def group_row(group: GroupHeader, layout: TableLayout, now: float = 0.0) -> Styl
     health, health_role = format_health(group)
     name_role = "text" if group.gateway else "title"
     age = rounding.age(now - group.since) if group.since else ""
+    # An ordinary group that is unfolded needs no summary, because the rows of its nodes show the problems.
     problems = " " + format_problems(group) if group.folded or group.gateway else ""
     cells = {
         "name": (group.label, name_role),
@@ -138,7 +146,7 @@ def group_row(group: GroupHeader, layout: TableLayout, now: float = 0.0) -> Styl
 
 def format_health(group: GroupHeader) -> Span:
     """Return a group's health, such as `▲ 10/11 up`, with the glyph and the colour of its worst state."""
-    worst = min(group.counts, default=StateKind.UP)
+    worst = min(group.counts, default=StateKind.UP)  # worse states have lower numbers
     if group.gateway:
         label = STATE_LABELS[worst]
     else:
@@ -173,7 +181,7 @@ def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
     """The column titles, with an arrow at the sort column."""
     parts: list[Span] = []
     for column, width in layout.columns:
-        title = column.title if width > 1 else ""
+        title = column.title if width > 1 else ""  # STATE may be just one glyph wide
         role = "header"
         if column.name == sort:
             arrow = "▼" if descending else "▲"
@@ -191,7 +199,7 @@ def node_cells(status: Status, posture: Posture | None = None) -> list[tuple[str
     if not state.no_data:
         for metric in METRICS:
             value = metric.value(status, posture)
-            if metric.name != "state" and value is not None:
+            if metric.name != "state" and value is not None:  # the state is listed above
                 cells.append((metric.title, metric.form(value)))
     cells.append(("labels", format_labels(status)))
     return [(title, text.plain(value)) for title, value in cells if value]

@@ -3,6 +3,10 @@
 The nodes are shown as a table, a heat map or a latency board. A line of text is a list of chunks, a chunk is a tuple of
 (text, role) pairs, and the theme turns a role into a colour. The methods `action_…` are called for keys, and
 `command_…` for the dashboard's command line.
+
+`TextLine.show` takes each line as a pair: the chunks at its left end, and those at its right end. The page has the CSS
+class `-filtering` while the filter box is open. `self.nodes.selection` is the active filter. A header's `gateway` is
+set if it gathers the nodes that this failed gateway has cut off.
 """
 
 from __future__ import annotations
@@ -55,14 +59,15 @@ class FleetScreen(Page):
 
     def __init__(self, context: DashboardContext) -> None:
         super().__init__()
-        self.nodes = NodeView(self, context, self._update_bars)
+        self.nodes = NodeView(self, context, on_change=self._update_bars)
         self.filter = FilterControls(self, self.nodes)
         self.marks = MarkControls(self, self.nodes)
         self.views = ViewControls(self, self.nodes)
         self._graphs = FleetGraphs()
         self._plotted_node: str | None = None
-        self.plots = PagePlots(self, self._request_plots, self._draw_plots)
-        self._total = GroupHeader("", {})
+        self.plots = PagePlots(self, request=self._request_plots, on_draw=self._draw_plots)
+        self._total = GroupHeader(title="", counts={})
+        """The means and sums of the whole fleet."""
         self._pending_totals: SlicedWork[GroupHeader] | None = None
         self._totals_at = 0.0
         """The monotonic time at which the totals were last computed."""
@@ -95,7 +100,7 @@ class FleetScreen(Page):
         match action:
             case "fold":
                 return bool(nodes.headers and (nodes.grouping or nodes.foldable))
-            case "nodes":
+            case "nodes":  # lists the nodes of job schedulers, such as Slurm
                 return self.context.queue.has_cluster(self.context.fleet)
             case "fold_all":
                 return bool(nodes.headers)
@@ -104,12 +109,12 @@ class FleetScreen(Page):
             case "clear_marks" | "mark_range":
                 return marked_count > 0
             case "compare":
-                return marked_count > 0 or 2 <= len(nodes.shown) <= 6
+                return marked_count > 0 or 2 <= len(nodes.shown) <= 6  # without marks, these few are compared
             case "next_metric":
                 return nodes.layout != "table"
             case "show_table" | "show_map" | "show_board":
                 return action != f"show_{nodes.layout}"
-            case "problems":
+            case "problems":  # returns to the default order
                 return nodes.sort != "problems" or nodes.descending
             case "posture":
                 return nodes.node is not None
@@ -118,6 +123,7 @@ class FleetScreen(Page):
             case "open" | "mark" | "mark_all" | "invert_marks" | "column_left" | "column_right" | "reverse" | "group":
                 return bool(nodes.lines)
 
+        # The methods of `NodeActions` need a node to act on, except the one that adds a node.
         acts_on_nodes = action != "add_node" and hasattr(NodeActions, f"action_{action}")
         if acts_on_nodes or action == "check_posture":
             return bool(marked_count or nodes.lines)
@@ -126,23 +132,23 @@ class FleetScreen(Page):
     def compose(self) -> ComposeResult:
         context = self.context
         settings = context.fleet.settings
-        yield TextLine("raised", id="summary")
-        yield TextLine("raised", cut=True, id="absence")
+        yield TextLine(surface="raised", id="summary")
+        yield TextLine(surface="raised", cut=True, id="absence")
         yield TableHeader(id="titles")
         yield FleetTable(
-            context.feed.fresh_status,
-            settings.intervals.fast,
-            settings.dashboard.columns,
-            context.clock,
-            context.posture.posture,
-            context.marks.__contains__,
-            self.nodes.history,
-            context.usage.read,
+            status=context.feed.fresh_status,
+            interval=settings.intervals.fast,
+            columns=settings.dashboard.columns,
+            clock=context.clock,
+            posture=context.posture.posture,
+            marked=context.marks.__contains__,
+            history=self.nodes.history,
+            usage=context.usage.read,
             id="table",
         )
         yield self._graphs
         yield self.plots.bar
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield self.filter.filter_box()
         yield KeyBar(key_bar_actions("fleet"), context.keys, id="keys")
 
@@ -164,6 +170,7 @@ class FleetScreen(Page):
         now = time.monotonic()
         self._arrange_plots(changed)
         self._survey_usage()
+        # A change of state is remembered until the nodes have been sorted again, which may have to wait.
         self.is_outdated = self.is_outdated or changed
 
         min_order_pause = 0.0 if self.is_outdated else REORDER_INTERVAL
@@ -192,8 +199,10 @@ class FleetScreen(Page):
         """
         if self.nodes.layout != "table":
             return False
-        # This call updates the clock beside the breadcrumbs. If those are hidden, it returns the chunks instead.
-        return not self.status_chunks()
+        # This call updates the clock beside the breadcrumbs. If those are hidden, it returns the chunks instead, and
+        # only a full update can show them.
+        undrawn_chunks = self.status_chunks()
+        return not undrawn_chunks
 
     def reload_nodes(self) -> None:
         """Follow a changed `fleet.nodes`.
@@ -233,13 +242,15 @@ class FleetScreen(Page):
 
     async def _finish_totals(self, work: SlicedWork[GroupHeader]) -> None:
         """Run the remaining slices and use the result, unless newer totals were computed in the meantime."""
-        if await work.finish(lambda: work is self._pending_totals):
+        is_complete = await work.finish(lambda: work is self._pending_totals)  # stops when that becomes false
+        if is_complete:
             self._apply_totals(work)
 
     def _prepare_totals(self) -> SlicedWork[GroupHeader]:
         return SlicedWork(total_nodes(list(self.context.fleet.nodes), self.context.feed.status))
 
     def _apply_totals(self, work: SlicedWork[GroupHeader]) -> None:
+        """Keep the finished totals, note their cost, and show the table's columns for which they reveal data."""
         self._pending_totals = None
         self._total = work.result
         self._totals_seconds = work.elapsed
@@ -248,7 +259,7 @@ class FleetScreen(Page):
 
     @on(FleetTable.ColumnsChanged)
     def update_summary(self) -> None:
-        """Redraw the lines above the nodes: the column titles, the two summary lines and the news."""
+        """Redraw the lines above the nodes: the column titles, the two summary lines and the line of missed events."""
         nodes = self.nodes
         self.query_one("#titles", TableHeader).show(nodes.table.column_layout, nodes.sort, nodes.descending)
 
@@ -272,7 +283,7 @@ class FleetScreen(Page):
         """Return the left part of the second summary line: warnings, filter, marks and totals."""
         live = self.context.fleet.live
         chunks = [
-            *summary.controller_warning(live.controller),
+            *summary.controller_warning(live.controller),  # a problem of the machine that runs gridtui
             *self._running_operations(),
             *summary.recording_warning(live.recording_error),
             *filter_chunks,
@@ -297,23 +308,28 @@ class FleetScreen(Page):
         """Give the plots the lines that the table leaves free, or about a third of all if the user asks for them."""
         context = self.context
         room = self.size.height - OTHER_LINES
-        if context.absence.chunks:
+        if context.absence.chunks:  # the line that tells what happened while the user was away
             room -= 1
 
         table_lines = max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
         plot_lines = room - table_lines
         if not context.time_view.is_default:  # the user has chosen a time, and so asks for plots
             wanted_lines = max(MIN_HEIGHT + 1, room // 3)
-            plot_lines = max(plot_lines, min(wanted_lines, room - 2))
+            plot_lines = max(plot_lines, min(wanted_lines, room - 2))  # the table keeps two lines
         if self.nodes.board:  # it has its own timelines
             plot_lines = 0
 
         self._graphs.arrange_plots(context.fleet, self.size.width, plot_lines)
-        self.plots.bar.display = bool(self._request_plots().cells)
+        is_anything_plotted = bool(self._request_plots().cells)
+        self.plots.bar.display = is_anything_plotted  # the bar that shows the range of time
         self.plots.update(changed)
 
     def _survey_usage(self) -> None:
-        """Tell the usage survey whether the screen needs to know who works on the nodes."""
+        """Tell the usage survey whether the screen needs to know who works on the nodes.
+
+        Finding that out takes a request to each node. So the survey distinguishes a user who searches for the answer
+        (`is_asked`) from one who merely sees it (`is_shown`). `has_words` means that the filter is search words.
+        """
         nodes = self.nodes
         is_column_shown = nodes.layout == "table" and "users" in nodes.table.visible_columns and self.app.app_focus
         searches_users = nodes.has_words and "users" in nodes.search.columns
@@ -346,8 +362,9 @@ class FleetScreen(Page):
     def _name_inventory(self) -> str:
         """Return the title of the screen: the name of the inventory file, and the number of further ones.
 
-        A name that most inventories have gets its directory in front. The title is `gridtui` for a plain list of
-        hosts, and if there is a banner, which says more.
+        A name that most inventories have gets its directory in front, as in `lab/hosts.ini +1`. The title is just
+        `gridtui` if there is no file, if the file is a plain list of hosts, or if the dashboard shows a banner, which
+        says more.
         """
         from ...inventory.host_list import is_host_list
 

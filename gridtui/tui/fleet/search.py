@@ -48,6 +48,7 @@ class NodeSearch:
         status: Callable[[str], Status],
         usage: Callable[[Status], Usage] = lambda status: Usage(),
     ) -> None:
+        """`status` returns a node's status by its name, and `usage` who works on the node with that status."""
         self.nodes = nodes
         self._status = status
         self._usage = usage
@@ -57,7 +58,11 @@ class NodeSearch:
         """Whether the last search had a word such as `who`, which only the table can answer."""
 
     def is_selection(self, text: str) -> bool:
-        """Whether the text contains a selection operator other than the `=` after a label name."""
+        """Whether the text is a selection, and not search words.
+
+        It is one if it contains an operator. The `=` after the name of an existing label does not count: `site=oslo` is
+        a search word, whereas `state=down` is a selection.
+        """
 
         def drop_known_label(match: re.Match[str]) -> str:
             name = match.group(1)
@@ -69,7 +74,8 @@ class NodeSearch:
     def find(self, words: str) -> Work[list[str]]:
         """Return the nodes that match every word, in inventory order. This generator yields where it can pause.
 
-        It also sets `columns` and `names_column`.
+        A word such as `who` or `kernel` excludes no nodes, but asks for columns of the table. The search sets `columns`
+        to those and to the columns in which words matched, and `names_column` to whether there was such a word.
         """
         phrases = self._phrases(search_words(words))
         column_words = [phrase for phrase in phrases if self._is_column_word(phrase)]
@@ -94,7 +100,7 @@ class NodeSearch:
                     columns.update(matched_columns)
             yield
 
-        self.columns = tuple(sorted(columns - {"why"}))
+        self.columns = tuple(sorted(columns - {"why"}))  # WHY, the cause of a problem, is shown by default anyway
         self.names_column = bool(column_words)
         return names
 
@@ -102,6 +108,7 @@ class NodeSearch:
         """Return whether a word names a column. It does not if a name, group or label of a node starts with it."""
         if word not in _COLUMN_WORDS:
             return False
+        # In these texts, each field follows a line break.
         return not any(f"\n{word}" in text for text in self._inventory_texts.values())
 
     def _match_status(self, name: str, words: Sequence[str]) -> list[str] | None:
@@ -116,9 +123,13 @@ class NodeSearch:
         return columns
 
     def _match_word(self, status: Status, word: str) -> str:
-        """Return the name of the column in which a word matches a node's status, or "" if it matches nowhere."""
+        """Return the name of the column in which a word matches a node's status, or "" if it matches nowhere.
+
+        A word may be anywhere in the state or its reasons (the column `why`). It must be at the start of a user, of a
+        word of the system's name, or of the kernel's version.
+        """
         if word in _USAGE_WORDS:  # not looked up in the reasons, where `2 GB free` means the opposite
-            return "users" if self._usage(status).word == word else ""
+            return "users" if self._usage(status).word == word else ""  # `.word` is `free`, `busy` or ""
         if word in fold_case(state_text(status)):
             return "why"
 
@@ -138,7 +149,7 @@ class NodeSearch:
         return ""
 
     def first(self, text: str, names: Sequence[str]) -> str | None:
-        """The best of the matches: the node with exactly this name or address, otherwise the first."""
+        """Return the best of the matching `names`: the node whose name or address is `text`, or else the first."""
         wanted = fold_case(text.strip())
         for name in names:
             if wanted in (fold_case(name), fold_case(self.nodes[name].address)):
@@ -198,7 +209,7 @@ class NodeSearch:
             # A complete label must match a whole field, as in selections: `rack=1` is not `rack=10`.
             # An incomplete one matches as a substring.
             if "=" in phrase and phrase in self._label_spellings:
-                phrase = f"\n{phrase}\n"
+                phrase = f"\n{phrase}\n"  # the fields of `_inventory_texts` are between line breaks
             phrases.append(phrase)
             start = end
         return phrases
