@@ -21,7 +21,7 @@ from .page import Page
 
 MAX_NODES = 12
 _SCORES = (1.0, 0.9, 0.7, 0.5, 0.3)
-"""The palette's score for each result of `completion.rank`."""
+"""The palette's score for each result of `rank`, which goes from 0 for an exact match to 4 for scattered letters."""
 _PREFIX_BOOST = 1000
 """Puts nodes whose name begins with the query first. Textual scores scattered letters in an action well above 1."""
 _MAX_ENTRY_WIDTH = 76
@@ -42,13 +42,14 @@ class NodeAndCommandProvider(Provider):
     def _find_nodes(self, typed: str) -> Iterator[Hit]:
         """Yield an entry for each of the best matching nodes, which opens the node's page."""
         context = get_context(self.app)
+        # `public` hides an address that is encrypted in the inventory.
         nodes = ((name, node.public("address")) for name, node in context.fleet.nodes.items())
         for name, address in best_matches(typed, nodes, MAX_NODES):
             score = _SCORES[rank(typed, name) or 0]
             if name.lower().startswith(typed.lower()):
                 score *= _PREFIX_BOOST
             open_node = partial(context.navigator.open_node, name)
-            yield Hit(score, Content(f"Node: {plain(name)}"), open_node, name, plain(address))
+            yield Hit(score, Content(f"Node: {plain(name)}"), open_node, text=name, help=plain(address))
 
     def _find_commands(self, typed: str) -> Iterator[Hit]:
         """Yield an entry for each matching command that takes arguments, which opens the command line with its name."""
@@ -61,7 +62,8 @@ class NodeAndCommandProvider(Provider):
             name_rank = rank(typed, command.name)
             if name_rank is not None:
                 open_line = partial(page.open_command_line, f"{command.name} ")
-                yield Hit(_SCORES[name_rank], Content(f":{usage(command)}"), open_line, command.name, command.help)
+                title = Content(f":{usage(command)}")
+                yield Hit(_SCORES[name_rank], title, open_line, text=command.name, help=command.help)
 
 
 class PaletteScreen(CommandPalette):

@@ -42,6 +42,7 @@ Result = TypeVar("Result")
 class Replay:
     """A recording with a current position. `start` opens it, and `seek` moves the position."""
 
+    # Members of a live fleet that the screens read or set. They have no effect in a replay.
     attached = False
     prometheus = None
     ask: Any = None
@@ -50,7 +51,7 @@ class Replay:
     on_members_changed: Any = None
 
     def __init__(self, path: Path, settings: Settings, nodes: Mapping[str, Node] | None = None) -> None:
-        """`nodes` defaults to all nodes in the recording."""
+        """Prepare to show the recording at `path`, which is not opened yet. `nodes` defaults to all its nodes."""
         self.path = path
 
         # The screens use a replay in place of a `FleetCore`, and also in place of these objects of it.
@@ -73,6 +74,7 @@ class Replay:
         self.alarms: Sequence[float] = ()
         """The times of alerts."""
 
+        # The screens must see a read-only fleet that is sampled and pinged once per step.
         guard = replace(settings.guard, read_only=True)
         intervals = replace(settings.intervals, fast=self.step, ping=self.step)
         self.settings = replace(settings, guard=guard, intervals=intervals)
@@ -81,6 +83,7 @@ class Replay:
         self._statuses: Mapping[str, Status] = {}
         self._recording: Recording | None = None
         self._stretch: RecordingSlice | None = None
+        """The loaded part of the recording."""
         self._tier: StorageTier = FINE
         self._log: Sequence[Event] = ()
         """The latest events, which are valid from `_log_since` to `_log_until`."""
@@ -89,6 +92,7 @@ class Replay:
         self._thread = ThreadPoolExecutor(1, "replay")
         self._closed = asyncio.Event()
         self._moving: asyncio.Task[None] | None = None
+        """The task that brings `time` to `target`."""
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
         self.nodes: Mapping[str, Node] = {name: _without_intervals(node) for name, node in nodes.items()}
@@ -105,7 +109,7 @@ class Replay:
         if self._recording is not None:
             return
         recording = Recording.open(self.path)
-        if not recording.spans:
+        if not recording.spans:  # the periods in which something was recorded
             recording.close()
             raise StateError(f"{self.path}: the recording is empty")
         self._recording = recording
@@ -116,7 +120,11 @@ class Replay:
         self.alarms = recording.alarms()
 
     def seek(self, time: float) -> Awaitable[None]:
-        """Go to a time, clamped to the recording. Of concurrent requests, the latest wins. Raises StateError."""
+        """Go to a time, clamped to the recording. Return an awaitable that ends when that time is loaded.
+
+        Concurrent requests share one task, and the latest wins. Cancelling one of them does not stop that task.
+        Awaiting raises StateError if the recording cannot be read.
+        """
         self.target = max(self.since, min(self.until, time))
         if self._moving is None or self._moving.done():
             self._moving = asyncio.create_task(self._move())
@@ -130,17 +138,20 @@ class Replay:
                 self._statuses, self._log = await self._in_thread(self._load_state, target)
                 self.time = target
         finally:
-            self.target = self.time
+            self.target = self.time  # after a failure, relative seeks start from the displayed time
 
     def _load_state(self, time: float) -> tuple[Mapping[str, Status], Sequence[Event]]:
-        """Return the status of each recorded node and the latest events at a time. This runs in the thread."""
+        """Return the status of each recorded node and the latest events at a time. This runs in the thread.
+
+        If the loaded stretch does not cover the time, load another one, which may change `step`.
+        """
         recording = self._recording
         assert recording is not None
         recorded_nodes = recording.nodes
 
         stretch = self._stretch
         if stretch is None or not self._is_loaded(stretch, time):
-            tier = recording.tier(FINE.step, time)
+            tier = recording.tier(FINE.step, since=time)  # the finest one that reaches back to this time
             self._tier = tier
             stretch = recording.load_slice(time - PAST_VALUES * tier.step, time + READ_AHEAD * tier.step, tier)
             self._stretch = stretch
@@ -151,6 +162,7 @@ class Replay:
             if name in recorded_nodes:
                 statuses[name] = replace(stretch.status(name, time), node=node)
 
+        # The list of events stays the same until the next event happens.
         log = self._log
         if not self._log_since <= time < self._log_until:
             log = recording.newest(time, MAX_EVENTS)
@@ -192,7 +204,7 @@ class Replay:
     async def start(self) -> None:
         """Open the recording at its start, unless it is already positioned. Raises StateError."""
         await self._in_thread(self._open)
-        if not self.time:
+        if not self.time:  # it is 0 until the first seek
             await self.seek(self.since)
 
     async def close(self) -> None:
@@ -219,8 +231,8 @@ class Replay:
         if status is not None:
             return status
         reach = Reach(self.time, error="not recorded at this time", pending=True)
-        node = self.nodes.get(name) or Node(name, name)  # an open page may show a removed node
-        return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
+        node = self.nodes.get(name) or Node(name, address=name)  # an open page may show a removed node
+        return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, since=0.0))
 
     def history(self, name: str, metric: str) -> Sequence[float]:
         """Values up to the current position, `step` seconds apart."""

@@ -29,6 +29,9 @@ _LIVE = ("theme", "columns", "views", "shell")
 async def follow_settings(context: DashboardContext, home: FleetScreen, load: Callable[[], Settings]) -> None:
     """Apply each change of the settings file, and tell the user. This runs until it is cancelled.
 
+    `load` reads the file, and `home` is the screen with the table of nodes. A file with an error is reported once, and
+    the previous settings stay in use.
+
     The file is polled, because editors replace it. It is small, and parsing it tells what has changed.
     """
     last_loaded = await asyncio.to_thread(_load_or_explain, load)
@@ -41,7 +44,7 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
         last_loaded = loaded
 
         try:
-            if isinstance(loaded, str):
+            if isinstance(loaded, str):  # an error message
                 raise GridtuiError(loaded)
             needing_restart = _apply(context, home, applied, loaded)
         except GridtuiError as error:
@@ -76,11 +79,12 @@ def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Set
     views = ViewStore(wanted.views, context.storage)
 
     handled_sections = ["dashboard"]
+    # `set_thresholds` returns False if no monitor runs in this process. The change then needs a restart.
     if new.thresholds != old.thresholds and fleet.live.set_thresholds(new.thresholds):
         handled_sections.append("thresholds")
     live_values = {name: getattr(wanted, name) for name in _LIVE}
     dashboard = replace(fleet.settings.dashboard, **live_values)
-    fleet.access.settings = replace(fleet.settings, dashboard=dashboard)
+    fleet.access.settings = replace(fleet.settings, dashboard=dashboard)  # this replaces `fleet.settings`
     context.views = views
     if wanted.theme != old.dashboard.theme:
         app.theme = wanted.theme

@@ -2,6 +2,8 @@
 
 A shell runs in the foreground of the dashboard's terminal, or in a window of the surrounding tmux session. Panes are
 several shells side by side that get the same keys. A foreground shell is "stopped" while it is suspended with Ctrl-Z.
+
+`feed.source` is the fleet that the dashboard shows. Its `fold` writes names as a node set, such as `web[01-03]`.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ EXIT_TIMEOUT = 3.0
 TMUX_VARIABLES = ("SSH_AUTH_SOCK", "PATH")
 """Variables passed to tmux, whose server may have a different environment."""
 NEEDS_TERMINAL = "not available in a browser: this needs a terminal"
+_STDERR = 2
 
 
 @dataclass(slots=True)
@@ -42,7 +45,7 @@ class ShellSession:
     node: str
     started: float
     mode: str
-    """`here` or `tmux`."""
+    """`here` for the foreground of the dashboard's terminal, or `tmux` for a tmux window."""
     status: int | None = None
     """The exit status, -n after signal n. None while the shell is open, or if unknown."""
     ended: float | None = None
@@ -64,6 +67,7 @@ class Shells:
     """The shells that this dashboard opened, oldest first."""
 
     def __init__(self, app: BaseApp, feed: StatusFeed, refuses: Callable[[str], bool]) -> None:
+        """`refuses(action)` returns whether an action is forbidden, as in read-only mode, and tells the user if so."""
         self._app = app
         self._feed = feed
         self._refuses = refuses
@@ -93,7 +97,11 @@ class Shells:
         confirm(self._app, "Open a shell on each node?", lines, lambda: self._begin(names))
 
     def open_panes(self, names: Sequence[str]) -> None:
-        """Open shells side by side with synchronised input, after confirmation if some nodes are unreachable."""
+        """Open shells side by side with synchronised input.
+
+        Unreachable nodes are left out, after confirmation. If no node is left, or the panes do not fit the terminal,
+        only show a warning.
+        """
         fleet = self._feed.source
         down = [name for name in names if not self._is_reachable(name)]
         up = [name for name in names if name not in down]
@@ -117,7 +125,10 @@ class Shells:
     def _is_reachable(self, name: str) -> bool:
         """Whether a node is in the inventory and SSH is not known to fail. A failed exporter does not affect SSH."""
         fleet = self._feed.source
-        return name in fleet.nodes and fleet.live.status(name).reach.failed in (None, Layer.EXPORTER)
+        if name not in fleet.nodes:
+            return False
+        failed_layer = fleet.live.status(name).reach.failed
+        return failed_layer in (None, Layer.EXPORTER)
 
     def reopen(self, shell: ShellSession) -> None:
         """Switch to a shell that is still open, or open a new one on its node."""
@@ -152,7 +163,7 @@ class Shells:
                 await self._open_in_turn(names)
         finally:
             self._busy = False
-            self._app.drop_typing(False)
+            self._app.drop_typing(drop=False)  # the dashboard accepts typing again
 
     async def _build_ssh_command(self, name: str) -> list[str] | None:
         """Return the command that opens a shell on a node. If there is none, show the reason and return None."""
@@ -187,8 +198,9 @@ class Shells:
             argv = await self._build_ssh_command(name)
             if argv is None:
                 continue
+            is_first = index == 0
             try:
-                window = await tmux.new_window(argv, name, _tmux_variables(), behind=index > 0)
+                window = await tmux.new_window(argv, name, _tmux_variables(), behind=not is_first)
             except UsageError as error:
                 self._notify(str(error), "warning")
                 if self._feed.source.settings.dashboard.shell == "auto":
@@ -199,7 +211,7 @@ class Shells:
 
     def _track_window(self, name: str, window: tmux.TmuxWindow) -> None:
         """Record a shell in a tmux window, and end it when the window closes."""
-        shell = ShellSession(name, self._feed.now(), "tmux", window=window)
+        shell = ShellSession(name, started=self._feed.now(), mode="tmux", window=window)
         self.opened.append(shell)
         self._unwatch.append(tmux.watch_window(window, partial(self._end, shell)))
 
@@ -222,25 +234,25 @@ class Shells:
 
         session = tmux.PaneSession()
         window = None
-        shells: list[ShellSession] = []
+        foreground_shells: list[ShellSession] = []
         try:
-            viewer = await session.create(commands, _tmux_variables())
+            viewer_command = await session.create(commands, _tmux_variables())
             if self._in_windows:
-                window = await tmux.new_window(viewer, "panes", _tmux_variables(), behind=False)
+                window = await tmux.new_window(viewer_command, "panes", _tmux_variables(), behind=False)
                 for name in names:
                     self._track_window(name, window)
             else:
-                shells = [ShellSession(name, self._feed.now(), "here") for name in names]
-                self.opened += shells
-                status = await self.run_foreground(viewer)
+                foreground_shells = [ShellSession(name, started=self._feed.now(), mode="here") for name in names]
+                self.opened += foreground_shells
+                status = await self.run_foreground(viewer_command)
                 if status:
                     self._notify(f"tmux exited with status {status}", "warning")
         except UsageError as error:
             self._notify(str(error), "warning")
         finally:
-            for shell in shells:
+            for shell in foreground_shells:
                 self._end(shell)
-            if window is None:
+            if window is None:  # otherwise the panes stay open in that window
                 await session.close()
 
     # ---- foreground ----
@@ -262,7 +274,7 @@ class Shells:
                 if command is None:
                     continue
                 argv = command
-                shell = ShellSession(name, self._feed.now(), "here")
+                shell = ShellSession(name, started=self._feed.now(), mode="here")
                 self.opened.append(shell)
 
             banner = f"gridtui: shell on {text.plain(name)}"
@@ -296,7 +308,7 @@ class Shells:
         """Start or resume a shell in this terminal. Return its exit status, or None if it was suspended."""
         shell.program = shell.program or ForegroundProgram(argv)
         with self._release_terminal(shell.program):
-            os.write(2, f"{banner}; exit to return to the dashboard\r\n".encode())
+            os.write(_STDERR, f"{banner}; exit to return to the dashboard\r\n".encode())
             return await shell.program.run()
 
     async def run_foreground(self, argv: Sequence[str]) -> int:
@@ -328,8 +340,8 @@ class Shells:
                     yield
                 except Exception as error:  # restore the dashboard before raising
                     failure = error
-                if program.orphaned:
-                    self._app.exit(128 + signal.SIGHUP)
+                if program.orphaned:  # the terminal has disconnected, and only the program got that SIGHUP
+                    self._app.exit(128 + signal.SIGHUP)  # the status that a shell reports after this signal
                 if self._app.exiting:
                     raise asyncio.CancelledError  # leave `suspend` without repainting
         finally:
@@ -349,7 +361,10 @@ class Shells:
                 shell.program.hang_up()
 
     async def close(self) -> None:
-        """Hang up, and wait until the terminal is restored."""
+        """End the shells when the dashboard exits. Those in tmux windows stay open, but are no longer watched.
+
+        Wait until the terminal is restored, and kill any shell that ignores the hang-up.
+        """
         self.hang_up()
         for unwatch in self._unwatch:
             unwatch()
@@ -374,7 +389,7 @@ def _tmux_variables() -> dict[str, str]:
 
 
 def describe_exit(name: str, status: int) -> str | None:
-    """A message about an abnormal exit; None for a normal one."""
+    """Return a message if the shell on the node `name` ended abnormally, else None. `status` is -n after signal n."""
     if status == SSH_FAILED:
         return f"{name}: ssh exited with status {SSH_FAILED}: the connection failed or was lost"
     if status < 0:

@@ -2,6 +2,9 @@
 
 All three create a mute, which keeps a node's problems from raising alerts. An acknowledgement lasts until the problem
 resolves or gets worse, a silence for a given time, and maintenance for a given time or until it is unmuted.
+
+`fleet.fold` writes names as a node set, such as `web[01-03]`. `clean(text, n)` makes a text safe to show in the
+terminal, and limits it to n characters.
 """
 
 from __future__ import annotations
@@ -81,14 +84,15 @@ class MuteControls:
         self._start(self._mute(names, kind, seconds, reason))
 
     def _refuse_other_nodes(self, reason: str, targets: Sequence[str]) -> None:
-        """Raise UsageError if the reason begins with a name for other nodes than the targets.
+        """Raise UsageError if the first word of the reason selects nodes, but not exactly the `targets`.
 
-        Otherwise `:maintenance web2` would mute the selected node, with the reason `web2`.
+        Otherwise `:maintenance web2` would mute the node under the cursor, with the reason `web2`.
         """
         from ...exec.misplaced import names_nodes
 
         fleet = self._context.fleet
         first_word = reason.partition(" ")[0]
+        # A condition such as `load>4` does not count as a name.
         if not first_word or not names_nodes(first_word, fleet.inventory, conditions=False):
             return
         if set(fleet.selector.select(first_word)) != set(targets):
@@ -110,11 +114,12 @@ class MuteControls:
         self._app.run_worker(report(), group="mutes")
 
     async def _mute(self, names: Sequence[str], kind: MuteKind, seconds: float | None, reason: str) -> str:
-        """Mute the nodes, and return a message for the user."""
+        """Mute the nodes for `seconds`, or without a time limit if that is None. Return a message for the user."""
         mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason)
-        if mutes:
-            return self._record(describe_mute(mutes[0], self._context.clock()), mutes)
-        return "no alert to acknowledge"
+        if not mutes:  # an acknowledgement skips the nodes that have no alert
+            return "no alert to acknowledge"
+        description = describe_mute(mutes[0], self._context.clock())
+        return self._record(description, mutes)
 
     async def _unmute(self, names: Sequence[str]) -> str:
         """End the mutes of the nodes, and return a message for the user."""

@@ -23,7 +23,10 @@ def is_listed(event: Event) -> bool:
 
 
 def format_event(event: Event, name: int, now: float) -> StyledText:
-    """Format one event, with `name` cells for the node name. The date appears only if it is not today."""
+    """Format one event as a line: its time, node, kind or new state, cause, and the previous state if it has changed.
+
+    `name` is the width of the node's name in cells. An event without a node gets the name `gridtui`.
+    """
     label, role = format_kind(event)
     before = text.plain(label_before(event))
     why = explain(event, now)
@@ -37,7 +40,7 @@ def format_event(event: Event, name: int, now: float) -> StyledText:
 
 
 def format_kind(event: Event) -> Span:
-    """The new state, or the kind of event."""
+    """Return the label of an event with its role: the node's new state, or else the kind of event, such as a reboot."""
     if isinstance(event, VerdictChanged):
         return format_verdict(event.after)
     label = label_event(event)
@@ -56,9 +59,9 @@ def explain(event: Event, now: float, full: bool = False) -> str:
 def format_verdict(verdict: Verdict) -> Span:
     """A short label for a verdict, and its style role."""
     is_down = verdict.layer is not None  # `layer` is the step at which the connection fails
-    is_down_behind_parent = is_down and verdict.blamed is not None
+    is_down_behind_parent = is_down and verdict.blamed is not None  # `blamed` is a failed parent, such as a gateway
     if verdict.maintenance or verdict.mute is not None or is_down_behind_parent:
-        role = "dim"
+        role = "dim"  # these raise no alert
     elif is_down:
         role = "critical"
     else:

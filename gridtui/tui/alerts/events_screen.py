@@ -1,4 +1,8 @@
-"""The event log screen."""
+"""The event log screen.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour. An
+event without a node is about gridtui itself.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ class EventsScreen(TablePage[Event]):
             TableColumn("BEFORE", lambda event: (label_before(event), "faint"), optional=True),
             TableColumn("WHY", lambda event: (event_text.explain(event, self._now), "text"), min_width=36),
         ]
-        super().__init__(columns, id)  # a row's key is the identity of its event
+        super().__init__(columns, key=id)  # a row's key is the identity of its event
         self._alerts_only = False
         self._now = 0.0
 
@@ -39,9 +43,10 @@ class EventsScreen(TablePage[Event]):
         return "events"
 
     def on_screen_resume(self) -> None:
-        self.update_view(True)
+        self.update_view(changed=True)
 
     def update_view(self, changed: bool) -> None:
+        """Read the log again if states have `changed` or the table is empty. Otherwise only redraw."""
         self._now = self.context.clock()
         if not changed and self.rows:
             self.show()
@@ -56,7 +61,7 @@ class EventsScreen(TablePage[Event]):
             empty_message = "no events yet: changes of state and reboots appear here"
 
         is_on_last_line = self.table.cursor >= self.table.count - 1
-        cursor = len(events) if is_on_last_line else None
+        cursor = len(events) if is_on_last_line else None  # to the new last line, or else it stays on its event
         self.set_rows(events, empty_message, cursor)
 
     def summary(self) -> list[StyledText]:
@@ -68,6 +73,7 @@ class EventsScreen(TablePage[Event]):
         return [((event_text.explain(event, self._now, full=True), "text"),)] if event else []
 
     def copy_choices(self) -> list[tuple[str, str]]:
+        """Return what the user can copy to the clipboard, as (title, text)."""
         event = self.table.selected
         if not event:
             return []
@@ -86,6 +92,7 @@ class EventsScreen(TablePage[Event]):
         return []
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         if action == "open":
             return bool(self.selected_nodes)
         if action == "filter_lines":
@@ -99,4 +106,4 @@ class EventsScreen(TablePage[Event]):
 
     def action_alerts_only(self) -> None:
         self._alerts_only = not self._alerts_only
-        self.update_view(True)
+        self.update_view(changed=True)

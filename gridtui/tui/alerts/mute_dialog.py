@@ -1,6 +1,8 @@
 """The dialog that asks for the duration and the reason of a mute.
 
 A mute keeps a node's problems from raising alerts. It is an acknowledgement, a silence or maintenance.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
         return get_context(self)
 
     def compose(self) -> ComposeResult:
+        """Yield the explanation, the input for a text such as `1h new fans`, and the preview of its effect."""
         with Vertical(id="box"):
             yield Panel("", id="words")
             suggestion = f"{alerts_text.DEFAULT_SILENCE} " if self._kind is MuteKind.SILENCED else ""
@@ -69,6 +72,7 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
             effect = "The alert returns if the problem gets worse or a new one appears."
             return [*lines, *wrap_styled(effect, width, "dim")]
 
+        # The keys that are bound to `action_shorter` and `action_longer`.
         keys = " ".join(map(self.context.key, ("shorter", "longer")))
         suggestions: StyledText = (
             ("  ".join(alerts_text.DURATIONS), "accent"),
@@ -90,12 +94,13 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
 
     @on(Input.Submitted, "#typed")
     def _submitted(self, event: Input.Submitted) -> None:
+        """Close the dialog with the duration and the reason, unless the input is invalid."""
         event.stop()
         try:
             answer = alerts_text.parse_mute(self._kind, event.value)
         except UsageError:
             return  # the preview shows the error
-        if self.is_active:
+        if self.is_active:  # the key may repeat before the screen closes
             self.dismiss(answer)
 
     def action_longer(self) -> None:

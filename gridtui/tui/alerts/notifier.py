@@ -25,7 +25,10 @@ class AlertNotifier:
     def __init__(
         self, ring: Callable[[], object] | None, title: Callable[[str], object] | None, name: str = "gridtui"
     ) -> None:
-        """`ring` rings the bell and `title` sets the terminal's title. None disables either."""
+        """`ring` rings the bell and `title` sets the terminal's title. None disables either.
+
+        The title begins with `name`, as in `gridtui: 2 alerts`.
+        """
         self.count = 0
         """The number of unmuted alerts."""
         self._ring = ring
@@ -35,7 +38,7 @@ class AlertNotifier:
         """The nodes that had an alert at the last update."""
         self._known: frozenset[str] = frozenset()
         """The nodes that had a verdict at the last update."""
-        self._last_bell = -BELL_INTERVAL
+        self._last_bell = -BELL_INTERVAL  # so that the first alert may ring at once
         self._last_title = ""
 
     def update(
@@ -46,14 +49,14 @@ class AlertNotifier:
         A node's first verdict never rings. `controller` is the alert of the machine that runs gridtui, if it has one.
         """
         active = [controller.node] if controller else []
-        known = [CONTROLLER]
+        known = [CONTROLLER]  # the name of this machine, whose first alert may ring too
         for status in statuses:
-            verdict = status.verdict  # 0.2 µs per healthy node
-            if verdict.state is State.OK:
+            verdict = status.verdict
+            if verdict.state is State.OK:  # a fast path: 0.2 µs per healthy node
                 known.append(verdict.node)
-            elif verdict.known:
+            elif verdict.known:  # the node has been checked
                 known.append(verdict.node)
-                if verdict.alert:
+                if verdict.alert:  # neither muted, nor explained by a failed parent
                     active.append(verdict.node)
 
         now_active = frozenset(active)

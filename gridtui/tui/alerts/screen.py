@@ -3,6 +3,9 @@
 A mute (an acknowledgement, a silence or maintenance) keeps a node's problems from raising alerts. A node is "behind" a
 parent, such as its gateway, if it is unreachable because that parent is. The controller is the machine that runs
 gridtui; it can have an alert too. Marks select nodes for later actions, on all screens.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour. The
+base class `Lines` is a list with a cursor. It calls `heading` for the column titles and `parts` for each row.
 """
 
 from __future__ import annotations
@@ -25,6 +28,9 @@ from ..page import NodeActions, Page
 from . import text
 from .text import AlertRow, AlertSection, DependentNode, ResolvedAlert, RowKey, build_rows, format_row, row_key
 
+_GUTTER = 2
+"""Cells left of the first column, for the cursor and the marker."""
+
 
 class AlertLines(Lines):
     """The alert list, most severe and newest first."""
@@ -32,15 +38,16 @@ class AlertLines(Lines):
     HEADER_LINES = 1
 
     def __init__(self, marked: Callable[[str], bool], *, id: str | None = None) -> None:
+        """`marked` returns whether the user has marked the node with a given name."""
         super().__init__(id=id)
         self._marked = marked
         self._alerts = AlertGroups()
         self._mutes: Sequence[Mute] = ()
         self._resolved: Sequence[ResolvedAlert] = ()
         self._rows: Sequence[AlertRow] = ()
-        self._opened: set[str] = set()
+        self._opened_parents: set[str] = set()
         """The parents whose dependent nodes are listed."""
-        self._folded: set[str] = set()
+        self._folded_sections: set[str] = set()
         """The keys of the sections whose rows are hidden."""
         self._now = 0.0
         self._name_width = 10
@@ -62,7 +69,8 @@ class AlertLines(Lines):
         self.update_lines()
 
     def _rebuild_rows(self) -> None:
-        self._rows = build_rows(self._alerts, self._mutes, self._resolved, self._opened, self._folded)
+        """Build the rows from the stored alerts, and widen the column of names if they need it, up to 24 cells."""
+        self._rows = build_rows(self._alerts, self._mutes, self._resolved, self._opened_parents, self._folded_sections)
         widths = [width(row.node) for row in self._rows if not isinstance(row, AlertSection)]
         needed_width = min(24, max(widths, default=0) + 2)  # some rows indent the name by 2 cells
         if needed_width > self._name_width:
@@ -82,13 +90,13 @@ class AlertLines(Lines):
     def node(self) -> str | None:
         """The node under the cursor; None on a heading or on the controller's alert."""
         # If the selected row has only just disappeared, a key press still means that row.
-        key = self.removed_key
+        key = self.removed_key  # the `row_key` of that row, or None
         if key is None:
             if self.row is None:
                 return None
             key = cast("Hashable", row_key(self.row))
 
-        row_type, name, _ = cast("RowKey", key)
+        row_type, name, _resolved_at = cast("RowKey", key)
         if row_type is AlertSection or name == CONTROLLER:
             return None
         return name
@@ -101,7 +109,7 @@ class AlertLines(Lines):
 
     @property
     def foldable(self) -> str | None:
-        """The key of the section, or the parent node, that can be folded at the cursor."""
+        """What the fold key acts on at the cursor: a section's key, the name of a parent node, or None."""
         row = self.row
         if isinstance(row, AlertSection):
             return row.key
@@ -114,10 +122,11 @@ class AlertLines(Lines):
         key = self.foldable
         if key is None:
             return
-        if key.startswith(text.SECTION_PREFIX):
-            self._folded ^= {key}
+        is_section = key.startswith(text.SECTION_PREFIX)
+        if is_section:
+            self._folded_sections ^= {key}
         else:
-            self._opened ^= {key}
+            self._opened_parents ^= {key}
             for index, row in enumerate(self._rows):
                 if isinstance(row, Alert) and row.node == key:
                     self.move_cursor(index)
@@ -126,7 +135,8 @@ class AlertLines(Lines):
     def fold_all(self) -> None:
         """Show or hide the nodes behind all parents."""
         parents = {alert.node for alert in (*self._alerts.active, *self._alerts.muted) if alert.behind}
-        self._opened = set() if parents <= self._opened else parents
+        are_all_open = parents <= self._opened_parents
+        self._opened_parents = set() if are_all_open else parents
         self._rebuild_rows()
 
     def seek(self, name: str) -> None:
@@ -137,14 +147,15 @@ class AlertLines(Lines):
                 return
 
     def parts(self, index: int) -> StyledText:
+        """Return the text of a row."""
         row = self._rows[index]
-        width = max(1, self.scrollable_content_region.width - 2)
+        width = max(1, self.scrollable_content_region.width - _GUTTER)
         if isinstance(row, AlertSection):
-            return format_row(row, self._name_width, self._now, width, opened=row.key not in self._folded)
-        return format_row(row, self._name_width, self._now, width, row.node in self._opened)
+            return format_row(row, self._name_width, self._now, width, opened=row.key not in self._folded_sections)
+        return format_row(row, self._name_width, self._now, width, opened=row.node in self._opened_parents)
 
     def heading(self, y: int) -> StyledText:
-        return (("  ", "header"), *text.format_titles(self._name_width, self.scrollable_content_region.width - 2))
+        return (("  ", "header"), *text.format_titles(self._name_width, self.scrollable_content_region.width - _GUTTER))
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         """Return the title and the full text of each value in a row, for the clipboard."""
@@ -183,9 +194,9 @@ class AlertsScreen(Page):
         return "alerts"
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", id="summary")
-        yield AlertLines(self.context.marks.__contains__, id="list")
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", id="summary")
+        yield AlertLines(marked=self.context.marks.__contains__, id="list")
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions("alerts"), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -193,7 +204,7 @@ class AlertsScreen(Page):
 
     def on_screen_resume(self) -> None:
         super().on_screen_resume()
-        self.update_view(True)
+        self.update_view(changed=True)
 
     @property
     def rows(self) -> AlertLines:
@@ -206,7 +217,7 @@ class AlertsScreen(Page):
         return name if name in self.context.fleet.nodes else None
 
     def applies(self, action: str) -> bool:
-        """Return whether an action makes sense for the current selection."""
+        """Return whether an action makes sense now. `targets` are the marked nodes, or else the selected one."""
         match action:
             case "open" | "mark" | "retry":
                 return self.node is not None
@@ -233,6 +244,7 @@ class AlertsScreen(Page):
         """Rebuild the list if a node's state or a mute has changed, and otherwise update only the ages."""
         context = self.context
         now = context.clock()
+        # A node that was put to sleep has a mute too, but that is not listed here.
         mutes = [mute for mute in context.fleet.alerts.mutes() if mute.kind is not MuteKind.ASLEEP]
         if changed or mutes != self._mutes:
             self._alerts = self._collect_alerts()
@@ -270,9 +282,10 @@ class AlertsScreen(Page):
         row = self.rows.row
         explanation = "" if row is None else text.explain(row, now)
         wrapped = wrap(explanation, max(10, self.size.width - 2))
-        last = 2 if self.has_class("-tall") else 0
-        lines = [*wrapped[:last], " ".join(wrapped[last:])]
+        last_index = 2 if self.has_class("-tall") else 0
+        lines = [*wrapped[:last_index], " ".join(wrapped[last_index:])]
 
+        # A `TextLine` takes each line as a pair: the styled texts at its left end, and those at its right end.
         left_sides = [[((line, "text"),)] for line in lines]
         self.query_one("#detail", TextLine).show(*((left, ()) for left in left_sides))
 
@@ -295,15 +308,17 @@ class AlertsScreen(Page):
 
         context = self.context
         full_disk = self._find_full_disk()
+        # The page of disk usage (the action `du`) is not available in a replay, nor in every browser session.
         if full_disk and context.feed.replay is None and not context.browser_refusal("du"):
-            context.navigator.open_space(node, full_disk.object, by_files=full_disk.rule == "disk.inodes")
+            mount_point = full_disk.object
+            context.navigator.open_space(node, mount_point, by_files=full_disk.rule == "disk.inodes")
         else:
             context.navigator.open_node(node)
 
     def _find_full_disk(self) -> Reason | None:
         """Return the selected alert's first reason that is a lack of disk space or inodes, unless the node is down."""
         row = self.rows.row
-        if not isinstance(row, Alert) or row.verdict.layer:
+        if not isinstance(row, Alert) or row.verdict.layer:  # `layer` is the failed step of the connection
             return None
         for reason in row.reasons:
             if reason.rule in ("disk", "disk.inodes"):

@@ -92,7 +92,8 @@ AlertRow = Alert | DependentNode | Mute | ResolvedAlert | AlertSection
 def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
     """Return the latest resolved alerts, newest first.
 
-    If monitoring was off, an alert resolves when its node is next found healthy.
+    `events` are oldest first. After a pause in monitoring, a node's previous verdict is not `known`. Its last known
+    verdict then counts, so that an alert from before the pause resolves when the node is next found healthy.
     """
     alerts = []
     last_known: dict[str, Verdict] = {}
@@ -104,7 +105,8 @@ def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
             before = last_known.get(event.node, before)
 
         has_recovered = event.after.state is State.OK and before.state is not State.OK
-        if has_recovered and before.known and before.blamed is None:
+        had_own_alert = before.known and before.blamed is None
+        if has_recovered and had_own_alert:
             alerts.append(ResolvedAlert(before, event.time))
         last_known[event.node] = event.after if event.after.known else before
     return list(reversed(alerts[-MAX_RESOLVED:]))
@@ -167,6 +169,7 @@ def row_key(row: AlertRow) -> RowKey:
 def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) -> list[StyledText]:
     """Return the numbers of active, muted and resolved alerts, by kind.
 
+    Each is one text, such as `1 recently resolved`. The nodes behind a failed parent have a count of their own.
     The total is left out, because it is in the corner of every screen.
     """
     chunks: list[StyledText] = []
@@ -193,6 +196,7 @@ def _count_mutes(groups: AlertGroups, mutes: Sequence[Mute]) -> dict[MuteKind, i
     """Count the muted alerts and the mutes of healthy nodes, by kind."""
     counts = dict.fromkeys(MuteKind, 0)
     for alert in groups.muted:
+        # A muted alert without a mute belongs to a node that the inventory puts in maintenance.
         kind = alert.verdict.mute.hush if alert.verdict.mute else MuteKind.MAINTENANCE
         counts[kind] += 1
     for mute in _list_healthy_mutes(groups, mutes):
@@ -204,7 +208,10 @@ def _count_mutes(groups: AlertGroups, mutes: Sequence[Mute]) -> dict[MuteKind, i
 
 
 def _join_columns(name_width: int, width: int, node: Span, state: Span, age: Span, since: Span) -> StyledText:
-    """Fit the columns before WHY into a line of `width` cells. Narrow screens show only the glyph of the state."""
+    """Fit the columns NODE, STATE, AGE and SINCE into a line of `width` cells.
+
+    A narrow line leaves out SINCE. A very narrow one also shows only the state's glyph, its first character.
+    """
     node_text, node_role = node
     state_text, state_role = state
     age_text, age_role = age
@@ -236,6 +243,7 @@ def format_row(row: AlertRow, name_width: int, now: float, width: int, opened: b
     if isinstance(row, DependentNode):
         return _format_dependent_node(row, name_width, width)
 
+    # Only an active alert has a colour. Muted and resolved rows are dim, and indented below their section's heading.
     state_role = "dim"
     if isinstance(row, Alert) and row.verdict.alert:
         state_role = ROLES[_kind(row.verdict)]
@@ -271,7 +279,7 @@ def _format_dependent_node(row: DependentNode, name_width: int, width: int) -> S
 
 def _list_causes(row: Alert | Mute | ResolvedAlert) -> list[str]:
     """Return the texts for the WHY column. Pending problems are left out."""
-    if isinstance(row, Mute):
+    if isinstance(row, Mute):  # a mute has a row of its own only if its node has no alert
         return ["healthy"]
     causes = []
     for reason in row.verdict.reasons:
@@ -294,7 +302,10 @@ def _format_note(row: Alert | Mute | ResolvedAlert, now: float) -> str:
 
 
 def explain(row: AlertRow, now: float) -> str:
-    """The full causes of a row with their rules and advice, and its mute."""
+    """Return the full explanation of a row: each cause with its rule, then the mute or how long the alert lasted.
+
+    A dependent node only names its parent, and a heading gives "".
+    """
     if isinstance(row, AlertSection):
         return ""
     if isinstance(row, DependentNode):
@@ -313,7 +324,7 @@ def explain(row: AlertRow, now: float) -> str:
 
 
 def list_cells(row: AlertRow, now: float) -> list[tuple[str, str]]:
-    """The full values of a row, for the clipboard."""
+    """Return the (title, full text) of each value in a row, for the clipboard. A heading has none."""
     if isinstance(row, AlertSection):
         return []
     cells = [("node", text.plain(row.node))]
@@ -348,6 +359,7 @@ def _format_state(row: Alert | Mute | ResolvedAlert) -> str:
     if mute is not None:
         return f"{MUTE_GLYPHS[mute.hush]} {mute.hush}"
     assert isinstance(row, Alert)
+    # Maintenance that is set in the inventory has no mute.
     if row.verdict.maintenance:
         return f"{MUTE_GLYPHS[MuteKind.MAINTENANCE]} {MuteKind.MAINTENANCE}"
     return f"{GLYPHS[_kind(row.verdict)]} {_plain_state(row.verdict)}"
@@ -386,7 +398,8 @@ def parse_mute(kind: MuteKind, value: str) -> tuple[float | None, str]:
 def cycle_duration(kind: MuteKind, value: str, step: int) -> str:
     """Replace the duration in the input `value` with the next (1) or previous (-1) suggestion.
 
-    A duration that is not among the suggestions becomes the first of them.
+    For example, `1h new fans` becomes `8h new fans`. A duration that is not among the suggestions becomes the first of
+    them. An acknowledgement has no duration, so its input stays as it is. Below, 0 seconds stand for no duration.
     """
     if kind is MuteKind.ACKNOWLEDGED:
         return value
@@ -411,7 +424,7 @@ def preview_mute(kind: MuteKind, value: str, now: float) -> StyledText:
     except UsageError as error:
         return ((str(error), "critical"),)
     until = None if seconds is None else now + seconds
-    preview = describe_mute(Mute(kind, "", now, until, why=reason), now)
+    preview = describe_mute(Mute(kind, node="", since=now, until=until, why=reason), now)
     if kind is MuteKind.ACKNOWLEDGED:
         if not reason:
             preview += ", until it resolves or gets worse"

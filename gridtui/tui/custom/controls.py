@@ -2,6 +2,10 @@
 
 A "task" is a custom command with its placeholders filled in. Some imports are inside functions, because the dashboard's
 first paint waits for this module.
+
+A command runs on the exec screen, which collects the output of many nodes, unless it is a `terminal` command, which
+takes over the dashboard's terminal. A `local` command runs on this machine. `command.parameters` gives each parameter's
+default, followed by its other choices if it has any. `task.scripts` gives the command line for each node.
 """
 
 from __future__ import annotations
@@ -32,6 +36,7 @@ class CustomControls:
         self._context = context
         self._app = context.app
         self._preparing = False
+        """Whether a command is being filled in, and has not started yet."""
         for command in context.custom.configured.values():
             if command.key:
                 self._app.bind(command.key, f"custom_key({command.name!r})", show=False)
@@ -42,17 +47,17 @@ class CustomControls:
         return page.targets if isinstance(page, Page) else ()
 
     def action_custom_key(self, name: str) -> None:
-        """Run a command whose key was pressed, if such keys work on the current screen."""
+        """Run a command whose key was pressed, unless the screen has no such keys or the user is typing in an input."""
         page = self._app.screen
         if not isinstance(page, Page) or page.scope not in KEY_SCOPES or isinstance(page.focused, Input):
             return
         command = self._context.custom.find(name)
         self._app.prompting = bool(command.parameters)  # a form will open, and the next keys are meant for it
-        if not self._context.refuses("custom"):
+        if not self._context.refuses("custom"):  # as in read-only mode; it then shows the reason
             self.action_custom(name)
 
     def action_custom(self, name: str = "") -> None:
-        """Run a command, or list them all."""
+        """Run the command `name`. Without a name, open the list of all commands."""
         from .screen import CustomScreen
 
         try:
@@ -103,7 +108,11 @@ class CustomControls:
         return await asyncio.to_thread(build_task, command, values, names, self._context.fleet, limit)
 
     def _ask_parameters(self, command: CustomCommand, given: Mapping[str, str], names: Sequence[str]) -> None:
-        """Ask for the parameters in a form that starts with the `given` values, and then run the command."""
+        """Ask for the parameters, and then run the command on the nodes `names`.
+
+        The form starts with the `given` values. The task is built while the form is still open, so that the form can
+        show an error. It starts when the form has closed.
+        """
         from ..runs.operations import preview_task
 
         submitted_task: CustomTask | None = None
@@ -128,14 +137,14 @@ class CustomControls:
 
         preposition = "for" if command.local else "on"
         nodes = self._context.marks.describe(names)
-        form = FormScreen(f"{command.name} {preposition} {nodes}", fields, submit, preview)
+        form = FormScreen(f"{command.name} {preposition} {nodes}", fields, submit=submit, preview=preview)
         self._app.push_screen(form, on_closed)
 
     async def _prepare(self, command: CustomCommand, values: FormValues, names: Sequence[str]) -> None:
         """Fill in a command whose parameters are all known, and start it."""
         try:
             task = await self._build(command, values, names)
-            self._require_idle(command)
+            self._require_idle(command)  # another command may have started in the meantime
             self._start(command, task, names)
         except GridtuiError as error:
             self._app.warn(error)
@@ -143,7 +152,11 @@ class CustomControls:
             self._preparing = False
 
     def _start(self, command: CustomCommand, task: CustomTask, targets: Sequence[str]) -> None:
-        """Run a task in the terminal or on the exec screen, after a confirmation if one is needed."""
+        """Run a task in the terminal or on the exec screen, after a confirmation if one is needed.
+
+        `targets` are the nodes that the user has chosen. The task's own names can differ: a local command that is the
+        same for all nodes has a single script, for this machine.
+        """
         from ..runs.exec_screen import ExecScreen
         from ..runs.operations import preview_task
         from ..runs.run_screen import THIS_MACHINE
@@ -170,7 +183,7 @@ class CustomControls:
         if command.local:
             where = THIS_MACHINE
         elif len(names) > 1:
-            where = context.marks.describe(names) + ": " + context.fleet.fold(names)
+            where = context.marks.describe(names) + ": " + context.fleet.fold(names)  # `3 nodes: web[1-3]`
         else:
             where = context.fleet.fold(names)
         confirm(self._app, f"Run {command.name}?", [*preview_task(task, names), (f"on {where}", "text")], run)

@@ -2,6 +2,8 @@
 
 "Configured" commands come from the settings (`[dashboard.commands.NAME]`). "Saved" ones were created in the dashboard,
 and are in `commands.json` in the state directory. A "document" is the table or JSON object that defines one command.
+
+`plain` makes a text safe to show in the terminal. `suggest` builds an error's hint from the valid words.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ KEY_SCOPES: tuple[Scope, ...] = ("fleet", "node")
 """The screens on which the keys of custom commands work."""
 MAX_COMMAND_LENGTH = 10_000
 _NAME = re.compile(r"\w[\w.-]{0,39}")
+"""A command's name of up to 40 characters, such as `restart-web`."""
 _TYPES: Mapping[str, tuple[Any, str]] = {
     **dict.fromkeys(("command", "description", "key"), (str, "text")),
     **dict.fromkeys(("local", "terminal", "pause", "sudo", "confirm"), (bool, "true or false")),
@@ -121,7 +124,11 @@ def _check_types(document: Mapping[str, object]) -> None:
 
 
 def _parse_parameter(name: str, value: object) -> tuple[str, ...]:
-    """Return a parameter's default, followed by its other choices if it has any. Raises UsageError."""
+    """Return a parameter's default, followed by its other choices if it has any. Raises UsageError.
+
+    `value` comes from the document. It is a default, such as `"nginx"`, or a list of choices, such as `["err",
+    "info"]`.
+    """
     if not (name.isascii() and name.isidentifier()):
         raise UsageError(f"invalid parameter name `{plain(name)}`", hint="use letters, digits and `_`")
     if name in (*NODE_PLACEHOLDERS, *TARGET_PLACEHOLDERS):
@@ -163,7 +170,8 @@ class CommandStore:
     ) -> None:
         """Read the configured commands. Raises SettingsError for an invalid command or a key that is in use.
 
-        `keys` is the user's keymap. `on_error` receives the errors in the file of saved commands.
+        `settings` has the document of each configured command, by name. `keys` is the user's keymap: a command may not
+        take a key that an action has. `on_error` receives the errors in the file of saved commands.
         """
         self.configured: dict[str, CustomCommand] = {}
         self._saved: dict[str, CustomCommand] | None = None
@@ -196,7 +204,10 @@ class CommandStore:
         return sorted(commands.values(), key=lambda command: command.name)
 
     def _load_saved(self, into: dict[str, CustomCommand]) -> None:
-        """Read the saved commands, which have no keys. Invalid ones are reported and skipped, but not deleted."""
+        """Add the saved commands to `into`. Only configured commands may have a keyboard shortcut, so `key` is cleared.
+
+        Invalid commands are reported and skipped, but not deleted.
+        """
         try:
             for name, document in _read_saved().items():
                 try:
@@ -228,7 +239,7 @@ class CommandStore:
                 if name in saved or name in self.configured:
                     raise UsageError(f"the command `{name}` already exists", hint="choose another name")
             files.write_json(_path(), {"schema": 1, "commands": {**saved, **add}})
-        self._saved = None
+        self._saved = None  # so that `all` reads the file again
 
 
 def _path() -> Path:
@@ -238,7 +249,7 @@ def _path() -> Path:
 def _read_saved() -> dict[str, object]:
     """The documents of the saved commands, by name. Raises StateError."""
     match files.read_json(_path()):
-        case None:
+        case None:  # there is no file yet
             return {}
         case {"commands": dict(commands)}:
             return commands

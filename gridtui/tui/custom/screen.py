@@ -1,4 +1,10 @@
-"""The list of custom commands, and the form that saves one."""
+"""The list of custom commands, and the form that saves one.
+
+A command is either "configured" in the settings file, or "saved" from the form. Only saved ones can be changed here. A
+`Task` is a command that was typed on the exec screen.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
+"""
 
 from __future__ import annotations
 
@@ -73,10 +79,10 @@ def _build_fields(source: CustomCommand | Task | None) -> list[FormField]:
     parameters = _format_parameters(saved) if saved else ""
     fields = [
         FormField("name", saved.name if saved else ""),
-        FormField("command", source.command if source else "", "journalctl -u {unit} -p {level}"),
-        FormField("parameters", parameters, "defaults or choices: unit=nginx level=err|info"),
+        FormField("command", source.command if source else "", hint="journalctl -u {unit} -p {level}"),
+        FormField("parameters", parameters, hint="defaults or choices: unit=nginx level=err|info"),
         FormField("description", saved.description if saved else ""),
-        FormField("timeout", timeout, "none"),
+        FormField("timeout", timeout, hint="none"),
     ]
     for switch in _SWITCHES:
         is_on = getattr(source, switch, False)  # a task has only some of the switches
@@ -85,10 +91,14 @@ def _build_fields(source: CustomCommand | Task | None) -> list[FormField]:
 
 
 async def _preview_form(values: FormValues) -> Sequence[Span]:
-    """The lines below the form: words in braces that are not filled in, and the placeholders. Raises UsageError."""
+    """Return the lines below the form. Raises UsageError if the command is invalid.
+
+    They warn about words in braces that are not filled in, and list the available placeholders.
+    """
     lines: list[Span] = []
     if values["command"]:
-        command = parse_command(values["name"] or "new", _to_document(values))
+        name = values["name"] or "new"  # any valid name will do until the user has typed one
+        command = parse_command(name, _to_document(values))
         if command.template.ignored:
             ignored = " ".join(command.template.ignored)
             lines.append((f"not a parameter, so it stays as text: {ignored}", "warning"))
@@ -109,7 +119,7 @@ def open_editor(context: DashboardContext, source: CustomCommand | Task | None =
         context.app.notify(f"saved {name}", timeout=3)
 
     title = f"Edit {old_name}" if old_name else "Save command"
-    context.app.push_screen(FormScreen(title, _build_fields(source), submit, _preview_form))
+    context.app.push_screen(FormScreen(title, _build_fields(source), submit=submit, preview=_preview_form))
 
 
 class CustomScreen(TablePage[CustomCommand]):
@@ -118,7 +128,7 @@ class CustomScreen(TablePage[CustomCommand]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("custom")]
 
     def __init__(self, names: Sequence[str]) -> None:
-        super().__init__(_COLUMNS, lambda command: command.name)
+        super().__init__(_COLUMNS, key=lambda command: command.name)
         self._names = names
 
     @property
@@ -141,6 +151,7 @@ class CustomScreen(TablePage[CustomCommand]):
         return [((f"custom commands for {self.context.marks.describe(self.targets)}", "title"),)]
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: where the selected command is defined, and its text."""
         command = self.table.selected
         if command is None:
             return []
@@ -148,6 +159,7 @@ class CustomScreen(TablePage[CustomCommand]):
         return [((origin, "dim"),), ((plain(" ".join(command.command.splitlines())), "text"),)]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         command = self.table.selected
         if action in ("edit_command", "delete_command"):
             return command is not None and command.name not in self.context.custom.configured

@@ -2,6 +2,9 @@
 
 The "script" is the command line that runs. The "preview" is an equivalent one that is easier to read. A placeholder
 such as `{address}` has a value per node, whereas `{nodes}` and the parameters are shared by all nodes.
+
+A `local` command runs on this machine instead of on the nodes. `portable(script, *arguments)` builds a command line
+that runs a script with sh, whatever the login shell is. `fleet.fold` writes names as a node set, such as `web[01-03]`.
 """
 
 from __future__ import annotations
@@ -52,11 +55,16 @@ def build_task(
     fleet: FleetSource,
     limit: int | None = None,
 ) -> CustomTask:
-    """Fill in a command for the first `limit` nodes. Blocks while it reads ssh_config. Raises GridtuiError."""
+    """Fill in a command for the nodes `names`. Blocks while it reads ssh_config. Raises GridtuiError.
+
+    `parameters` are the values that the user has given. If the command differs between nodes, `limit` fills it in for
+    only the first few, which is enough for a preview.
+    """
     command.check_values(parameters)
     template = command.template
     routes = RouteCache(fleet.settings.ssh)
     nodes = _find_nodes(names, fleet)
+    # Every placeholder that is not a parameter takes its value from the nodes.
     needs_nodes = not command.local or any(name not in parameters for name in template.names)
     if needs_nodes and not nodes:
         raise UsageError("no node is selected")
@@ -107,6 +115,8 @@ def _fill_command(
             _refuse_options(name, values[name])
 
     script = template.script(values)
+    # `choose_shell.sh` runs the script in bash if that is the login shell, and otherwise in sh. Only a command without
+    # placeholders that the exec screen sends to a node stays as it was written.
     if template.names or command.local or command.terminal:
         choose_shell = "; ".join(read_stripped_script(_CHOOSE_SHELL).splitlines())
         script = portable(choose_shell, script)
@@ -133,7 +143,11 @@ def _label_task(command: CustomCommand, parameters: Mapping[str, str], previews:
 
 
 def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, ...]:
-    """The value of the placeholder `name` for a node. Raises UsageError if it is missing or encrypted."""
+    """Return the value of the placeholder `name` for a node. Raises UsageError if it is missing or encrypted.
+
+    `name` is `node`, `groups`, `labels`, `address`, `user`, `port` or `label.KEY`. `node.encrypted` names the fields
+    that are encrypted in the inventory.
+    """
     if name == "node":
         return node.name
 
@@ -149,6 +163,8 @@ def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, .
     if is_encrypted:
         raise UsageError(f"{problem}: a command line would show an encrypted value")
     if is_login:
+        # The endpoint is the host, user and port that SSH would use. The `local` node is this machine, and has no
+        # route.
         endpoint = resolve(node, SshSettings()) if node.local else routes.route(node).endpoint
         return str(getattr(endpoint, _ENDPOINT_FIELDS[name]))
     if name == "labels":
@@ -177,6 +193,7 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
         if status:
             errors[name] = f"exit {status}"
 
+    # Sample the nodes again, because the command may have changed them. The audit log has only commands on nodes.
     context.fleet.live.refresh(started)
     context.activity.record_change(task.command, started, errors, kind=ActivityKind.CUSTOM, audited=not task.local)
     if errors:
@@ -191,16 +208,19 @@ async def _run_for_node(context: DashboardContext, task: CustomTask, name: str, 
     # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
     line = "exec " + portable(f"trap : INT; {sudo}{task.scripts[name]}; exit $?")
 
-    context.require_allowed("custom")  # the core does not see a command for this machine
+    # Check read-only mode and the like here: a local command passes no check of the fleet.
+    context.require_allowed("custom")
     argv: Sequence[str]
     if task.local:
         argv = ["/bin/sh", "-c", line]
     elif name in context.fleet.nodes:
-        argv = await asyncio.to_thread(context.fleet.changes.shell, name, line)
+        argv = await asyncio.to_thread(context.fleet.changes.shell, name, line)  # logs in and runs the line
     else:
         raise UsageError("no longer in the inventory")
 
     where = THIS_MACHINE if task.local else name
     banner = plain(f"{where} ❯ {task.previews[name]}")
-    wrapper = ["/bin/sh", "-c", read_stripped_script(_RUN_IN_TERMINAL), "gridtui", "yes" if pause else "no", banner]
+    # The wrapper prints the banner, runs `argv`, and waits for Enter if told to. `gridtui` is its `$0`.
+    waits_for_enter = "yes" if pause else "no"
+    wrapper = ["/bin/sh", "-c", read_stripped_script(_RUN_IN_TERMINAL), "gridtui", waits_for_enter, banner]
     return await context.shells.run_foreground([*wrapper, *argv])

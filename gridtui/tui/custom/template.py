@@ -25,6 +25,7 @@ PlaceholderValues = Mapping[str, str | tuple[str, ...]]
 """Outside quotes, a tuple becomes one argument per item."""
 
 _NAME = r"label\.[^\s{}]+|[A-Za-z_]\w*"
+"""What may stand in braces: `label.site`, or a word such as `node`."""
 _TOKEN = re.compile(
     r"\$\{"  # the shell's own `${`, which starts no placeholder
     rf"|\{{(?P<escaped>\{{(?:{_NAME})\}})\}}"  # `{{name}}`
@@ -36,6 +37,7 @@ _TOKEN = re.compile(
     re.DOTALL,
 )
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]*")
+"""A word in which no character is special to the shell."""
 _REPARSES = re.compile(
     r"(?<![\w.-])(?:"  # one of these programs, as a whole word:
     r"(?:a|ba|da|k|z|c|tc|fi|s|pd|clu)?sh"
@@ -107,7 +109,7 @@ class _Scanner:
         may_be_document_line = context in (*_UNQUOTED, _HERE_DOCUMENT, _QUOTED_HERE_DOCUMENT)
         if symbol == "\n" and self._here_documents and may_be_document_line:
             self._start_here_document_line()
-        elif match["delimiter"] and context in _UNQUOTED:
+        elif match["delimiter"] and context in _UNQUOTED:  # `<<END`, whose document begins on the next line
             self._here_documents.append(match)
         elif match["delimiter"]:
             self._position = match.start() + len("<<")  # only text here, so read what follows again
@@ -116,9 +118,9 @@ class _Scanner:
         elif symbol == "\\" and context not in ("'", _QUOTED_HERE_DOCUMENT):
             self._position += 1  # skip the escaped character
         elif context in _LITERAL:
-            pass
+            pass  # nothing opens in here
         elif symbol == "$((" or (symbol == "((" and context in _UNQUOTED):
-            self._contexts += ["(", "(("]
+            self._contexts += ["(", "(("]  # arithmetic ends with `))`, and each `)` closes one context
         elif symbol == "$(" or (symbol == "(" and context in _UNQUOTED):
             self._contexts.append("(")
         elif symbol == "`":
@@ -133,7 +135,7 @@ class _Scanner:
         document = self._here_documents[0]
         if self._contexts[-1] in _UNQUOTED:
             self._contexts.append(_QUOTED_HERE_DOCUMENT if document["quote"] else _HERE_DOCUMENT)
-        if self._rest_of_line().lstrip("\t") == document["delimiter"]:
+        if self._rest_of_line().lstrip("\t") == document["delimiter"]:  # `<<-` allows tabs before it
             self._contexts.pop()
             self._here_documents.pop(0)
 
@@ -145,10 +147,11 @@ class _Scanner:
         previous = self._text[match.start() - 1] if match.start() > 0 else "\n"
 
         keyword = _CASE.match(self._text, match.start())
-        if keyword and previous in " \t\n;(":
+        is_start_of_word = previous in " \t\n;("
+        if keyword and is_start_of_word:
             if keyword["opening"]:
                 self._contexts.append("case")  # so that the `)` of a pattern closes nothing
-            elif context == "case":
+            elif context == "case":  # the keyword is `esac`
                 self._contexts.pop()
         elif symbol == "'" and previous == "$":
             self._contexts.append("$'")
@@ -184,7 +187,11 @@ class CommandTemplate:
         """The names of the placeholders, without duplicates."""
 
     def _split_into_parts(self, text: str, known: Sequence[str]) -> None:
-        """Fill `_parts` with the pieces of text and the placeholders between them, and fill `ignored`."""
+        """Fill `_parts` with the pieces of text and the placeholders between them, and fill `ignored`.
+
+        `known` are the valid names. A word in braces that resembles none of them stays text. One that resembles a name
+        but differs from it is taken for a typo, and raises UsageError.
+        """
         reparses = _REPARSES.search(text)
         copied_until = 0
         for match, context, command_start in _Scanner(text).scan():
@@ -196,7 +203,7 @@ class CommandTemplate:
 
             self._parts.append(text[copied_until : match.start()])
             copied_until = match.end()
-            if match["escaped"]:
+            if match["escaped"]:  # `{{node}}` becomes the text `{node}`
                 self._parts.append(match["escaped"])
                 continue
 
@@ -206,6 +213,8 @@ class CommandTemplate:
                 raise UsageError(f"unknown placeholder {written}", hint=hint)
             if context == _QUOTED_HERE_DOCUMENT:
                 raise UsageError(f"cannot fill in {written} in a quoted here-document", hint="unquote its delimiter")
+            # `eval` and the like count anywhere in the text. An interpreter, such as awk, counts only before the
+            # placeholder and in the same simple command.
             evaluator = reparses or _INTERPRETER.search(text, command_start, match.start())
             self._parts.append(Placeholder(name, context, evaluator[0].strip() if evaluator else ""))
         self._parts.append(text[copied_until:])
@@ -256,7 +265,7 @@ class CommandTemplate:
 
 
 def _find_closest_name(name: str, known: Sequence[str]) -> str | None:
-    """The placeholder that `name` is, or is probably a misspelling of. None if it resembles none."""
+    """Return the `known` name that `name` is, or is probably a misspelling of, or None. Any `label.KEY` is valid."""
     if name.startswith(LABEL):
         return name
     similar = difflib.get_close_matches(name, known, n=1, cutoff=_MIN_SIMILARITY)
@@ -268,13 +277,13 @@ def _quote_for_context(value: str | tuple[str, ...], context: str) -> str:
     if context in _UNQUOTED:
         return shlex.quote(value) if isinstance(value, str) else shlex.join(value)
     if context == "'":
-        return _join(value).replace("'", "'\\''")
+        return _join(value).replace("'", "'\\''")  # close the quotes, add an escaped quote, and open them again
 
     if context == '"':
         special_characters = r'[\\$`"]'
     elif context == "$'":
         special_characters = r"[\\']"
-    else:
+    else:  # a here-document or arithmetic
         special_characters = r"[\\$`]"
     return re.sub(special_characters, r"\\\g<0>", _join(value))  # a backslash before each
 

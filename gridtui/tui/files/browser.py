@@ -1,6 +1,9 @@
 """The file browser, which lists the directories of one node.
 
 Network mounts are not examined. Their entries have no attributes, and their number of `links` is 0.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
+`PARENT` is the row `..`. The path of the listing is "" until a directory has been listed.
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ _ORDERS = (
 
 
 def _name_cell(entry: FileEntry) -> Span:
+    """Return an entry's name, coloured by its type: directory, link, special file, executable or other file."""
     name = format_name(entry.name)
     if entry.is_directory:
         return f"{name}/", "primary"
@@ -119,15 +123,18 @@ class FilesScreen(TablePage[FileEntry]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("files")]
 
     def __init__(self, node: str, path: str) -> None:
-        super().__init__(_COLUMNS, lambda entry: entry.name)
+        super().__init__(_COLUMNS, key=lambda entry: entry.name)
         self._node = node
         self._sudo = SudoSwitch()
-        self._order = 0
+        self._order_index = 0
         self._listing = DirectoryListing("")
         self._wanted = path or "~"
         """The path that a reload opens: the last one that failed, otherwise the listed one."""
         self._last_edit: object = None
-        self._actions = FileActions(self, node, self._sudo, self._selected_path, lambda: self._open(self._wanted))
+        """The newest saved edit of any file when this screen was last shown."""
+        self._actions = FileActions(
+            self, node, self._sudo, path=self._selected_path, reload=lambda: self._open(self._wanted)
+        )
 
     def controllers(self) -> Sequence[object]:
         return (self._actions,)
@@ -141,10 +148,15 @@ class FilesScreen(TablePage[FileEntry]):
         return (self._node,)
 
     def summary(self) -> list[StyledText]:
+        """Return the line above the table: the location, sudo, the number of entries, a warning and the sort order."""
         listing = self._listing
         location = format_location(self._node, listing.path or self._wanted, self.size.width)
         chunks = [location, *self._sudo.chunks()]
-        notes = ((self._describe_count(), "text"), (listing.warning, "warning"), (_ORDERS[self._order].label, "dim"))
+        notes = (
+            (self._describe_count(), "text"),
+            (listing.warning, "warning"),
+            (_ORDERS[self._order_index].label, "dim"),
+        )
         chunks += [((note, role),) for note, role in notes if note]
         return chunks
 
@@ -174,16 +186,22 @@ class FilesScreen(TablePage[FileEntry]):
         return "" if row is PARENT else row.name
 
     def _set_filter(self, words: str) -> None:
+        """Filter the entries. With new words, the cursor goes to the first match."""
         changed = words != self.filter
         super()._set_filter(words)
         if changed and words:
             self.table.move_cursor(0)
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        return [("path", format_name(self._selected_path("download_file") or self._listing.path))]
+        # Ask as for a download, because that action accepts both files and directories.
+        path = self._selected_path("download_file") or self._listing.path
+        return [("path", format_name(path))]
 
     def _selected_path(self, action: str) -> str:
-        """The path of the selected entry, or "" if the action does not apply to it."""
+        """Return the path of the selected entry, or "" if the action does not apply to it.
+
+        No action applies to `..`, pipes, sockets or devices. A directory can only be downloaded.
+        """
         entry = self.table.selected
         if entry is None or entry is PARENT or stat.S_IFMT(entry.mode) in _SPECIAL:
             return ""
@@ -192,13 +210,15 @@ class FilesScreen(TablePage[FileEntry]):
         return posixpath.join(self._listing.path, entry.name)
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         if action in ("open_file", "sort_files", "filter_lines"):
             return bool(self.rows)
         if action == "parent_directory":
             return self._listing.path != "/"
         entry = self.table.selected
         if action == "undo_edit" and entry is not None:
-            return self._actions.can_undo(posixpath.join(self._listing.path, entry.target or entry.name))
+            edited_name = entry.target or entry.name  # editing a symbolic link changes its target
+            return self._actions.can_undo(posixpath.join(self._listing.path, edited_name))
         return self._actions.applies(action)
 
     def on_mount(self) -> None:
@@ -219,6 +239,10 @@ class FilesScreen(TablePage[FileEntry]):
         start_request(self, self._sudo, f"open {name}", lambda: self._fetch_and_show(path, select))
 
     async def _fetch_and_show(self, path: str, select: str) -> None:
+        """Read a path from the node. List it with the cursor on `select` if it is a directory, or else open the viewer.
+
+        Raises GridtuiError, which the caller shows.
+        """
         files = self.context.fleet.files
         sudo = self._sudo
         try:
@@ -231,6 +255,7 @@ class FilesScreen(TablePage[FileEntry]):
             await self._show_listing(opened, select)
             return
 
+        # Keep the name that the user opened, which may be a symbolic link, unless it is not absolute, as in `~/notes`.
         file_path = path if path.startswith("/") else opened.path
         if self.is_active:
             self.app.push_screen(FileScreen(opened, file_path, sudo))
@@ -246,7 +271,7 @@ class FilesScreen(TablePage[FileEntry]):
 
     async def _show_listing(self, listing: DirectoryListing, select: str = "") -> None:
         """Sort and show a directory. If it is a new one, put the cursor on `select` or on its first entry."""
-        rows = await asyncio.to_thread(lambda: sorted(listing.entries, key=_ORDERS[self._order].key))
+        rows = await asyncio.to_thread(lambda: sorted(listing.entries, key=_ORDERS[self._order_index].key))
         first_entry = 0
         if listing.path != "/":
             rows.insert(0, PARENT)
@@ -255,14 +280,14 @@ class FilesScreen(TablePage[FileEntry]):
         cursor = None  # stays where it is
         if listing.path != self._listing.path:
             self.filter = ""
-            self.context.navigator.forward.clear()
-            self.table.set_columns(_COLUMNS)
+            self.context.navigator.forward.clear()  # the history of the key "forward"
+            self.table.set_columns(_COLUMNS)  # resets their widths
             self.table.scroll_to(y=0, animate=False)
             cursor = next((index for index, entry in enumerate(rows) if entry.name == select), first_entry)
         self._listing = listing
         self._wanted = listing.path
         self.set_rows(rows, "empty directory", cursor)
-        self.table.pin_cursor()
+        self.table.pin_cursor()  # the position counts as the user's choice, so the next key acts on this entry
         self.show_breadcrumbs()
 
     @on(Lines.Moved)
@@ -309,5 +334,5 @@ class FilesScreen(TablePage[FileEntry]):
             self.table.move_cursor(0)
 
         if self.rows:
-            self._order = (self._order + 1) % len(_ORDERS)
-            start_request(self, self._sudo, "sort", run)
+            self._order_index = (self._order_index + 1) % len(_ORDERS)
+            start_request(self, self._sudo, verb="sort", work=run)

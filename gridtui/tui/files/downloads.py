@@ -1,4 +1,10 @@
-"""Ask where to download a path, and show the progress of each node."""
+"""Ask where to download a path, and show the progress of each node.
+
+`saved` is the local path of a node's download, or None while nothing is saved. A download that has both this path and
+an error is incomplete.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +46,9 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
         run = create_run(values)
         if await asyncio.to_thread(os.path.isfile, run.destination):
             raise UsageError("invalid destination: it is a file", hint="name a directory")
-        nodes = context.fleet.fold(download.node for download in run.downloads)
-        target = os.path.join(run.destination, nodes, posixpath.basename(path))
+        # Each node gets a directory of its own. One node set, such as `web[01-03]`, stands for all of them here.
+        node_set = context.fleet.fold(download.node for download in run.downloads)
+        target = os.path.join(run.destination, node_set, posixpath.basename(path))
         return [(format_name(target), "text"), ("Nothing is overwritten: a name that exists gets a number.", "dim")]
 
     def on_answer(values: FormValues | None) -> None:
@@ -52,7 +59,7 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
     if len(marked) > 1:
         fields.append(FormField("from", "marked", choices=("marked", "this node")))
     # `preview` also checks the values when the form is submitted.
-    form = FormScreen(f"Download {format_name(path)}", fields, preview, preview)
+    form = FormScreen(f"Download {format_name(path)}", fields, submit=preview, preview=preview)
     context.app.push_screen(form, on_answer)
 
 
@@ -87,7 +94,7 @@ class DownloadScreen(TablePage[NodeDownload]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("download")]
 
     def __init__(self, run: DownloadRun) -> None:
-        super().__init__(_COLUMNS, lambda download: download.node)
+        super().__init__(_COLUMNS, key=lambda download: download.node)
         self._run = run
         self._finished = False
 
@@ -100,9 +107,10 @@ class DownloadScreen(TablePage[NodeDownload]):
         all_nodes = text.plural(len(self.rows), "node")
         role = "ok" if len(complete) == len(self.rows) else "text"
         result = (f"saved from {len(complete)} of {all_nodes}", role)
-        return [format_location("", self._run.path, self.size.width), (result,)]
+        return [format_location(node="", path=self._run.path, width=self.size.width), (result,)]
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the table: the full local path of the selected download, or else its error."""
         row = self.table.selected
         if row is None:
             return []
@@ -118,12 +126,12 @@ class DownloadScreen(TablePage[NodeDownload]):
         self.run_worker(self._download)  # type: ignore[arg-type]
 
     async def _download(self) -> None:
-        self.update_view(False)
+        self.update_view(changed=False)
         try:
             await self._run.finish()
         finally:
             self._finished = True
-        self.update_view(False)
+        self.update_view(changed=False)
 
     def update_view(self, changed: bool) -> None:
         self.set_rows(self._run.downloads)
@@ -131,10 +139,11 @@ class DownloadScreen(TablePage[NodeDownload]):
     def on_screen_suspend(self) -> None:
         """Stop the download if the screen was closed. It continues if another screen only covers this one."""
         if self not in self.app.screen_stack and not self._finished:
-            self.workers.cancel_node(self)
+            self.workers.cancel_node(self)  # in Textual, a "node" is a widget or a screen
             self.context.app.warn("download stopped")
 
     def action_back(self) -> None:
+        """Go back, or close the filter (the `subview`). Otherwise, while the download runs, ask whether to stop it."""
         if self._finished or self.subview:
             super().action_back()
         else:

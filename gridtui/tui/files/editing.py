@@ -4,6 +4,8 @@ The editor works on a "draft": a local copy that is kept until the edit is saved
 hash of the content from which it started. Releasing a draft keeps it on disk, so that the edit can be resumed.
 
 An undo has the same review and the same write, but takes the new content from an earlier edit instead of the editor.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
 """
 
 from __future__ import annotations
@@ -40,7 +42,11 @@ async def run_editor(context: DashboardContext, draft: Draft) -> bytes:
 async def edit_file(
     context: DashboardContext, content: FileContent, sudo: SudoSwitch, on_saved: Callable[[], None]
 ) -> None:
-    """Open the editor and then the review. An unsaved draft goes straight to the review."""
+    """Let the user edit a file, and open the review if the content has changed. `content` is the file on the node.
+
+    If an earlier edit has left a draft that differs from the file, skip the editor and review that draft. `on_saved` is
+    called when the review has written the file.
+    """
     content.require_editable()
     draft = await asyncio.to_thread(open_draft, content)
     screen = None
@@ -50,13 +56,14 @@ async def edit_file(
         if data != content.data:
             context.app.notify("restored your unsaved edit")
         else:
-            draft.base = short_hash(data)
+            draft.base = short_hash(data)  # the edit starts from the current content
             data = await run_editor(context, draft)
 
         if data != content.data:
             screen = FileReviewScreen(content, data, draft, sudo, on_saved)
             context.app.push_screen(screen)
         elif editor_may_detach() and time.monotonic() - started < DETACHED_WITHIN:
+            # Keep the draft: the editor may still have it open in a window.
             key = context.key("edit_file")
             context.app.notify(f"no changes; if the editor is still open, save there and press {key}")
         else:
@@ -68,7 +75,10 @@ async def edit_file(
 
 
 def undo_edit(context: DashboardContext, content: FileContent, sudo: SudoSwitch, on_saved: Callable[[], None]) -> None:
-    """Open the review of the content before the file's latest edit."""
+    """Open a review that would restore what a file had before its latest edit. `content` is the file as it is now.
+
+    Edits whose earlier content equals the current one are skipped. Raises UsageError if no edit is left.
+    """
     for edit in reversed(context.fleet.files.edits):
         is_same_file = edit.before.node == content.node and edit.before.path == content.path
         if is_same_file and edit.before.data != content.data:
@@ -103,9 +113,11 @@ class FileReviewScreen(TextPage):
         self._on_saved = on_saved
         self._draft = source if isinstance(source, Draft) else None
         self._counts: StyledText = ()
+        """The numbers of added and removed lines, such as `+3 -1`."""
         self._conflict = False
         """Whether the file has changed on the node since the edit began."""
         self._busy = False
+        """Whether work that `_start` began is still running."""
         self._ended = False
         """Whether the edit was saved or discarded, or the user has left the screen."""
 
@@ -119,6 +131,7 @@ class FileReviewScreen(TextPage):
         return [location, *self._sudo.chunks(), self._counts, ((reminder, "warning"),)]
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the diff: a notice if there is one, or else the permissions that the file keeps."""
         if self._ended:
             return [(("this review is closed", "dim"),)]
         if self._conflict:
@@ -126,6 +139,7 @@ class FileReviewScreen(TextPage):
         return [(("keeps ", "dim"), (plain(self._current.entry.permissions), "text"))]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         is_ready = not self._busy and not self._ended
         if action in ("save_file", "sudo"):
             return is_ready
@@ -140,7 +154,7 @@ class FileReviewScreen(TextPage):
         """End the review if the screen was closed. An unsaved draft is kept for later."""
         if self not in self.app.screen_stack and not self._ended:
             self._ended = True
-            if self._draft and not self._busy:
+            if self._draft and not self._busy:  # running work releases the draft when it ends
                 self._draft.release()
                 key = self.context.key("edit_file")
                 self.notify(f"not saved: {key} on the file resumes your edit")
@@ -170,7 +184,7 @@ class FileReviewScreen(TextPage):
             self._busy = False
             if not self._ended:
                 self.show()
-            elif self._draft:
+            elif self._draft:  # the review has closed in the meantime
                 self._draft.release()
 
         self._busy = True
@@ -178,11 +192,12 @@ class FileReviewScreen(TextPage):
         context.app.run_worker(run, group="files")  # type: ignore[arg-type]
 
     async def _show_diff(self) -> None:
+        """Show the diff between the file and its new content, and note whether another change of the file conflicts."""
         diff = await asyncio.to_thread(diff_contents, self._current.data, self._data)
         self._conflict = short_hash(self._current.data) != self._source.base
         self._counts = count_changes(diff)
         if not self._ended:
-            self.set_lines(diff, "diff", "no changes")
+            self.set_lines(diff, role="diff", empty="no changes")
 
     def action_save_file(self) -> None:
         if not self.applies("save_file"):
@@ -194,7 +209,11 @@ class FileReviewScreen(TextPage):
             self._start("save", self._save)
 
     async def _save(self) -> None:
-        """Write the new content to the node, record the change, and close the review. Raises GridtuiError."""
+        """Write the new content to the node, record the change, and close the review. Raises GridtuiError.
+
+        If the file has changed on the node in the meantime, nothing is written, and the review stays open with a new
+        diff. If that change gave it exactly the new content, the review closes as usual.
+        """
         context = self.context
         before = self._current
         sudo = self._sudo.session
@@ -209,7 +228,7 @@ class FileReviewScreen(TextPage):
         try:
             was_atomic = await files.write(before, self._data, sudo)
         except FileError as error:
-            context.activity.record_change(description, [before.node], str(error), audited=True)
+            context.activity.record_change(description, [before.node], error=str(error), audited=True)
             if error.code != "changed":
                 raise
             # The file has changed on the node since it was read.
@@ -220,7 +239,8 @@ class FileReviewScreen(TextPage):
             context.app.notify("the node already has this content")
         else:
             if isinstance(self._source, SavedEdit) and not self._conflict and self._source in files.edits:
-                # Forget both this undo and the edit that it reverts, so that the next undo goes further back.
+                # `write` has appended this undo to the edits. Forget both it and the edit that it reverts, so that the
+                # next undo goes further back.
                 files.edits.pop()
                 files.edits.remove(self._source)
             context.activity.record_change(description, [before.node], audited=True)

@@ -1,4 +1,8 @@
-"""What the file screens share: requests to nodes, the sudo switch, and a page of searchable text."""
+"""What the file screens share: requests to nodes, the sudo switch, and a page of searchable text.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour. The
+`needle` is the text that the user searches for.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ def format_location(node: str, path: str, width: int) -> StyledText:
     space = max(12, width // 2)
     excess = text.width(shown) - space
     if excess > 0:
-        shown = "…" + text.window(shown, excess + 1, space)
+        shown = "…" + text.window(shown, start=excess + 1, width=space)  # one more cell goes, for the ellipsis
     prefix = f"{text.plain(node)}:" if node else ""
     return ((prefix, "accent"), (shown, "strong"))
 
@@ -63,7 +67,11 @@ def explain_error(context: DashboardContext, error: GridtuiError, sudo: SudoSwit
 
 
 def start_request(page: DetailPage, sudo: SudoSwitch, verb: str, work: Callable[[], Awaitable[object]]) -> None:
-    """Run a request that replaces the page's previous one. The detail line shows the wait, and then any error."""
+    """Run `work` in the background, and cancel the page's previous request.
+
+    The page's detail line shows the wait, and then any error as `cannot VERB: reason`. Where access to files is not
+    allowed, as in a replay, only show why.
+    """
 
     async def run() -> None:
         try:
@@ -85,10 +93,10 @@ class FileLines(OutputLines):
     lines: Sequence[bytes | str] = ()
 
     def parts(self, index: int) -> StyledText:
-        """Format a line: its number, and its text."""
+        """Format a line, with its number if `numbered` is set. A comment, which starts with `#` or `;`, is dimmed."""
         spans = super().parts(index)
         line_start = self.lines[index][:80].lstrip()  # a line may be very long
-        is_comment = line_start[:1] in (b"#", b";")
+        is_comment = line_start[:1] in (b"#", b";")  # only files come as bytes, so a diff is never dimmed
         if is_comment:
             spans = tuple((content, "dim" if role == "text" else role) for content, role in spans)
         if not self.numbered:
@@ -114,7 +122,7 @@ class FileLines(OutputLines):
         is_visible_unscrolled = column + len(self.needle) < space
         self._start = 0 if is_visible_unscrolled else column - space // 2  # the first visible column
         self.move_cursor(index)
-        self.shift(0)  # redraws from `_start`
+        self.shift(step=0)  # does not scroll, but redraws from `_start`
 
 
 class TextPage(DetailPage):
@@ -132,10 +140,10 @@ class TextPage(DetailPage):
         return (*super().controllers(), self._search)
 
     def compose(self) -> ComposeResult:
-        yield TextLine("raised", cut=True, id="summary")
+        yield TextLine(surface="raised", cut=True, id="summary")
         yield self.view
         yield self._search.build_box()
-        yield TextLine("raised", cut=True, id="detail")
+        yield TextLine(surface="raised", cut=True, id="detail")
         yield KeyBar(key_bar_actions(self.scope), self.context.keys, id="keys")
 
     def on_mount(self) -> None:
@@ -161,7 +169,10 @@ class TextPage(DetailPage):
         self.show_message("")
 
     def _find(self, step: int, including: bool) -> None:
-        """Go to the next (`step` 1) or previous (-1) match. With `including`, the cursor's line may be the match."""
+        """Go to the next (`step` 1) or previous (-1) match, wrapping around at the end of the text.
+
+        With `including`, the cursor's line may be the match.
+        """
         view = self.view
         if not view.needle:
             return
@@ -199,10 +210,10 @@ class FileDiffScreen(TextPage):
         return "diff"
 
     def on_mount(self) -> None:
-        self.set_lines(self._diff, "diff", "the files are identical now")
+        self.set_lines(self._diff, role="diff", empty="the files are identical now")
 
     def summary(self) -> list[StyledText]:
-        return [format_location("", self._path, self.size.width), self._counts]
+        return [format_location(node="", path=self._path, width=self.size.width), self._counts]
 
     def default_detail(self) -> list[StyledText]:
         return [((text.plain(f"+ {self._other}"), "ok"),), ((text.plain(f"- {self._common}"), "critical"),)]

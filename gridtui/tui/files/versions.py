@@ -1,6 +1,11 @@
 """Compare one file on many nodes, grouped by content.
 
 A version's `digest` is the hash of its content. It is empty if the file could not be read on that node.
+
+A group is the versions with the same content, or with the same reason for having none. Groups with content come first,
+the largest first. So the first row of the table is the reference against which the others are compared.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
 """
 
 from __future__ import annotations
@@ -50,7 +55,10 @@ class VersionRow(NamedTuple):
 
 
 def _describe_reference(groups: Sequence[Sequence[FileVersion]]) -> str:
-    """The label of the first and largest group, against which the others are compared."""
+    """Return the label of the first group.
+
+    It is `identical` if no other content exists, and only `reference` if another group is just as large.
+    """
     sizes = [len(group) for group in groups if group[0].digest]
     if len(sizes) < 2:
         return "identical"
@@ -58,7 +66,10 @@ def _describe_reference(groups: Sequence[Sequence[FileVersion]]) -> str:
 
 
 def _format_detail(group: Sequence[FileVersion]) -> Span:
-    """The distinct permissions or errors in a group. It is a warning if equal files differ in their permissions."""
+    """Return the distinct permissions in a group, or its errors if the file could not be read.
+
+    The role is a warning if files with the same content differ in their permissions.
+    """
     details = dict.fromkeys(
         version.entry.permissions if version.entry else text.strip_address(version.reason) for version in group
     )
@@ -93,15 +104,16 @@ class FileVersionsScreen(TablePage[VersionRow]):
     """
 
     def __init__(self, nodes: Sequence[str], path: str, sudo: SudoSwitch, view: Callable[[FileContent], None]) -> None:
-        super().__init__(_COLUMNS, lambda row: (row.first.digest, row.first.state, row.first.reason))
+        super().__init__(_COLUMNS, key=lambda row: (row.first.digest, row.first.state, row.first.reason))
         self._names = nodes
         self._path = path
         self._sudo = sudo
         self._view = view
         self._versions: dict[str, FileVersion] = {}
-        self._stale = False
+        self._is_update_scheduled = False
         self._preview = FileLines(id="preview")
         self._previewed: object = None
+        """What the preview shows: the selected version, and the digest of the reference."""
 
     def compose(self) -> ComposeResult:
         for widget in super().compose():
@@ -123,13 +135,18 @@ class FileVersionsScreen(TablePage[VersionRow]):
         return row.names if row else ()
 
     def summary(self) -> list[StyledText]:
+        """Return the line above the table: the path, sudo, and a result such as `2 versions on 9 of 10 nodes`."""
         node_counts = [len(row.names) for row in self.rows if row.first.digest]
         versions = text.plural(len(node_counts), "version")
         all_nodes = text.plural(len(self._names), "node")
         result = f"{versions} on {sum(node_counts)} of {all_nodes}"
         is_identical_everywhere = node_counts == [len(self._names)]
         role = "ok" if is_identical_everywhere else "text"
-        return [format_location("", self._path, self.size.width), *self._sudo.chunks(), ((result, role),)]
+        return [
+            format_location(node="", path=self._path, width=self.size.width),
+            *self._sudo.chunks(),
+            ((result, role),),
+        ]
 
     def default_detail(self) -> list[StyledText]:
         row = self.table.selected
@@ -139,6 +156,7 @@ class FileVersionsScreen(TablePage[VersionRow]):
         return " ".join((super().search_text(row), *row.names))
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered."""
         row = self.table.selected
         has_content = row is not None and bool(row.first.digest)
         if action == "open_file":
@@ -152,6 +170,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
         self.action_reload_file()
 
     def action_reload_file(self) -> None:
+        """Ask all nodes for their version of the file. The table fills as they answer."""
+
         async def run() -> None:
             self._versions = {name: FileVersion(name, state="waiting") for name in self._names}
             self._show_groups()
@@ -163,13 +183,13 @@ class FileVersionsScreen(TablePage[VersionRow]):
     def _add(self, version: FileVersion) -> None:
         """Record a node's version. The table is updated a moment later, once for all nodes that answer by then."""
         self._versions[version.node] = version
-        if not self._stale:
-            self._stale = True
+        if not self._is_update_scheduled:
+            self._is_update_scheduled = True
             self.set_timer(_BATCH_SECONDS, self._show_groups)
 
     def _show_groups(self) -> None:
         """Rebuild the table from the versions that are known so far."""
-        self._stale = False
+        self._is_update_scheduled = False
         groups = group_versions(self._versions.values())
         rows: list[VersionRow] = []
         for index, group in enumerate(groups):
@@ -183,9 +203,9 @@ class FileVersionsScreen(TablePage[VersionRow]):
             names = [version.node for version in group]
             rows.append(VersionRow(state, first, names, self.context.fleet.fold(names), _format_detail(group)))
 
-        self.table.set_columns(_COLUMNS)
-        self.table.styles.height = len(rows) + 1
-        self.set_rows(rows, "no nodes")
+        self.table.set_columns(_COLUMNS)  # resets their widths
+        self.table.styles.height = len(rows) + 1  # with the column titles
+        self.set_rows(rows, empty="no nodes")
 
     async def _read(self, row: VersionRow) -> FileContent:
         return await self.context.fleet.files.read(row.first.node, self._path, self._sudo.session)
@@ -194,17 +214,17 @@ class FileVersionsScreen(TablePage[VersionRow]):
     def action_open_file(self) -> None:
         async def run(row: VersionRow) -> None:
             content = await self._read(row)
-            if self.is_active:
+            if self.is_active:  # the user may have left in the meantime
                 self._view(content)
 
         row = self.table.selected
         if row and self.applies("open_file"):
-            start_request(self, self._sudo, "open", lambda: run(row))
+            start_request(self, self._sudo, verb="open", work=lambda: run(row))
 
     async def _diff(self, reference: VersionRow, row: VersionRow) -> list[str]:
         """Read two versions and return their diff. Raises FileError if one is too large or has changed."""
         old, new = await asyncio.gather(self._read(reference), self._read(row))
-        if old.more or new.more:
+        if old.more or new.more:  # only the first `PART_SIZE` bytes were read
             raise FileError("large", f"larger than {size(PART_SIZE)}")
         if hash_content(old.data) != reference.first.digest or hash_content(new.data) != row.first.digest:
             key = self.context.key("reload_file")
@@ -225,39 +245,43 @@ class FileVersionsScreen(TablePage[VersionRow]):
         self.run_worker(load, group="preview", exclusive=True)  # type: ignore[arg-type]
 
     async def _load_preview(self, row: VersionRow | None, as_diff: bool) -> None:
+        """Fill the preview with the start of a row's file, or with its diff against the first row.
+
+        A row without content shows the reason instead.
+        """
         preview = self._preview
         if row is None:
-            preview.set_lines((), "text", "")
+            preview.set_lines((), role="text", empty="")
             return
         if not row.first.digest:
             reason, _role = row.detail
-            preview.set_lines((), "text", reason)
+            preview.set_lines((), role="text", empty=reason)
             return
 
-        preview.set_lines((), "text", "waiting for the node…")
+        preview.set_lines((), role="text", empty="waiting for the node…")
         await asyncio.sleep(_BATCH_SECONDS)  # the cursor may be passing through
         try:
             if as_diff:
                 diff = await self._diff(self.rows[0], row)
-                preview.set_lines(diff, "diff", "")
+                preview.set_lines(diff, role="diff", empty="")
             else:
                 content = await self._read(row)
                 data = content.data[:_PREVIEW_BYTES]
-                preview.set_lines(decode_lines(data, detect_encoding(data)), "text", "empty file")
+                preview.set_lines(decode_lines(data, detect_encoding(data)), role="text", empty="empty file")
         except GridtuiError as error:
-            preview.set_lines((), "text", f"no preview: {error}")
+            preview.set_lines((), role="text", empty=f"no preview: {error}")
 
     def action_diff_file(self) -> None:
         async def run(row: VersionRow) -> None:
             reference = self.rows[0]
             diff = await self._diff(reference, row)
-            screen = FileDiffScreen(self._path, reference.folded, row.folded, diff)
-            if self.is_active:
+            screen = FileDiffScreen(self._path, common=reference.folded, other=row.folded, diff=diff)
+            if self.is_active:  # the user may have left in the meantime
                 self.app.push_screen(screen)
 
         row = self.table.selected
         if row and self.applies("diff_file"):
-            start_request(self, self._sudo, "show the diff", lambda: run(row))
+            start_request(self, self._sudo, verb="show the diff", work=lambda: run(row))
 
     def action_mark(self) -> None:
         self.context.marks.toggle_all([name for name in self.selected_nodes if name in self.context.fleet.nodes])

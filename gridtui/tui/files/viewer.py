@@ -1,6 +1,9 @@
 """The file viewer, and the actions on a file that it shares with the browser.
 
-A large file is read in "parts" of `PART_SIZE` bytes, which are numbered from 0.
+A large file is read in "parts" of `PART_SIZE` bytes, which are numbered from 0. A `FileContent` holds one part,
+and its `more` says whether another one follows.
+
+Styled text is a tuple of spans. A span is a text with its role, such as "dim", which the theme turns into a colour.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ class FileActions:
         return any(edit.before.node == self._node and edit.before.path == path for edit in edits)
 
     def _with_marked(self) -> list[str]:
-        """This node and the marked ones."""
+        """Return this node and the marked ones, in inventory order. If none is in the inventory, return this node."""
         context = self._page.context
         wanted = {self._node, *context.marks.names}
         return [name for name in context.fleet.nodes if name in wanted] or [self._node]
@@ -60,7 +63,7 @@ class FileActions:
         if self._page.is_attached:
             self._reload()
 
-    def _change(self, action: str, verb: str) -> None:
+    def _start_edit_or_undo(self, action: str, verb: str) -> None:
         """Read the file, and start an edit or an undo. `verb` names the action in an error message."""
         page = self._page
         context = self._page.context
@@ -68,7 +71,7 @@ class FileActions:
 
         async def run() -> None:
             content = await context.fleet.files.read(self._node, path, self._sudo.session)
-            if not page.is_active:
+            if not page.is_active:  # the user has left in the meantime
                 return
             if action == "edit_file":
                 await edit_file(context, content, self._sudo, self._on_saved)
@@ -79,10 +82,10 @@ class FileActions:
             start_request(page, self._sudo, verb, run)
 
     def action_edit_file(self) -> None:
-        self._change("edit_file", "edit")
+        self._start_edit_or_undo("edit_file", verb="edit")
 
     def action_undo_edit(self) -> None:
-        self._change("undo_edit", "undo")
+        self._start_edit_or_undo("undo_edit", verb="undo")
 
     def action_follow_file(self) -> None:
         path = self._path("follow_file")
@@ -128,7 +131,9 @@ class FileScreen(TextPage):
         self._path = path
         self._sudo = sudo
         self._encoding = detect_encoding(content.data)
-        self._actions = FileActions(self, content.node, sudo, lambda _: path, lambda: self._load(self._file.part))
+        self._actions = FileActions(
+            self, content.node, sudo, path=lambda _action: path, reload=lambda: self._load(self._file.part)
+        )
 
     def controllers(self) -> Sequence[object]:
         return (*super().controllers(), self._actions)
@@ -153,18 +158,20 @@ class FileScreen(TextPage):
         return max(parts_by_size, parts_so_far + 1)
 
     def summary(self) -> list[StyledText]:
+        """Return the line above the text: location, sudo, the part if there are several, size and encoding."""
         file = self._file
         chunks = [format_location(file.node, file.path, self.size.width), *self._sudo.chunks()]
         if self._part_count > 1:
             chunks.append(((f"part {file.part + 1} of {self._part_count:,}", "warning"),))
             file_size = file.entry.size
         else:
-            file_size = len(file.data)
+            file_size = len(file.data)  # exact, whereas sizes in /proc are wrong
         chunks.append(((size(file_size), "text"),))
         chunks.append(((self._encoding, "dim"),))
         return chunks
 
     def default_detail(self) -> list[StyledText]:
+        """Return the line below the text: the position of the cursor, and the file's permissions."""
         line_number = min(self.view.cursor + 1, self.view.count)
         position = f"line {line_number:,} of {self.view.count:,}"
         if self._part_count > 1:
@@ -172,6 +179,10 @@ class FileScreen(TextPage):
         return [((position, "text"),), ((plain(self._file.entry.permissions), "dim"),)]
 
     def applies(self, action: str) -> bool:
+        """Return whether an action makes sense now, so that its key is offered.
+
+        A file of several parts is too large to edit.
+        """
         if action in ("next_file_part", "previous_file_part"):
             return self._part_count > 1
         if action == "edit_file":
@@ -188,11 +199,12 @@ class FileScreen(TextPage):
 
         async def run() -> None:
             file = self._file
-            lines = await asyncio.to_thread(decode_lines, file.data, self._encoding, file.part * model.PART_SIZE)
+            offset = file.part * model.PART_SIZE  # the first address of a hex dump
+            lines = await asyncio.to_thread(decode_lines, file.data, self._encoding, offset)
             is_first_part = file.part == 0  # line numbers are unknown in later parts
             self.view.numbered = is_first_part and self._encoding != HEX
             placeholder = "empty file" if is_first_part else "past the end of the file"
-            self.set_lines(lines, "text", placeholder, rewind)
+            self.set_lines(lines, role="text", empty=placeholder, rewind=rewind)
 
         self.run_worker(run, group="decode", exclusive=True)  # type: ignore[arg-type]
 
@@ -204,7 +216,7 @@ class FileScreen(TextPage):
             self._file = await self.context.fleet.files.read(self._file.node, self._path, self._sudo.session, part)
             self._decode(rewind)
 
-        start_request(self, self._sudo, "read", run)
+        start_request(self, self._sudo, verb="read", work=run)
 
     def action_next_file_part(self) -> None:
         self._load((self._file.part + 1) % self._part_count)
