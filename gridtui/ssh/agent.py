@@ -45,7 +45,10 @@ _unlocked: weakref.WeakKeyDictionary[PassphrasePrompt, dict[bytes, asyncssh.SSHK
 
 
 def get_unlocked(ask: PassphrasePrompt | None) -> dict[bytes, asyncssh.SSHKey]:
-    """Return the keys that this prompt has unlocked, by the content of their encrypted file. Callers add to it."""
+    """Return the keys that were unlocked with passphrases from `ask`, by the content of their encrypted file.
+
+    Callers add keys to the returned dictionary. Without `ask`, it is a new one each time, so nothing is kept.
+    """
     with contextlib.suppress(TypeError):  # not every callable has weak references
         if ask:
             return _unlocked.setdefault(ask, {})
@@ -113,12 +116,16 @@ def _announces_forwarding(request: bytes) -> bool:
     if request[:1] != _EXTENSION:
         return False
     extension, _ = _unpack_string(request[1:])
-    is_forwarding = bool(request[-1])
+    is_forwarding = bool(request[-1])  # this flag is the last field of `session-bind`
     return extension == b"session-bind@openssh.com" and is_forwarding
 
 
 async def _answer(request: bytes, keys: dict[bytes, asyncssh.SSHKey], upstream: _Streams | None) -> bytes:
-    """Return the reply to one request. `keys` are our own, by their public key."""
+    """Return the reply to one request. `keys` are our own, by their public key.
+
+    We sign with our own keys, and add them to the list of identities. All else is left to the upstream agent, and
+    fails without one.
+    """
     kind = request[:1]
     if kind == _SIGN_REQUEST:
         public_key, arguments = _unpack_string(request[1:])
@@ -140,7 +147,7 @@ def _sign(key: asyncssh.SSHKey, arguments: bytes) -> bytes:
     """Return the reply to a sign request. Its `arguments` are the data as a string, and then the flags."""
     data, flags = _unpack_string(arguments)
     algorithm = key.algorithm
-    if algorithm == b"ssh-rsa":
+    if algorithm == b"ssh-rsa":  # only with RSA, the client chooses among several hash functions
         algorithm = _RSA_ALGORITHMS.get(int.from_bytes(flags) & _RSA_FLAGS, algorithm)
     return _SIGN_RESPONSE + _pack_string(key.sign(data, algorithm))
 

@@ -17,6 +17,7 @@ GRACE = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 
 _exit_with_parent = platform.prepare_parent_signal(signal.SIGTERM)
+"""A new child calls this, so that it gets SIGTERM when gridtui dies. It is None except on Linux."""
 
 
 class _ChildProtocol(asyncio.subprocess.SubprocessStreamProtocol):

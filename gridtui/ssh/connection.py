@@ -193,7 +193,7 @@ async def run_command(
         evidence = Evidence(node, clean(command, 500), exit_status=None, stderr=stderr_tail)
         raise ShellError(f"{where}: the command did not end within {timeout:g} s", evidence=evidence) from None
     finally:
-        output.stop()
+        output.stop()  # after a timeout or a cancellation, the channel is still open
 
     if error:
         raise error
@@ -227,7 +227,7 @@ class OutputCollector:
             self.ended.set_result(error)
 
     def _append(self, buffer: bytearray, data: bytes) -> None:
-        """Add as much of `data` to `buffer` as the limit allows."""
+        """Add as much of `data` to `buffer` as the limit allows. Stop a command that prints far more than that."""
         self._bytes_until_flood -= len(data)
         free = self._limit - len(buffer)
         if len(data) > free:
@@ -275,7 +275,10 @@ class BaseChannel:
         self._writable.set()
 
     def _deliver(self, data: bytes, is_error: bool) -> None:
-        """Pass output to the receiver. If that does not take standard error, its tail is kept for `stderr`."""
+        """Pass output to the receiver. `is_error` means that it is from standard error.
+
+        If the receiver has no method for standard error, only the tail is kept, for the property `stderr`.
+        """
         if not is_error:
             if self._receiver:
                 self._receiver.received(data)

@@ -4,6 +4,9 @@ The class of an error names the "layer" that has failed: name resolution, TCP, S
 version line that an SSH server sends first. Text from nodes is untrusted, and is sanitised with `clean`.
 
 In this module, `where` names the login in messages, as `user@host:port`. `evidence` holds the raw details.
+
+LoginTimeout stands for every failed login that another attempt may fix, even if no time ran out. gridtui repeats such
+logins by itself, but not those with a plain LoginError.
 """
 
 from __future__ import annotations
@@ -58,7 +61,7 @@ def translate_login_error(
     """Translate the error that ended a login. Unknown errors are translated too, so one node cannot abort the others.
 
     `seconds` is the timeout that applied. `detail` has all of the server's messages, and `verdict` those that it sent
-    after a key was offered. `port` is the port that `where` names, if any.
+    after a key was offered. `port` is the port that `where` names, if any. `node` is the node's name.
     """
     if isinstance(error, SshError):
         return error
@@ -89,7 +92,7 @@ def translate_login_error(
             return _connect_error(error, where, port, evidence)
         if stage is LoginStage.BANNER:
             return _closed_before_banner_error(where, detail, evidence)
-        return refusals.login_error(where, detail, evidence, verdict)
+        return refusals.login_error(where, detail, evidence, verdict)  # the server's messages may tell why
     if isinstance(error, asyncssh.DisconnectError):
         return _disconnect_error(error, stage, where, evidence)
     if isinstance(error, OSError):
@@ -100,7 +103,7 @@ def translate_login_error(
 def translate_disconnect(error: BaseException | None, where: str, node: str) -> ConnectionLost:
     """Translate the error that ended an open connection."""
     text = _describe_reason(error) if error else "closed by the node"
-    if "keepalive" in text:
+    if "keepalive" in text:  # asyncssh's `Server not responding to keepalive`
         text = "the node stopped responding (keepalive)"
     return ConnectionLost(f"{where}: connection lost: {text}", evidence=Evidence(node=node, stderr=text))
 
@@ -137,6 +140,7 @@ def _closed_before_banner_error(where: str, detail: str, evidence: Evidence) -> 
 
 
 def _unknown_error(error: BaseException, stage: LoginStage, where: str, evidence: Evidence) -> SshError:
+    """Return the error for an unexpected exception. Without a banner so far, the peer is taken for another service."""
     text = f"{type(error).__name__}: {clean(str(error), 200)}"
     if stage is LoginStage.LOGIN:
         return LoginTimeout(f"{where}: login aborted: {text}", evidence=evidence)
@@ -162,11 +166,11 @@ def _connect_error(error: BaseException, where: str, port: int | None, evidence:
         if numbers:
             number = int(numbers[-1])
 
-    failure = classify_errno(number, port)
+    failure = classify_errno(number, port)  # whether the host has refused or not replied, as a value for programs
     if number == errno.ETIMEDOUT:
         return TcpError(
             f"{where}: no TCP connection: timed out",
-            hint=_ERRNO_HINTS[errno.EHOSTUNREACH],
+            hint=_ERRNO_HINTS[errno.EHOSTUNREACH],  # a timeout has the same likely causes
             evidence=evidence,
             failure=failure,
         )
@@ -195,7 +199,7 @@ def _jump_error(error: asyncssh.ChannelOpenError, where: str, evidence: Evidence
 def _disconnect_error(error: asyncssh.DisconnectError, stage: LoginStage, where: str, evidence: Evidence) -> SshError:
     """Return the error for a login that either side has ended with an SSH disconnect message."""
     text = _describe_reason(error)
-    if "authentication failures" in text.lower():
+    if "authentication failures" in text.lower():  # sshd's `Too many authentication failures`
         return LoginError(
             f"{where}: {text}",
             hint="too many keys were offered: name one with IdentityFile and set IdentitiesOnly",
@@ -230,7 +234,7 @@ def mask_encrypted(error: SshError, node: Node) -> SshError:
 
     error.message = hide(error.message)
     error.hint = hide(error.hint)
-    error.args = (error.message,)
+    error.args = (error.message,)  # `repr` shows these
 
     command = hide(error.evidence.command or "")
     error.evidence = replace(error.evidence, command=command or None, stderr=hide(error.evidence.stderr))
@@ -247,6 +251,7 @@ def _compile_secrets_pattern(node: Node) -> re.Pattern[str] | None:
     values = [getattr(node, name) for name in ("address", "port", "user", "identity") if name in node.encrypted]
     if "ssh_options" in node.encrypted:
         values += node.ssh_options.values()
+    # The node's name is shown anyway, even if it is also its address.
     patterns = [re.escape(str(value)) for value in values if value and value != node.name]
     if not patterns:
         return None

@@ -104,11 +104,14 @@ class NetworkHomes:
             self._change(where, _Record(source, address) if source else None)
 
     async def check_pause(self, where: str) -> None:
-        """Raise LoginTimeout if the login has hung recently, and would hang again."""
+        """Raise LoginTimeout if the login has hung recently, and its pause is not over.
+
+        If the file server was silent then and answers now, the pause ends early.
+        """
         record = await self._find(where)
         if not record:
             return
-        is_paused = record.time <= time.time() < record.next_login
+        is_paused = record.time <= time.time() < record.next_login  # false too if the clock was set back
         if not is_paused:
             return
         if record.is_silent and not await _is_silent(record.address):
@@ -122,10 +125,10 @@ class NetworkHomes:
 
     @asynccontextmanager
     async def explain(self, where: str, may_ask: bool) -> AsyncIterator[bool]:
-        """Record the outcome of the login in this block, and add the cause to its LoginTimeout.
+        """Wrap one login. If it raises LoginTimeout, count that as a hang, and put the likely cause into the hint.
 
-        Yields whether the home is on the network. With `may_ask`, the file server is asked while a slow login is still
-        running, because no time may be left afterwards.
+        Yields whether the home is on the network. If it is not, nothing is counted. With `may_ask`, we test whether the
+        file server answers. That happens while a slow login is still running, because no time may be left afterwards.
         """
 
         async def is_server_silent(address: str) -> bool:
@@ -140,7 +143,7 @@ class NetworkHomes:
         asking = asyncio.create_task(is_server_silent(record.address))
         try:
             yield True
-            if record.hangs:  # the login has worked, so forget them
+            if record.hangs:  # the login has worked, so forget the earlier hangs
                 self._change(where, _Record(record.source, record.address))
         except LoginTimeout as error:
             is_silent = asking.done() and asking.result()
@@ -174,7 +177,8 @@ class NetworkHomes:
 
     async def _save(self) -> None:
         """Write the changes to the file, until no new ones have arrived meanwhile."""
-        with suppress(StateError, LockedError):  # the changes stay in memory, and `spare.find_fault` reports it
+        # After a failure, the changes stay in memory. The store remembers the fault for `spare.find_fault`.
+        with suppress(StateError, LockedError):
             while self._changes:
                 saved = dict(self._changes)
                 await asyncio.to_thread(self._write, saved)

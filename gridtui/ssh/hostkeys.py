@@ -139,7 +139,7 @@ class KnownHosts:
     def add(self, entry: KnownHostEntry) -> None:
         """Put a line into the index that suits its names. A line with an invalid hash is dropped."""
         names = entry.names
-        if names.startswith("|"):
+        if names.startswith("|"):  # a hashed name: `|1|SALT|DIGEST`
             salt_and_digest = _parse_hashed_name(names)
             if salt_and_digest:
                 self.hashed.append(_HashedEntry(*salt_and_digest, entry))
@@ -196,6 +196,7 @@ def _parse_line(line: str, file: Path, number: int) -> KnownHostEntry | None:
         else:
             return None
 
+    # The names end at the first space or tab.
     names, _, key = line.partition(" ")
     if "\t" in names:
         names, _, key = line.partition("\t")
@@ -222,7 +223,7 @@ def _matches(patterns: str, name: str) -> bool:
     """Whether any of the comma-separated patterns matches, and no `!` pattern does (ssh_config(5), PATTERNS)."""
     is_match = False
     for pattern in patterns.split(","):
-        # Only * and ? are special in these patterns, so [ must not open a character class.
+        # Only * and ? are special in these patterns, so escape the `[` of `[host]:port` for fnmatch.
         wildcard = pattern.removeprefix("!").replace("[", "[[]")
         if fnmatch.fnmatchcase(name, wildcard):
             if pattern.startswith("!"):
@@ -342,8 +343,8 @@ class HostKeyVerifier:
     def algorithms(self, allowed: Sequence[str] | None = None) -> list[str]:
         """Return the host key algorithms to propose. Those of known keys come first, so the server presents one.
 
-        `allowed` is HostKeyAlgorithms from `ssh -G`. If it is None, SHA-1 is accepted as a last resort. Raises
-        HostKeyError if none is supported.
+        `allowed` is HostKeyAlgorithms from `ssh -G`. None means the defaults, with SHA-1 as a last resort. The result
+        is also stored in `proposed`. Raises HostKeyError if none is supported.
         """
         usable = self._select_usable(_list_default_algorithms() if allowed is None else allowed)
 
@@ -368,7 +369,10 @@ class HostKeyVerifier:
         """Return the algorithms that asyncssh can use, without duplicates. Raises HostKeyError if none is left."""
         supported = {name.decode() for name in [*get_certificate_algs(), *get_public_key_algs()]}
         usable = [name for name in dict.fromkeys(allowed) if name in supported]
-        if not patches.APPLY and not self._authorities:  # asyncssh would reject every certificate
+        # Only our patch lets asyncssh fall back to the plain key in a certificate. Without the patch, and without an
+        # authority, it would reject every certificate.
+        is_patched = patches.APPLY
+        if not is_patched and not self._authorities:
             usable = [name for name in usable if not _is_certificate(name)]
         if not usable:
             names = clean(", ".join(allowed), 200)
@@ -437,11 +441,12 @@ class HostKeyVerifier:
                 fingerprint=fingerprint,
             )
 
-        # As in OpenSSH 9, a certificate without principals is for any host. asyncssh would reject it.
+        # The "principals" are the host names that a certificate is for. As in OpenSSH 9, a certificate without any is
+        # for every host. asyncssh would reject it.
         cert.principals = cert.principals or [self._host]
         reason = ""
         try:
-            cert.validate(CERT_TYPE_HOST, None)
+            cert.validate(CERT_TYPE_HOST, principal=None)  # the host name is checked below, for a clearer message
         except ValueError as error:
             reason = str(error)
         if self._host not in cert.principals:
@@ -477,7 +482,10 @@ class HostKeyVerifier:
         )
 
     def _missing_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyMissing:
-        """Return the error for a host that has no key in known_hosts. If the user may add the key, it is attached."""
+        """Return the error for a host that has no key in known_hosts.
+
+        If the user may add the key, and no other key of the host is known, the error's `new_key` can add it.
+        """
         key_type = _key_type(presented)
         can_accept = self._pins is not None and not self._always_strict
         hint = self._explain_adding(presented)
@@ -500,7 +508,9 @@ class HostKeyVerifier:
     def _mismatch_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyError:
         """Return the error for a key that differs from the host's known keys.
 
-        Only if a known key has the same type, and so has changed, does the hint remove the known keys.
+        If a known key has the same type, the key has changed, and the hint's command replaces the known keys. If the
+        type is new, the command only adds the key. That is an alarm too, unless our own HostKeyAlgorithms has kept the
+        server from presenting a known key.
         """
         received = _key_type(presented)
         same_type = [entry for entry in self._keys if entry.key and entry.key.algorithm == presented.algorithm]
@@ -542,7 +552,7 @@ class HostKeyVerifier:
     def _are_known_keys_excluded(self) -> bool:
         """Whether we have proposed no algorithm of any known key, so that the server could not present one."""
         proposed = {_without_certificate(name) for name in self.proposed}
-        if not proposed:
+        if not proposed:  # we do not know what was proposed
             return False
         return all(proposed.isdisjoint(_list_signature_algorithms(entry)) for entry in self._keys)
 
@@ -570,14 +580,14 @@ class HostKeyVerifier:
         commands = []
         quoted_file = shlex.quote(str(file))
         known = read(file)
-        if known is None:
+        if known is None:  # the file is missing, and so may be its directory
             commands.append(shlex.join(["mkdir", "-p", "-m", "700", str(file.parent)]))
         elif known.lacks_newline:
             commands.append(f"echo >> {quoted_file}")
 
         name = self.name
         if self._hash_names:
-            # With a random salt, every check would report a new text.
+            # Derive the salt from the key. With a random one, the hint would differ each time, and look like news.
             salt = hashlib.sha256(presented.public_data).digest()[:_SALT_BYTES]
             name = hash_name(name, salt)
         quoted_line = shlex.quote(_format_line(name, presented))
@@ -640,7 +650,7 @@ def _list_default_algorithms() -> list[str]:
 def _key_type(key: asyncssh.SSHKey) -> str:
     """Return the key type as ssh prints it: `ED25519`, `RSA`, `ECDSA`, `DSA`."""
     algorithm = clean(key.algorithm, 60)  # such as `ssh-ed25519` or `ecdsa-sha2-nistp256`
-    without_ssh = re.sub(r"^(sk-)?(ssh-)?", r"\1", algorithm)
+    without_ssh = re.sub(r"^(sk-)?(ssh-)?", r"\1", algorithm)  # `ssh-ed25519` becomes `ed25519`; a leading `sk-` stays
     first_word = re.split("[-@]", without_ssh)[0]
     return first_word.upper().replace("DSS", "DSA")
 
@@ -671,7 +681,7 @@ def pin(file: Path, name: str, key: asyncssh.SSHKey, *, hash_names: bool = False
         entries = [entry for entry in known.find(name) if not entry.marker]
         if any(entry.key == key for entry in entries):
             return False
-        if any(entry.key for entry in entries):
+        if any(entry.key for entry in entries):  # a valid key, but not ours
             raise HostKeyChanged(
                 f"ALARM: another host key of {name} was pinned meanwhile ({entries[0].place})",
                 fingerprint=key.get_fingerprint(),

@@ -7,6 +7,10 @@ named pipes. Answers are never stored or sent twice.
 A `denial` is the error of the login with keys that came before. A "typed" method is one in which a person types an
 answer. `proves` means that the caller wants proof that a login works now: the login must be new, and a password does
 not replace a key.
+
+A `route` has the parameters of a login, and `route.where` names it in messages. `route.other_methods` are the ways to
+log in that ssh_config allows and that only the system's ssh has. `denial.methods` are those that the server has
+offered. `ask` puts a question to the user, and is None if nobody can be asked.
 """
 
 from __future__ import annotations
@@ -158,16 +162,18 @@ class InteractiveLogins:
 
         Raises `denial` if the system's ssh cannot do better, or else the error of ssh.
         """
-        if node.is_login_encrypted:  # the arguments of ssh would show it
+        if node.is_login_encrypted:  # it comes from a vault, and the arguments of ssh would show it in `ps`
             raise denial
         if not proves:
+            # The user may have opened a master of their own, at the ControlPath of ssh_config.
             users_master = await asyncio.to_thread(shared.adopt, node, self._settings)
             if users_master:
                 return users_master
-        if not isinstance(denial, KeysInsufficient):
+        if not isinstance(denial, KeysInsufficient):  # only after this error may other methods help
             raise denial
 
-        needs_person = bool(_list_common_typed_methods(route, denial, proves)) or denial.has_token
+        has_hardware_key = denial.has_token
+        needs_person = bool(_list_common_typed_methods(route, denial, proves)) or has_hardware_key
         has_ticket = await _can_use_kerberos(route, denial)
         has_smart_card = "pkcs11" in route.other_methods
         if not (needs_person or has_ticket or has_smart_card):
@@ -182,7 +188,7 @@ class InteractiveLogins:
                 return await self._start_master(node, route, path, ask=None, typed=(), proves=proves)
             except LoginError as error:
                 may_work_with_person = needs_person or has_smart_card
-                if error.retry or not may_work_with_person:
+                if error.retry or not may_work_with_person:  # `retry` marks a passing fault, and not a rejection
                     raise
         return await self._open_with_person(node, route, path, denial, ask, proves)
 
@@ -201,7 +207,7 @@ class InteractiveLogins:
             try:
                 return await self._start_master(node, route, path, ask, typed, proves)
             except LoginError as error:
-                if not error.retry:
+                if not error.retry:  # a rejection, and not a passing fault
                     self._rejected[path] = error
                 raise
 
@@ -215,15 +221,18 @@ class InteractiveLogins:
         if denial.key_accepted:
             text = f"{route.where} accepted the key, and asks for a second factor"
             return InteractiveLoginError(text, hint=manual_hint, evidence=denial.evidence)
-        if denial.has_service_hint:
+        if denial.has_service_hint:  # gridtui runs as a service, for which nobody can log in by hand
             return InteractiveLoginDenied(denial.message, hint=denial.hint, evidence=denial.evidence)
 
-        if denial.offered:
-            copy_command = shlex.join(system.copy_id_argv(node, self._settings, denial.offered))
+        offered_keys = denial.offered
+        if offered_keys:
+            # Where the hint mentions authorized_keys, add the ssh-copy-id command that puts a key there.
+            copy_command = shlex.join(system.copy_id_argv(node, self._settings, offered_keys))
             denial.hint = denial.hint.replace(refusals.KEY_PLACE, f"{refusals.KEY_PLACE} with `{copy_command}`")
 
-        if denial.has_fix and not denial.offered:
-            hint = denial.hint  # the same for all nodes, so it is printed once
+        if denial.has_fix and not offered_keys:
+            # The hint has a command that makes a key usable. Unchanged, it is the same for all nodes, and printed once.
+            hint = denial.hint
         elif "publickey" in denial.methods:
             hint = f"{denial.hint}; to log in by hand, {manual_hint}"
         else:
@@ -237,12 +246,15 @@ class InteractiveLogins:
 
         ssh may use the `typed` methods, besides those that need no question. Raises SshError.
         """
+        # If a user is there, wait without a limit: they may be answering the questions of the lock's holder.
         lock_timeout = None if ask else self._settings.login_timeout
         async with self._lock(path, route, lock_timeout) as lock_file:
-            if shared.claim(path):
+            is_master_running = shared.claim(path)  # this also removes a dead socket
+            if is_master_running:
                 return path
 
             may_ask = ask and not route.batch_mode
+            # Lend ssh the keys whose passphrases the user has already typed.
             async with agent.serve(ask, route.agent) as agent_socket:
                 options = [
                     ("ControlPersist", str(_PROOF_PERSIST if proves else PERSIST)),
@@ -253,7 +265,7 @@ class InteractiveLogins:
                 ]
                 argv = await asyncio.to_thread(system.shared_master_argv, node, self._settings, path, options)
                 try:
-                    await self._run_until_in_time(argv, node, route, path.parent, ask)
+                    await self._run_until_logged_in(argv, node, route, path.parent, ask)
                 except InteractiveLoginError as error:
                     lock_file.write(error.message)  # for the processes that wait for the lock
                     raise
@@ -262,10 +274,13 @@ class InteractiveLogins:
             path.with_suffix(".lock").unlink()
         return path
 
-    async def _run_until_in_time(
+    async def _run_until_logged_in(
         self, argv: list[str], node: Node, route: Route, parent: Path, ask: PassphrasePrompt | None
     ) -> None:
-        """Run ssh, with a temporary folder in `parent`. If the user's first answer comes too late, run it again."""
+        """Run ssh, with a temporary folder in `parent`. Raises SshError if the login fails.
+
+        If the user's first answer comes so late that sshd may have given up, ssh runs again and gets that answer.
+        """
         late_answer = None
         while True:
             with tempfile.TemporaryDirectory(dir=parent) as folder:
@@ -335,6 +350,7 @@ class InteractiveLogins:
                 raise InteractiveLoginError(f"{route.where}: no answer was given to its question")
 
             answer = _Answer(question, text)
+            # A saved answer is sent even if it is late again. Otherwise, a slow server would never get it.
             if is_first and askpass.is_late and answer != saved_answer:
                 return answer
             askpass.send_answer(text)
@@ -402,7 +418,11 @@ def _list_common_typed_methods(route: Route, denial: KeysInsufficient, proves: b
 
 
 def _choose_typed_methods(route: Route, denial: KeysInsufficient, proves: bool) -> list[str]:
-    """Return the typed methods that ssh may use."""
+    """Return the typed methods that ssh may use.
+
+    Usually these are all that ssh_config allows, because a server may offer further ones after a first step. A proof
+    gets none, unless the server has asked for one as a second factor.
+    """
     common = _list_common_typed_methods(route, denial, proves)
     if len(common) == len(TYPED_METHODS):
         return common[:1]  # only one, or ssh would ask again with the other after a wrong answer
@@ -416,11 +436,12 @@ async def _can_use_kerberos(route: Route, denial: KeysInsufficient) -> bool:
     if _KERBEROS not in route.other_methods:
         return False
     is_offered = _KERBEROS in denial.methods
-    if not is_offered and "publickey" in denial.methods:
+    if not is_offered and "publickey" in denial.methods:  # an ordinary server, which wants a key
         return False
     if await has_ticket():
         return True
 
+    # With `has_service_hint` cleared, `_explain_manual_login` treats the new hint as one for a person.
     if is_offered:
         denial.hint = f"for Kerberos, get a ticket with kinit; or {denial.hint}"
         denial.has_service_hint = False
@@ -431,7 +452,11 @@ async def _can_use_kerberos(route: Route, denial: KeysInsufficient) -> bool:
 
 
 def _build_error(node: Node, route: Route, log: IO[bytes], has_answered: bool) -> SshError:
-    """Return the error for an ssh that has failed. `log` has its messages."""
+    """Return the error for an ssh that has failed. `log` has its messages.
+
+    `has_answered` means that we have sent it an answer of the user. The error then blames that answer, unless the host
+    key is the cause.
+    """
     log.seek(0)
     lines = refusals.split(log.read(1 << 16))
     failure = translate_ssh_error(node, deque(lines))

@@ -53,6 +53,7 @@ class SftpTotals:
         self._report()
 
     def _report(self) -> None:
+        """Report the progress, unless the last report is too recent."""
         now = time.monotonic()
         if now - self._reported_at > _REPORT_INTERVAL:
             self._reported_at = now

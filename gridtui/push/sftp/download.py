@@ -36,10 +36,11 @@ class SftpDownload:
         self._source_by_target: dict[bytes, bytes] = {}
 
     async def finish(self) -> None:
-        """Download the sources into the node's local directory."""
+        """Run the whole pull: download all sources into the local directory that the plan gives this node."""
         directory = os.fsencode(command.pull_directory(self._plan, self._node))
         for text in self._plan.sources:
             source = os.fsencode(remote_path(text))
+            # As with rsync, `dir/` and `dir/.` mean what is in the directory, and not the directory itself.
             means_contents = source.endswith((b"/", b"/.")) or source == b"."
             if means_contents:
                 info = await self._client.stat(source)
@@ -79,6 +80,7 @@ class SftpDownload:
             refuse_other_type(target, os.lstat(target).st_mode, mode)
 
     async def _download_link(self, source: bytes, target: bytes) -> None:
+        """Copy a symbolic link as a link. It gets a temporary name first, so that it can replace an existing one."""
         temporary = make_temporary_name(target)
         link_text = to_bytes(await self._client.readlink(source))
         if not link_text or b"\0" in link_text:
@@ -97,6 +99,7 @@ class SftpDownload:
             if not stat.S_ISDIR(old_mode):
                 raise SftpTransferError(f"{clean(target, 300)} exists and is not a directory") from None
 
+        # A name with a slash could lead out of the target. A repeated name could be a link first, and then a directory.
         seen: set[bytes] = set()
         async for name, attributes in self._list_directory(source):
             is_plain_name = b"/" not in name and b"\0" not in name and name not in (b"", b".", b"..")
@@ -148,8 +151,8 @@ def _looks_unchanged(existing: os.stat_result, info: asyncssh.SFTPAttrs) -> bool
 def _apply_attributes(path: bytes, info: asyncssh.SFTPAttrs, old_mode: int | None) -> None:
     """Give a local file or directory the mode and time from the node. `old_mode` is None if it is new.
 
-    An existing directory keeps its mode, and an existing file gets only the execute bits. Set-user-ID and other special
-    bits are dropped.
+    An existing directory keeps its mode. An existing file keeps it too, except that it becomes executable, or stops
+    being so, as on the node. Set-user-ID and other special bits are dropped.
     """
     if info.permissions is not None:
         if old_mode is None:

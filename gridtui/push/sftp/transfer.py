@@ -32,7 +32,7 @@ _SERVER_SCRIPT = Path(__file__).with_name("server.sh")
 async def transfer_files(
     sources: PushSources, node: Node, pool: Pool, on_progress: Callable[[TransferProgress], None]
 ) -> TransferResult:
-    """Run a plan over a pooled connection. Failures are returned as results."""
+    """Run the push or pull of `sources.plan` on one node. A failure is returned as a result, and is not raised."""
     started = time.monotonic()
     totals = SftpTotals(node.name, on_progress)
     result = await _try_transfer(sources, node, pool, totals)
@@ -40,7 +40,7 @@ async def transfer_files(
         result,
         bytes=totals.transferred,
         size=totals.size,
-        literal=totals.transferred,
+        literal=totals.transferred,  # the content that was really sent: unlike rsync, SFTP sends whole files
         files=totals.files,
         seconds=time.monotonic() - started,
         via="sftp",
@@ -57,9 +57,10 @@ async def _try_transfer(sources: PushSources, node: Node, pool: Pool, totals: Sf
         message = f"connection lost: {clean(error.reason, 200)}"
         return TransferResult(node.name, TransferStatus.UNREACHABLE, error=message, layer="tcp")
 
-    option = "gridtui_bwlimit" if node.bwlimit else _find_unsupported_option(sources.plan)
-    if option:
-        return failed(f"SFTP does not support {option}")
+    # `gridtui_bwlimit` is the inventory variable that limits one node's bandwidth.
+    unsupported = "gridtui_bwlimit" if node.bwlimit else _find_unsupported_option(sources.plan)
+    if unsupported:
+        return failed(f"SFTP does not support {unsupported}")
 
     try:
         warning = await _transfer(sources, node, pool, totals)
@@ -87,11 +88,12 @@ async def _transfer(sources: PushSources, node: Node, pool: Pool, totals: SftpTo
     plan = sources.plan
     connection = await pool.connect(node)
     ssh = connection.ssh
-    if ssh is None:
+    if ssh is None:  # only a connection made by asyncssh offers SFTP
         subject = "the local node" if node.local else "a login that needs ssh"
         raise SftpTransferError(f"SFTP is not available for {subject}")
 
     async def run_command(text: str, input: bytes) -> bytes:
+        """Run a command of the precheck, and return its output, which is empty if the account cannot run commands."""
         try:
             done = await connection.run(text, input=input, timeout=plan.options.timeout, limit=precheck.MAX_OUTPUT)
         except ShellError:  # an account for SFTP only

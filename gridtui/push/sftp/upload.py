@@ -50,17 +50,18 @@ class SftpUpload:
         return os.path.join(self._top, os.fsencode(name)) if name else self._top
 
     async def finish(self) -> None:
-        """Upload the sources to the same paths as rsync would (rsync(1), USAGE)."""
+        """Run the whole push: upload all sources to the same paths as rsync would (rsync(1), USAGE)."""
         for text in self._plan.sources:
             source = os.fsencode(text)
-            if means_contents(text):
+            if means_contents(text):  # such as `dir/`
                 await self._upload_directory(source, self._top, depth=0)
             elif await self._goes_into_directory(source):
                 await self._ensure_directory(self._top)
                 target = os.path.join(self._top, os.path.basename(source))
                 await self._upload(source, target, depth=0)
             else:
-                # The destination is the new name of the only file, so what the precheck has found applies to it.
+                # There is only one file, and the destination is its new name. So any entry in these sets is about that
+                # file, and must also be found under the destination's own path.
                 if self._in_place:
                     self._in_place.add(self._top)
                 if self._below_acl:
@@ -109,7 +110,9 @@ class SftpUpload:
             with contextlib.suppress(asyncssh.SFTPPermissionDenied):  # only the owner may set the time
                 await self._client.setstat(target, attributes)
         else:
-            attributes.permissions = await self._inherit_mode(target, target, attributes.permissions or 0)
+            attributes.permissions = await self._inherit_mode(
+                target, created=target, wanted=attributes.permissions or 0
+            )
             await self._client.setstat(target, attributes)
 
     async def _inherit_mode(self, target: bytes, created: bytes, wanted: int) -> int:
@@ -128,7 +131,7 @@ class SftpUpload:
         """Return the mode and times of a new file."""
         mode = stat.S_IMODE(info.st_mode)
         if self._destination.is_root:
-            mode &= ROOT_MODE_MASK
+            mode &= ROOT_MODE_MASK  # no special bits, and only root may write
         return asyncssh.SFTPAttrs(permissions=mode, atime=int(info.st_atime), mtime=int(info.st_mtime))
 
     async def _upload_file(self, source: bytes, target: bytes, info: os.stat_result) -> None:
@@ -167,7 +170,7 @@ class SftpUpload:
             async with self._client.open(temporary, "xb", asyncssh.SFTPAttrs(permissions=first_mode)):
                 pass
             if is_below_acl:
-                attributes.permissions = await self._inherit_mode(target, temporary, mode)
+                attributes.permissions = await self._inherit_mode(target, created=temporary, wanted=mode)
 
             await self._put(source, temporary)
             if existing:
@@ -187,7 +190,10 @@ class SftpUpload:
     async def _is_unchanged(
         self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
     ) -> bool:
-        """Whether the target already has the content of the source. Sizes and times decide, where that is enough."""
+        """Whether the target already has the content of the source. False if that cannot be found out cheaply.
+
+        Usually, an equal size and time are enough. Where they could hide a change, the contents are compared.
+        """
         if existing.size != info.st_size:
             return False
 
@@ -229,7 +235,7 @@ class SftpUpload:
         """Write into the existing file, so that it keeps its owner, ACL and extended attributes."""
         try:
             await self._put(source, target)
-        except asyncssh.SFTPFailure as error:
+        except asyncssh.SFTPFailure as error:  # the old content may be lost by now, so the message warns of that
             raise SftpTransferError(f"SFTP: {clean(error.reason, 300)}; {MAY_BE_INCOMPLETE}") from None
         if self._destination.may_change(existing.uid):
             await self._client.utime(target, (int(info.st_atime), int(info.st_mtime)))
@@ -242,9 +248,12 @@ class SftpUpload:
             await self._client.chmod(target, mode)
 
     def _choose_mode(self, info: os.stat_result, existing: asyncssh.SFTPAttrs) -> int:
-        """Return the mode that an existing file has after the push."""
+        """Return the mode that an existing file has after the push.
+
+        It keeps its mode if root pushes, or if it has another owner. Otherwise, its execute bits follow the source.
+        """
         old = stat.S_IMODE(existing.permissions or 0)
-        login_uid = self._destination.login_uid
+        login_uid = self._destination.login_uid  # None if the node did not answer the precheck
         is_foreign = login_uid is not None and login_uid != existing.uid
         if self._destination.is_root or is_foreign:
             return old
