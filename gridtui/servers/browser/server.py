@@ -41,10 +41,12 @@ class BrowserServer(Server):
     """Runs `argv` for each browser tab. `warn` gets one line for each dashboard that fails."""
 
     def __init__(self, argv: Sequence[str], warn: Callable[[str], None]) -> None:
+        # The base class gets an empty shell command, because our sessions run `argv` instead.
         super().__init__("", ADDRESS, templates_path=Path(__file__).parent)
         self._argv = argv
         self._warn = warn
         self._token = secrets.token_urlsafe(32)
+        """The secret in the URL. A browser that shows it gets the cookie."""
         self._cookie = secrets.token_urlsafe(32)
         self._cookie_name = f"gridtui-{secrets.token_hex(4)}"  # servers on all ports of a host share its cookies
         self._sockets: set[web.WebSocketResponse] = set()
@@ -97,6 +99,7 @@ class BrowserServer(Server):
 
         # SameSite ignores ports, so a page from another local port sends the cookie too.
         origin = request.headers.get("Origin")
+        # Browsers omit the origin when they simply load a page, but never when they open the websocket, `/ws`.
         must_check_origin = bool(origin) or request.path == "/ws"
         if must_check_origin and origin != f"http://{host}":
             return _refuse("invalid origin: only the dashboard's own page may connect")
@@ -125,10 +128,10 @@ class BrowserServer(Server):
         self._sockets.add(socket)
         try:
             await socket.prepare(request)
-            width = to_int(request.query.get("width", ""), 80)
-            height = to_int(request.query.get("height", ""), 24)
+            width = to_int(request.query.get("width", ""), default=80)
+            height = to_int(request.query.get("height", ""), default=24)
             await session.start(width, height)
-            await self._process_messages(socket, session)
+            await self._process_messages(socket, session)  # passes on keys and sizes, until the websocket closes
         finally:
             await session.stop()
             self._sockets.remove(socket)

@@ -27,6 +27,7 @@ class BrowserSession(AppService):
     """Connects a websocket to a dashboard. Unlike its base class, it uses no shell and prints nothing."""
 
     def __init__(self, argv: Sequence[str], socket: web.WebSocketResponse, downloads: DownloadManager) -> None:
+        # The base class gets an empty shell command, because `_open_app_process` runs `argv` instead.
         super().__init__(
             "", write_bytes=self._send, write_str=socket.send_str, close=self._await_exit, download_manager=downloads
         )
@@ -51,7 +52,7 @@ class BrowserSession(AppService):
         process = await asyncio.create_subprocess_exec(
             *self._argv, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment, start_new_session=True
         )
-        self._process = process
+        self._process = process  # the base class uses these two attributes
         self._stdin = process.stdin
 
         # The base class would copy standard error to standard output, so it gets an empty stream instead.
@@ -64,7 +65,10 @@ class BrowserSession(AppService):
         await super().set_terminal_size(_clamp(width), _clamp(height))
 
     async def run(self) -> None:
-        """Relay the output until the dashboard exits, then close the websocket."""
+        """Relay the output until the dashboard exits, then close the websocket.
+
+        If the dashboard has failed by itself, the reason is shown in the tab and kept in `error`.
+        """
         assert self._process is not None
         _, stderr, status = await asyncio.gather(super().run(), self._stderr.read(), self._process.wait())
         if status and not self._stopping:
@@ -76,7 +80,8 @@ class BrowserSession(AppService):
         await self._socket.close()
 
     async def stop(self) -> None:
-        """End the dashboard, and wait for it."""
+        """Ask the dashboard to end, and wait for it. After `EXIT_TIMEOUT`, kill it."""
+        # The base class's `start` sets `_task`, which executes `run`.
         if self._process is None or self._task is None:
             return
         self._stopping = True

@@ -2,6 +2,9 @@
 
 A "family" is Prometheus's word for one metric with all its samples, which differ by their labels. Values use base units
 and ratios, as the naming conventions require. Unknown values have no sample, so alerts on absence work.
+
+A node's "verdict" is its health state, with a "reason" for each problem. The "controller" is the machine that runs
+gridtui. A "layer" is one step of reaching a node, such as ping, TCP or the login.
 """
 
 from __future__ import annotations
@@ -92,8 +95,8 @@ def metric_name(metric: Metric) -> str:
 def build_families(report: CheckReport, *, live: bool = False) -> Iterator[MetricFamily]:
     """Yield every family, including empty ones.
 
-    With `live`, nodes whose state is not known yet have no sample of `gridtui_alert`. After the exporter's start,
-    that is true of all nodes.
+    `live` means that the report comes from a running monitor. Nodes that it has not checked yet then have no sample of
+    `gridtui_alert`. Right after the exporter's start, these are all nodes.
     """
     yield from _build_summary(report)
     labelled = [(node, _build_labels(node=node.name)) for node in report.nodes]
@@ -120,13 +123,13 @@ def _build_summary(report: CheckReport) -> Iterator[MetricFamily]:
 
     family = MetricFamily("gridtui_nodes", "Number of nodes in each category.")
     for kind, count in report.counts.items():
-        if kind not in ("total", "up"):
+        if kind not in ("total", "up"):  # these overlap with the other categories, which would spoil a sum
             family.add(count, _build_labels(kind=kind))
     yield family
 
 
 def _build_node_states(labelled: list[tuple[NodeReport, Labels]], live: bool) -> Iterator[MetricFamily]:
-    """Yield a family for each of `_NODE_GAUGES`."""
+    """Yield a family for each of `_NODE_GAUGES`. With `live`, unchecked nodes are left out of `gridtui_alert`."""
     for name, text, read in _NODE_GAUGES:
         family = MetricFamily(name, text)
         needs_known_state = live and name == "gridtui_alert"
@@ -180,7 +183,7 @@ def _build_custom_checks(report: CheckReport) -> tuple[MetricFamily, ...]:
     )
     value = MetricFamily("gridtui_custom_check_value", "Performance data of a custom check.")
     for node in report.nodes:
-        if CHECK not in node.metrics:
+        if CHECK not in node.metrics:  # the metric `check`, their worst result, exists only if the node has some
             continue
         for name, number in node.metrics.items():
             match name.split(".", 2):
@@ -204,14 +207,15 @@ def _build_cards(report: CheckReport) -> tuple[MetricFamily, ...]:
     held = MetricFamily("gridtui_card_user_memory_bytes", "Memory that a user's processes hold on the GPU.")
 
     for node in report.nodes:
-        for card in list_cards(node.name, node.parts):
+        for card in list_cards(node.name, node.parts):  # `parts` has the results of the node's probes
             gpu = card.gpu
-            identifier = gpu.bus if gpu.index < 0 else card.label
+            is_listed_by_driver = gpu.index >= 0
+            identifier = card.label if is_listed_by_driver else gpu.bus
             labels = _build_labels(node=card.node, gpu=identifier, model=gpu.name)
             state.add(1, labels + _build_labels(state=card.state))
             idle.add(card.idle, labels)
             if gpu.share is not None:
-                load.add(gpu.share / 100, labels)
+                load.add(gpu.share / 100, labels)  # from per cent
             total.add(gpu.memory, labels)
             used.add(gpu.memory_used, labels)
             heat.add(gpu.celsius, labels)

@@ -55,7 +55,7 @@ def build_dashboard() -> dict[str, Any]:
         _build_count("Failed units", f"sum({_select('units_failed')})", "orange"),
         _build_count("Need a reboot", f"sum({_select('reboot_required')})", "orange"),
         _build_table("Nodes that are not OK", f"{_select('state')} > 0", mappings=_STATES),
-        _build_table("First failed layer", _select("layer_failed", "node, layer"), "Value"),
+        _build_table("First failed layer", _select("layer_failed", labels="node, layer"), hidden=("Value",)),
         _build_panel(
             "timeseries",
             "All nodes by category",
@@ -104,7 +104,10 @@ def _select(name: str, labels: str = "node") -> str:
 def _build_panel(
     kind: str, title: str, query: str, width: int, height: int, legend: str = "{{node}}", **defaults: Any
 ) -> Panel:
-    """Return a panel that shows one query. `defaults` are Grafana's options for its values, such as the unit."""
+    """Return a panel that shows one query. `defaults` are Grafana's options for its values, such as the unit.
+
+    `kind` is Grafana's type of panel. A `timeseries` queries a range of time, and the others only the latest values.
+    """
     is_chart = kind == "timeseries"
     return {
         "type": kind,
@@ -123,8 +126,11 @@ def _build_count(title: str, query: str, colour: str) -> Panel:
     return _build_panel("stat", title, query, width=4, height=3, legend=title, thresholds=thresholds)
 
 
-def _build_table(title: str, query: str, *hidden: str, **defaults: Any) -> Panel:
-    """Return a panel that shows a query as a table, without the time and the `hidden` columns."""
+def _build_table(title: str, query: str, hidden: tuple[str, ...] = (), **defaults: Any) -> Panel:
+    """Return a panel that shows a query as a table, without the time and the `hidden` columns.
+
+    Grafana calls the column with the query's result `Value`. If it is not hidden, it gets the heading `state`.
+    """
     panel = _build_panel("table", title, query, width=8, height=8, noValue="none", **defaults)
     panel["targets"][0]["format"] = "table"
     columns = {"excludeByName": dict.fromkeys(("Time", *hidden), True), "renameByName": {"Value": "state"}}

@@ -46,7 +46,10 @@ class FleetExporter(Collector):
     async def listen(
         self, host: str, port: int, hint: str = "choose another address with --listen"
     ) -> AsyncIterator[str]:
-        """Answer scrapes for the duration of the context, and yield the URL. Raises GridtuiError."""
+        """Answer scrapes for the duration of the context, and yield the URL.
+
+        Raises GridtuiError with `hint` if it cannot listen on the address.
+        """
         registry = CollectorRegistry()
         registry.register(self)
         try:
@@ -73,8 +76,9 @@ class FleetExporter(Collector):
                     self._warn(f"{event.node}: {event.text}" if event.node else event.text)
 
     async def _follow_inventory(self) -> None:
+        """Reload the inventory whenever its files change. A dynamic inventory is also run again regularly."""
         watch = await asyncio.to_thread(InventoryWatch, self._fleet.inventory)
-        await watch.follow(lambda: self._fleet.inventory, self._reload, rerun=True)
+        await watch.follow(get_inventory=lambda: self._fleet.inventory, reload=self._reload, rerun=True)
 
     async def _reload(self) -> None:
         try:
@@ -103,18 +107,22 @@ class FleetExporter(Collector):
         started = time.time()
         nodes = []
         for count, name in enumerate(self._select(), 1):
-            if name in fleet.nodes:
+            if name in fleet.nodes:  # a reload may have removed it
                 nodes.append(_report_node(fleet.live.status(name)))
             if count % NODES_PER_STEP == 0:
                 await asyncio.sleep(0)
 
-        verdict = fleet.live.controller
-        controller = NodeReport(verdict) if verdict else None
-        members, _ = bind_policies(fleet.settings, fleet.inventory)
+        controller_verdict = fleet.live.controller  # the health of this machine
+        controller = NodeReport(controller_verdict) if controller_verdict else None
+
+        # A policy judges a group of nodes as a whole. The constructor has already reported the warnings.
+        members_by_policy, _warnings = bind_policies(fleet.settings, fleet.inventory)
         verdicts = {node.name: node.verdict for node in nodes}
-        policies = tuple(evaluate_policies(members, verdicts))
+        policies = tuple(evaluate_policies(members_by_policy, verdicts))
         seconds = time.time() - started
-        return CheckReport(started, seconds, tuple(nodes), controller, fleet.inventory.left_out, policies)
+        return CheckReport(
+            started, seconds, tuple(nodes), controller, left_out=fleet.inventory.left_out, policies=policies
+        )
 
     def _select(self) -> list[str]:
         """Return the selected names, or the previous ones if a reload removed a name that the selection uses."""
@@ -133,7 +141,7 @@ def _report_node(status: Status) -> NodeReport:
     # The monitor keeps the last sample and the recent round trips of a node that is down. They must not be exported.
     if not status.reach.up:
         return NodeReport(status.verdict, status.reach)
-    if not status.sample:
-        return NodeReport(status.verdict, status.reach, trip_metrics(status.trips), parts={})
+    if not status.sample:  # only the times of pings are known
+        return NodeReport(status.verdict, status.reach, metrics=trip_metrics(status.trips), parts={})
     metrics = copy_metrics(status.sample) | trip_metrics(status.trips)
     return NodeReport(status.verdict, status.reach, metrics, parts=status.sample.parts)

@@ -30,7 +30,7 @@ _MAX_NODE_SET = 500
 
 
 def fold(names: Collection[str]) -> str:
-    """Fold names into a node set of limited length, such as `web[01-20],db`."""
+    """Write names as a node set, such as `web[01-20],db`. If that is too long, cut it and add the number of nodes."""
     text = inventories.fold(names)
     if len(text) <= _MAX_NODE_SET:
         return text
@@ -70,7 +70,7 @@ class AgentAccess:
         for text in options.allow:
             self._add_grant(text, options.allow_local, warn)
         self.push_root = _find_push_root(options.push_from) if "push" in self.grants else None
-        self.log_files = LogQuery(files=options.log_files).files
+        self.log_files = LogQuery(files=options.log_files).files  # the query is built only to validate the names
         self.playbooks: Mapping[str, Playbook] = {
             name: fleet.queries.playbooks().find(name) for name in options.playbooks
         }
@@ -79,11 +79,14 @@ class AgentAccess:
             self.grants = {}
 
     def _add_grant(self, text: str, allow_local: bool, warn: Callable[[str], None]) -> None:
-        """Add the nodes of one `--allow KIND[=SELECTION]` to the grants. Raises UsageError."""
+        """Add the nodes of one `--allow KIND[=SELECTION]` to the grants. Raises UsageError.
+
+        Without a selection, these are all visible nodes. Without `allow_local`, the controller is left out.
+        """
         kind, equals, where = (part.strip() for part in text.partition("="))
         if kind not in KINDS or (equals and not where):
             raise UsageError(f"invalid --allow `{text}`", hint=f"use {', '.join(KINDS)}, or KIND=SEL as in `exec=@lab`")
-        names = _resolve_fixed(where, "", self.fleet.inventory) & self.inventory.nodes.keys()
+        names = _resolve_fixed(where, exclude="", inventory=self.fleet.inventory) & self.inventory.nodes.keys()
         if not names:
             raise UsageError(f"invalid --allow `{text}`: it selects no visible node", hint="correct it, -w or -x")
 
@@ -101,12 +104,12 @@ class AgentAccess:
 
     def validate(self, where: str) -> None:
         """Raise SelectionError unless a selection is valid for the visible nodes."""
-        inventories.combine_selections(where, "", self.inventory)
+        inventories.combine_selections(where, exclude="", inventory=self.inventory)
 
     async def choose(self, where: str) -> list[str]:
         """Return the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
         self.validate(where)
-        chosen = await self.fleet.selector.choose(where, self.hidden)
+        chosen = await self.fleet.selector.choose(where, exclude=self.hidden)
         names = [name for name in chosen if name in self.inventory.nodes]
         if not names:
             raise UsageError(f"no node matches `{where}`")
@@ -135,9 +138,9 @@ class AgentAccess:
 def _resolve_fixed(where: str, exclude: str, inventory: Inventory) -> set[str]:
     """Return the selected names. Raises UsageError if the selection depends on values that nodes report."""
     selection = inventories.combine_selections(where, exclude).bind(inventory)
-    names = selection.static
+    names = selection.static  # None for a condition such as `disk>90`
     if names is None:
-        text = " ! ".join(part for part in (where, exclude) if part)
+        text = " ! ".join(part for part in (where, exclude) if part)  # in a selection, `!` excludes
         raise UsageError(
             f"cannot limit an agent to `{text}`: nodes report these values", hint="use names, groups or labels"
         )

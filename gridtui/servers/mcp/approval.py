@@ -24,6 +24,7 @@ LIFETIME = 600.0
 """Seconds for which a preview can be confirmed."""
 MAX_PENDING = 100
 _KEY = "apply"
+"""The name of the form's only box, and of the question that has this form."""
 _FORM = {
     "type": "object",
     "properties": {_KEY: {"type": "boolean", "title": "Apply this change", "default": False}},
@@ -59,9 +60,12 @@ class Approvals:
         Raises UsageError if the user declines, or if the id of the confirmation is invalid.
         """
         can_ask_user = _can_ask_user(context)
-        call = (arguments.model_copy(update={"confirm": ""}), can_ask_user)
+        # The call that confirms a change must equal the one that has shown it, apart from `confirm`.
+        arguments_without_id = arguments.model_copy(update={"confirm": ""})
+        call = (arguments_without_id, can_ask_user)
 
-        # The agent writes the arguments, so where the user can be asked, `confirm` counts for nothing.
+        # The agent writes the arguments, so where the user can be asked, `confirm` counts for nothing. The client
+        # then sends the id back in `request_state`, together with the user's answer.
         id = request.request_state if can_ask_user else arguments.confirm
         if id:
             change = self._take(id, call)
@@ -82,7 +86,11 @@ class Approvals:
     async def _ask_user(
         self, context: ServerRequestContext[Any], call: object, change: Change[Any]
     ) -> Findings[Any] | types.InputRequiredResult:
-        """Return the question to a modern client, which calls again. With an older one, ask now and then apply."""
+        """Have the client ask its user whether to apply a change.
+
+        A modern client gets the question as the result, and repeats `call` with the answer. An older one is asked
+        during this call: the change is then applied, or UsageError is raised.
+        """
         # Not redacted: a mask could hide part of the command from the user. The text is the agent's own.
         question = f"An AI agent requests a change through gridtui.\n{change.description}"
         if context.protocol_version in MODERN_PROTOCOL_VERSIONS:

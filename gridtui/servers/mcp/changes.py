@@ -1,7 +1,8 @@
 """The tools `exec` and `push`. They never use sudo themselves, and have no password for it.
 
 Each tool only prepares a `Change`, whose `apply` is called after the user has confirmed it. The agent reads the
-docstrings of tools and of pydantic models, which is why the models have none.
+docstrings of tools and of pydantic models, which is why the models have none. To "fold" names is to write them as a
+node set, such as `web[01-20]`.
 """
 
 from __future__ import annotations
@@ -37,6 +38,10 @@ from .tools import (
 
 MAX_OUTPUT = 64 << 20
 """Bytes per stream that all nodes together may put into memory."""
+_MAX_NODE_OUTPUT = 1 << 20
+"""The same for a single node."""
+_MIN_EXCERPT = 500
+"""Characters that each stream may have in a result, however many different outputs there are."""
 
 
 def _require_visible(text: str) -> str:
@@ -61,7 +66,8 @@ def describe_targets(nodes: Iterable[Node]) -> str:
 def _describe_login(node: Node) -> str:
     if node.local:
         return "you, on this machine"
-    return node.public("user") or "the login of your ssh_config"
+    shown_user = node.public("user")  # `<vault>` if the inventory encrypts it
+    return shown_user or "the login of your ssh_config"
 
 
 def quote_command(command: str) -> str:
@@ -90,7 +96,7 @@ async def exec(access: AgentAccess, arguments: ExecArguments) -> Change[CommandO
     command = Task(arguments.command).command  # an invalid one is refused before the user is asked
 
     async def apply() -> Findings[CommandOutput]:
-        limit = min(1 << 20, MAX_OUTPUT // len(names))
+        limit = min(_MAX_NODE_OUTPUT, MAX_OUTPUT // len(names))
         results = await access.grid.on(names).run(command, timeout=arguments.timeout, max_output=limit)
         details = {name: result.details for name, result in results.items()}
         return await asyncio.to_thread(_report_output, details)
@@ -108,8 +114,8 @@ def _report_output(results: Mapping[str, ExecResult]) -> Findings[CommandOutput]
         comparable.append((name, replace(results[name], node="", seconds=0.0, error=error)))
     groups = group_names(comparable)
 
-    room_per_stream = MAX_RESULT // 2 // len(groups)
-    limit = min(MAX_EXCERPT, max(500, room_per_stream))
+    room_per_stream = MAX_RESULT // 2 // len(groups)  # each group has two: stdout and stderr
+    limit = min(MAX_EXCERPT, max(_MIN_EXCERPT, room_per_stream))
     entries = []
     for result, names in groups.items():
         error = result.error
@@ -153,9 +159,9 @@ class Transfer(NodeEntry):
 async def push(access: AgentAccess, arguments: PushArguments) -> Change[Transfer]:
     """Copy a file or directory to nodes with rsync, after a dry run and confirmation. Overwrites, but never deletes."""
     names = await access.choose_granted("push", arguments.where)
-    assert access.push_root
+    assert access.push_root  # the directory of `--push-from`, without which `push` cannot be allowed
     root = access.push_root
-    source, files = await asyncio.to_thread(_scan_source, root, arguments.source)
+    source, versions = await asyncio.to_thread(_scan_source, root, arguments.source)
 
     async def copy(dry_run: bool) -> dict[str, TransferResult]:
         results = await access.grid.on(names).push(source, arguments.destination, dry_run=dry_run)
@@ -165,7 +171,7 @@ async def push(access: AgentAccess, arguments: PushArguments) -> Change[Transfer
 
     async def apply() -> Findings[Transfer]:
         current = await asyncio.to_thread(_scan_source, root, arguments.source)
-        if current != (source, files):
+        if current != (source, versions):
             raise UsageError(
                 f"cannot push {arguments.source}: it has changed since the preview", hint="call push again"
             )

@@ -86,6 +86,7 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
 
     async def read(connection: Connection) -> Iterable[ProcessEntry]:
         running = await list_processes(connection, MAX_PROCESSES)
+        # `sort` is `cpu` or `memory`, which are also the names of a process's fields.
         busiest_first = sorted(running, key=lambda process: -getattr(process, arguments.sort))
         return (
             ProcessEntry(
@@ -119,10 +120,11 @@ class UnitEntry(QueryEntry):
 
 async def unit_status(access: AgentAccess, arguments: UnitArguments) -> Findings[UnitEntry]:
     """Read the status of a systemd unit, or list the failed ones. The tool `logs` has their messages."""
-    words = ("show", services.unit_name(arguments.unit)) if arguments.unit else ("list",)
+    script_arguments = ("show", services.unit_name(arguments.unit)) if arguments.unit else ("list",)
 
     async def read(connection: Connection) -> Iterable[UnitEntry]:
-        command = f"exec {portable(services.SCRIPT, *words)}"
+        # `portable` builds a command that runs the sh script from any login shell.
+        command = f"exec {portable(services.SCRIPT, *script_arguments)}"
         reply = await connection.run(command, timeout=QUERY_TIMEOUT, limit=services.LIMIT)
         if arguments.unit:
             units = [services.parse_show(reply.stdout)]
@@ -163,16 +165,21 @@ async def disk_usage(access: AgentAccess, arguments: Selected) -> Findings[DiskE
 
 
 def _list_disks(exam: Examination | None) -> list[DiskEntry]:
-    """Return a node's file systems, fullest first, or one entry that says why they are unknown."""
+    """Return a node's file systems, fullest first, or one entry that says why they are unknown.
+
+    `exam` is what gridtui has just found out about the node, or None if the time ran out.
+    """
     if not exam:
         return [DiskEntry(error="no reply in time")]
+    # The `parts` of a sample are the results of the probes, by name.
     disks = exam.sample.parts.get("filesystems") if exam.sample else None
     if isinstance(disks, tuple):
         fullest_first = sorted(disks, key=lambda disk: -disk.percent)
         return [_describe_disk(disk) for disk in fullest_first]
     if disks:  # instead of its values, the probe has given a reason
         return [DiskEntry(error=disks.why)]
-    return [DiskEntry(error=exam.reach.error or "no reply in time")]
+    connection_error = exam.reach.error
+    return [DiskEntry(error=connection_error or "no reply in time")]
 
 
 def _describe_disk(disk: FileSystem) -> DiskEntry:

@@ -60,7 +60,7 @@ def _describe(job: Job) -> JobEntry:
 def _find_nodes(access: AgentAccess, job: Job) -> list[str]:
     """Return the nodes on which a job may run; none if it belongs to another inventory."""
     with contextlib.suppress(SelectionError):
-        view = access.fleet.job_view
+        view = access.fleet.job_view  # the fleet as the job system sees it
         spec = access.fleet.jobs.show(job.id).spec
         return find_candidates(view, spec.where)
     return []
@@ -76,7 +76,7 @@ def _build_filter(access: AgentAccess) -> Callable[[Job], bool]:
     is_visible_by_number: dict[int, bool] = {}
 
     def is_visible(job: Job) -> bool:
-        if not access.hidden:
+        if not access.hidden:  # the agent may see all nodes
             return True
         if job.node:
             return job.node in visible_nodes
@@ -113,7 +113,7 @@ class ListArguments(Arguments):
 
 async def job_list(access: AgentAccess, arguments: ListArguments) -> Findings[JobEntry]:
     """List jobs, newest first."""
-    states = set(JobState) - ENDED if arguments.active else ()
+    states = set(JobState) - ENDED if arguments.active else ()  # empty means all
     scanned = access.fleet.jobs.list(states=states, newest=True, limit=MAX_SCANNED)
     is_visible = _build_filter(access)
     jobs = [job for job in scanned if is_visible(job)]
@@ -165,6 +165,7 @@ async def job_logs(access: AgentAccess, arguments: OneJob) -> Findings[JobOutput
     job = details.job
     chunks = [chunk async for chunk in access.fleet.jobs.logs(job.id, job.attempt)]
     text = b"".join(chunks).decode("utf-8", "replace")
+    # Any value of one of the job's variables may be a secret.
     output = Redactor(details.spec.env.values()).mask_known(excerpt(text))
     return Findings(f"job {job.id}: {job.state}", [JobOutput(output=output)])
 
@@ -184,29 +185,30 @@ async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[
     """Queue a command that runs once, on one of the selected nodes, after confirmation. Does not wait for it."""
     fleet = access.fleet
     names = await access.choose_granted("jobs", arguments.where)
-    wall = amounts.parse_positive_duration(arguments.time_limit)
+    max_seconds = amounts.parse_positive_duration(arguments.time_limit)
     spec = Spec(
-        arguments.command,
-        arguments.name,
-        {LABEL: ORIGIN},
-        inventories.fold(names),  # a group or condition could match other nodes by the time the job starts
-        Needs(arguments.cpus, amounts.parse_size(arguments.memory), arguments.gpus, wall=wall),
-        Sandbox(network=arguments.network),
+        command=arguments.command,
+        name=arguments.name,
+        labels={LABEL: ORIGIN},
+        # Name the nodes, because a group or condition could match other nodes by the time the job starts.
+        where=inventories.fold(names),
+        needs=Needs(arguments.cpus, amounts.parse_size(arguments.memory), arguments.gpus, wall=max_seconds),
+        sandbox=Sandbox(network=arguments.network),
     )
     engine = fleet.jobs.engine_for(spec)
-    nodes = [fleet.nodes[name].for_jobs() for name in names]
+    nodes = [fleet.nodes[name].for_jobs() for name in names]  # with the login that runs jobs
 
     async def apply() -> Findings[JobEntry]:
         async with fleet.audit.record("job", f"submit: {spec.command}", nodes) as statuses:
             number = await fleet.jobs.submit(spec)
             job = fleet.jobs.show(JobId(number)).job
-            statuses.update(dict.fromkeys(names, "ok"))
+            statuses.update(dict.fromkeys(names, "ok"))  # each node's outcome, for the audit log
         return Findings(_note_dispatcher(access, f"submitted job {job.id}"), [_describe(job)])
 
     memory = size(spec.needs.memory) if spec.needs.memory else "any"
     network = "yes" if arguments.network else "no"
     needs = f"CPUs: {arguments.cpus}, GPUs: {arguments.gpus}, memory: {memory}"
-    limits = f"time limit: {duration(wall)}, network requested: {network}, engine: {engine}"
+    limits = f"time limit: {duration(max_seconds)}, network requested: {network}, engine: {engine}"
     description = f"Submit a job to one of {describe_targets(nodes)} ({needs}, {limits}):{quote_command(spec.command)}"
     return Change(description, apply)
 
@@ -222,17 +224,17 @@ async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[
     job = details.job
     is_from_agent = job.labels.get(LABEL) == ORIGIN
     names = _find_nodes(access, job) if is_from_agent else []
-    if not names:
+    if not names:  # not from an agent, or from one that had another inventory
         raise UsageError(f"cannot cancel job {job.id}: it is the user's own job")
     if job.state in ENDED:
         raise UsageError(f"cannot cancel job {job.id}: it has ended")
     access.require("jobs", names)
 
     async def apply() -> Findings[JobEntry]:
-        nodes = [fleet.nodes[name].for_jobs() for name in names]
+        nodes = [fleet.nodes[name].for_jobs() for name in names]  # with the login that runs jobs
         async with fleet.audit.record("job", f"cancel {job.id}", nodes) as statuses:
             changed = await access.grid.job(str(job.id)).cancel(wait=False)
-            statuses.update(dict.fromkeys(names, "ok" if changed else "unchanged"))
+            statuses.update(dict.fromkeys(names, "ok" if changed else "unchanged"))  # for the audit log
         updated = fleet.jobs.show(job.id).job
         summary = f"job {job.id}: {updated.state}"
         if updated.state not in ENDED:

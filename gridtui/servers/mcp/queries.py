@@ -2,6 +2,9 @@
 
 The agent reads the docstrings of tools and of pydantic models, which is why the models have none. To "fold" entries is
 to join those that are identical for several nodes. A "soft" problem is one that is not confirmed yet.
+
+`access` says what the agent may see, and `access.hidden` is a selection of the nodes to exclude. A node's "verdict" is
+its health state, with a "reason" for each problem. Its "posture" is the result of a security scan.
 """
 
 from __future__ import annotations
@@ -51,6 +54,8 @@ MAX_LOG_LINES = 20_000
 _HISTORY_STEPS = 500
 """Into how many steps the time is divided to summarise a metric."""
 _WORST_FIRST = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
+_ERROR_SEVERITY = 0
+"""Sorts the errors of security scans after all findings, whose severities are from 1 to 3."""
 
 
 # What the inventory and the user's options say about a node.
@@ -67,7 +72,7 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
 
     def describe(name: str) -> NodeSettings:
         node = access.inventory.nodes[name]
-        labels = {} if "labels" in node.encrypted else node.labels
+        labels = {} if "labels" in node.encrypted else node.labels  # those from an Ansible vault stay secret
         allowed = [kind for kind, granted in access.grants.items() if name in granted]
         return NodeSettings(
             groups=node.groups,
@@ -77,7 +82,8 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
 
     names = await access.choose(arguments.where)
     entries = fold_entries((name, describe(name)) for name in names)
-    return Findings(count_statuses(dict.fromkeys(names, "nodes")), entries)
+    summary = count_statuses(dict.fromkeys(names, "nodes"))  # such as `nodes: 2 (web[1-2])`
+    return Findings(summary, entries)
 
 
 # The outcome of a check for a node.
@@ -98,7 +104,8 @@ async def check(access: AgentAccess, arguments: Selected) -> Findings[Health]:
 async def _check(access: AgentAccess, where: str) -> CheckReport:
     """Check the selected visible nodes. Raises SelectionError, or UsageError if there are none."""
     access.validate(where)
-    # Without `keep`, an agent's check does not use up the state change that the next check from cron reports.
+    # A change of state is reported only once. So do not keep this check's outcome, or the next check from cron would
+    # miss the change.
     report = await access.fleet.queries.check(where, access.hidden, max_runtime=MAX_RUNTIME, keep=False)
     if not report.all:
         raise UsageError(f"no node matches `{where}`")
@@ -116,7 +123,7 @@ def _describe(node: NodeReport) -> Health:
 
 def _explain_mute(verdict: Verdict) -> str:
     """Return why a node's problems raise no alert, or "" if nothing mutes them."""
-    if verdict.blamed:
+    if verdict.blamed:  # the node, such as a gateway, whose failure makes this one unreachable
         return f"caused by {verdict.blamed}"
     if verdict.maintenance:
         return "maintenance"
@@ -148,13 +155,13 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
         raise UsageError(f"unknown node `{arguments.node}`", hint="see list_nodes")
     report = await _check(access, arguments.node)
     node = report.all[-1]  # the controller may come before it
-    limits = node.rules.limits if node.rules else {}
+    limits = node.rules.limits if node.rules else {}  # the thresholds of each rule
     violated = {reason.rule: limits[reason.rule] for reason in node.verdict.reasons if reason.rule in limits}
     metrics = {name: _format_metric(name, value) for name, value in node.metrics.items() if math.isfinite(value)}
     health = _describe(node).model_dump(exclude={"nodes"})
     entry = Explanation(
         **health,
-        address=access.inventory.nodes[arguments.node].public("address"),
+        address=access.inventory.nodes[arguments.node].public("address"),  # `<vault>` if it is encrypted
         failed_layer=node.layer or "",
         violated=violated,
         metrics=metrics,
@@ -166,8 +173,9 @@ def _format_metric(name: str, value: float) -> str:
     """Return a metric's value, rounded and with its unit."""
     unit = METRICS[name].unit if name in METRICS else ""
     if unit in ("B", "B/s"):
-        return size(value) + unit.removeprefix("B")
-    rounded = round(value, 4 if value < 1 else 1)
+        return size(value) + unit.removeprefix("B")  # `size` writes the unit of bytes, so add at most `/s`
+    decimals = 4 if value < 1 else 1
+    rounded = round(value, decimals)
     return f"{rounded:.12g} {unit}".strip()
 
 
@@ -238,7 +246,7 @@ async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntr
     access.validate(arguments.where)
     board = await read_board(access.fleet.access, access.fleet.selector, arguments.where, access.hidden, MAX_RUNTIME)
     entries = [(name, GpuEntry(problem=f"not reached: {reason}")) for name, reason in board.unreachable.items()]
-    cards = [drop_arguments(card) for card in board.cards]
+    cards = [drop_arguments(card) for card in board.cards]  # the arguments of processes may hold secrets
     if arguments.free:
         cards = [card for card in cards if card.state == "free"]
     entries += [(card.node, _describe_card(card)) for card in cards]
@@ -248,8 +256,8 @@ async def gpus(access: AgentAccess, arguments: GpuArguments) -> Findings[GpuEntr
 def _describe_card(card: Card) -> GpuEntry:
     load, memory, temperature = card.format_values()
     processes = []
-    for holder in card.holders:
-        cells = [cell or "-" for cell in format_holder(holder)]
+    for holder in card.holders:  # the processes that use the card
+        cells = [cell or "-" for cell in format_holder(holder)]  # see `GpuEntry.processes`
         processes.append(", ".join(cells))
     return GpuEntry(
         gpu=card.label,
@@ -277,9 +285,10 @@ class PostureFinding(NodeEntry):
 
 async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[PostureFinding]:
     """Audit the security of nodes: a grade from A to F, and each finding with its fix. Worst first."""
-    every = 0.0 if arguments.fresh else access.fleet.settings.posture.every
+    # A stored scan is reused if it is younger than this many seconds.
+    max_age = 0.0 if arguments.fresh else access.fleet.settings.posture.every
     names = await access.choose(arguments.where)
-    reports = await access.fleet.queries.posture(names=names, every=every)
+    reports = await access.fleet.queries.posture(names=names, every=max_age)
     return Findings(_summarise_posture(reports), _list_posture_findings(reports))
 
 
@@ -300,15 +309,16 @@ def _summarise_posture(reports: Mapping[str, PostureReport]) -> str:
 
 
 def _list_posture_findings(reports: Mapping[str, PostureReport]) -> list[PostureFinding]:
-    """Return one entry for each kind of finding and for each error, the most severe first."""
+    """Return one entry for each kind of finding, the most severe first, and then one for each error."""
     rows: list[tuple[int, str, PostureFinding]] = []  # severity, node and entry
     entry_by_id: dict[str, PostureFinding] = {}
     for name, report in reports.items():
         if report.error:
-            rows.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
+            error_entry = PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))
+            rows.append((_ERROR_SEVERITY, name, error_entry))
         if not report.posture:
             continue
-        for finding in report.posture.counted:
+        for finding in report.posture.counted:  # without those that the user has accepted
             fix = f"playbook {finding.playbook}" if finding.playbook else finding.advice
             values = {"severity": finding.severity.word, "title": finding.title, "evidence": finding.seen, "fix": fix}
             # All nodes with this finding share the entry of the first one, so that they fold.
@@ -348,7 +358,7 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
 
     since = amounts.parse_time(arguments.since, time.time()) if arguments.since else None
     count = min(arguments.lines, max(1, MAX_LOG_LINES // len(names)))
-    query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, count)
+    query = LogQuery(arguments.units, arguments.files, arguments.containers, arguments.priority, since, lines=count)
     notices: list[LogNotice] = []
     async with aclosing(access.fleet.queries.logs(query, names=names, on_notice=notices.append)) as batches:
         lines: list[LogLine] = []
@@ -359,10 +369,10 @@ async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntr
     statuses = dict.fromkeys(names, "read")
     # The notices come last, so that many unreachable nodes do not displace the lines. The summary names them.
     for notice in notices:
-        if notice.kind == "ready":
+        if notice.kind == "ready":  # the source works
             continue
         pairs.append((notice.node, LogEntry(source=f"{notice.source} ({notice.kind})", text=notice.text)))
-        if notice.kind != "info":
+        if notice.kind != "info":  # `failed` or `unreachable`
             statuses[notice.node] = notice.kind
     summary = f"{len(lines)} lines, at most {count} per node and source; {count_statuses(statuses)}"
     return Findings(summary, await asyncio.to_thread(fold_entries, pairs))
@@ -419,7 +429,7 @@ def _read_history(path: Path, names: list[str], since: float, metric: str) -> Fi
     with Recording.open(path) as recording:
         since = max(since, recording.since)
         until = time.time()
-        missing = sum(end - begin for begin, end in recording.gaps(since, until))
+        missing_seconds = sum(end - begin for begin, end in recording.gaps(since, until))
         if metric:
             rows = list(_summarise_metric(recording, names, metric, since, until))
         else:
@@ -427,7 +437,7 @@ def _read_history(path: Path, names: list[str], since: float, metric: str) -> Fi
 
     rows.sort(key=lambda row: -row.rank)
     noun = "nodes with values" if metric else "events"
-    summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing:.0f} s"
+    summary = f"{len(rows)} {noun} since {format_time(since)}; not recorded: {missing_seconds:.0f} s"
     return Findings(summary, fold_entries((row.node, row.entry) for row in rows))
 
 
@@ -440,7 +450,7 @@ def _summarise_metric(
         if name not in recording.nodes:
             continue
         series = recording.series(name, metric, since, until, step)
-        values = [value for value in series.values if math.isfinite(value)]
+        values = [value for value in series.values if math.isfinite(value)]  # skip the gaps
         if not values:
             continue
 
@@ -494,7 +504,7 @@ async def playbook_dry_run(access: AgentAccess, arguments: PlaybookArguments) ->
         if isinstance(event, TaskResult) and event.state is TaskState.CHANGED and event.node in changed:
             changed[event.node].append(event.task)
 
-    plan = PlaybookPlan((access.playbooks[arguments.playbook],), check=True)
+    plan = PlaybookPlan((access.playbooks[arguments.playbook],), check=True)  # Ansible's check mode changes nothing
     result = await access.fleet.changes.playbook(plan, names=changed, on_progress=collect)
     if result.error:
         raise UsageError(f"cannot run playbook {arguments.playbook}: {result.error}")

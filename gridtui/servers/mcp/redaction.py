@@ -67,6 +67,7 @@ def find_secrets(inventory: Inventory, warn: Callable[[str], None]) -> set[str]:
     secrets: set[str] = set()
     for node in inventory.nodes.values():
         secrets.update(search.walk([node.vars, node.labels], in_secret=False))
+        # `encrypted` names the fields that have come from a vault. The node holds their decrypted values.
         decrypted_fields = [getattr(node, field, None) for field in node.encrypted]
         secrets.update(search.walk(decrypted_fields, in_secret=True))
     for path in vault.list_encrypted_files(inventory.sources):
@@ -97,7 +98,7 @@ class _SecretSearch:
         elif isinstance(value, list | tuple):
             for item in value:
                 yield from self.walk(item, in_secret=in_secret)
-        elif isinstance(value, bool | None):
+        elif isinstance(value, bool | None):  # masking `True` or `None` everywhere would protect nothing
             return
         elif in_secret or "PRIVATE KEY-----" in str(value):
             yield str(value)
@@ -107,7 +108,7 @@ class _SecretSearch:
         encrypted = documents.VaultValue(path.read_text("utf-8", "replace"))
         for text in self.walk(encrypted, in_secret=True):  # one text, or none if it cannot be decrypted
             try:
-                document = documents.parse_yaml(text, path, lambda _: None)
+                document = documents.parse_yaml(text, path, warn=lambda _: None)
                 yield from self.walk(document, in_secret=True)
             except GridtuiError:  # the reason could quote the decrypted text
                 self.problems.add(f"{path} is not valid YAML")

@@ -48,7 +48,7 @@ class AgentServer:
         self._redactor = redactor
         self._approvals = Approvals()
         self._calls: set[asyncio.Task[_Reply]] = set()
-        access.fleet.audit.for_agent = True
+        access.fleet.audit.for_agent = True  # the audit log then attributes the changes to an agent
 
     async def serve(self) -> None:
         """Serve until standard input ends."""
@@ -91,8 +91,8 @@ class AgentServer:
     async def _call_tool(self, context: ServerRequestContext[Any], request: types.CallToolRequestParams) -> _Reply:
         """Answer one call, in a task of its own.
 
-        The SDK cancels every await of a cancelled request. Our task is cancelled only once, so it can still stop its
-        commands and record them.
+        If the client cancels a request, MCP's library cancels every further `await` in it too, even those that clean
+        up. Our own task is cancelled only once, so it can still stop its commands and write them to the audit log.
         """
         task = asyncio.create_task(self._answer(context, request))
         self._calls.add(task)
@@ -133,7 +133,7 @@ class AgentServer:
 
 def _describe_tool(tool: Tool) -> types.Tool:
     arguments, result = tool.describe_schemas()
-    changing = bool(tool.grant)
+    changing = bool(tool.grant)  # only the tools that change something need the user's permission
     return types.Tool(
         name=tool.name,
         description=tool.description,

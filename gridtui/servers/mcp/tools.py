@@ -122,7 +122,7 @@ class Tool:
             return self._arguments.model_validate(values)
         except ValidationError as error:
             first = error.errors()[0]
-            name = ".".join(map(str, first["loc"]))
+            name = ".".join(map(str, first["loc"]))  # where the error is, such as `where` or `units.0`
             known = ", ".join(self._arguments.model_fields)
             if first["type"] == "extra_forbidden":
                 raise UsageError(f"unknown argument `{name}`", hint=f"{self.name} accepts {known}") from None
@@ -130,7 +130,10 @@ class Tool:
 
 
 def render(findings: Findings[Any], redactor: Redactor) -> dict[str, Any]:
-    """Build a `Result`. Every text that a tool returns is redacted here."""
+    """Return the fields of a `Result`, with as many entries as fit into `MAX_RESULT`.
+
+    Every text that a tool returns is redacted here, which masks its secrets.
+    """
 
     def redact(value: Any) -> Any:
         if isinstance(value, dict):

@@ -7,6 +7,10 @@ the nodes itself. Terms:
 - An "exam" (`Examination`) is what a check has found out about one node.
 - The "state" of a check (`CheckState`) is what it keeps for the next check of the same selection, in a file.
 - A "rejected login" has failed in a way that a retry will not fix, such as a wrong key.
+- A node's `reach` says how far connecting to it has got: it is `up`, still `pending`, or has `failed`. Its
+  `setup_error` is a failure that the user must fix.
+- A check is "unattended" if no person is watching it, as under cron.
+- `where` and `exclude` select nodes, as `-w` and `-x` do. Both are empty for all nodes.
 """
 
 from __future__ import annotations
@@ -87,7 +91,7 @@ class LiveChecks:
         self._on_error = on_error
         self._states: dict[str, _CachedState] = {}
         self._closing = asyncio.Event()
-        self._posture = self._get_state("", "").state.posture
+        self._posture = self._get_state(where="", exclude="").state.posture
         """The results of the security scans, which all states share."""
         self._rejections: dict[str, tuple[float, int]] = {}
         """When the monitor last tried each rejected login, and how often."""
@@ -100,9 +104,11 @@ class LiveChecks:
         now = time.monotonic()
         earlier_rejections = self._rejections
         self._rejections = {}
-        if self._fleet.access.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
+        # A login that can prompt (`ask`) might wait for a user who is away. Samples from Prometheus need no login.
+        if self._fleet.access.ask or self._fleet.prometheus:
             return
 
+        # `PAUSES` has the seconds to wait after the first, second and later rejections. It begins with 0.
         pauses = PAUSES[:2] if by_hand else PAUSES[1:]
         for name in self._fleet.nodes:
             watch = self._monitor.watch(name)
@@ -147,9 +153,10 @@ class LiveChecks:
     ) -> health.CheckReport:
         """Check the selected nodes, like `Queries.check`. Raises CheckDeclined if the client has to do it itself.
 
-        Without `damp`, nodes with an alert are measured again first. Without `all_metrics`, the costly metrics are left
-        out unless they have a rule. `agent` is the client's SSH agent. `on_warning` gets those of `warnings` that the
-        previous check did not have.
+        `warn` and `crit` are thresholds that override the configured ones. With `damp`, a state changes only when
+        consecutive checks agree. Without it, nodes with an alert are measured again first. The costly metric `cpu.core`
+        may be left out, unless `all_metrics`, the selection or a rule asks for it. `agent` is the socket of the
+        client's SSH agent. `on_warning` gets those of `warnings` that the previous check did not have.
         """
         fleet = self._fleet
         inventory = fleet.inventory
@@ -160,6 +167,7 @@ class LiveChecks:
         needs_facts = inventories.RequiredData.FACTS in chosen.needs
         all_metrics = all_metrics or "cpu.core" in chosen.fields
 
+        # A threshold's key has the name of a rule, and perhaps an object such as a mount point.
         overridden_rules = {split_key(key)[0] for key in (*warn, *crit)}
         if overridden_rules:
             rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
@@ -176,7 +184,8 @@ class LiveChecks:
             self._decline_if_client_is_better(names, outdated, agent, is_unattended)
         exams: dict[str, Examination | None] = {}
         for name, watch in zip(names, watches, strict=True):
-            exams[name] = _observe(watch, inventory.nodes[name], all_metrics or "cpu.core" in rules[name].metrics)
+            needs_all_metrics = all_metrics or "cpu.core" in rules[name].metrics
+            exams[name] = _observe(watch, inventory.nodes[name], needs_all_metrics)
         health_states = _collect_health_states(watches)
         if outdated:
             exams |= await self._examine(outdated, rules, needs_facts, is_unattended, max_runtime)
@@ -188,17 +197,17 @@ class LiveChecks:
         cached = self._begin_run(where, exclude, warnings, on_warning)
         report = conclude_check(
             fleet.access,
-            fleet.alerts.store,
-            started,
-            exams,
-            rules,
-            cached.state,
-            health_states,
-            overridden_rules,
-            damp,
-            True,  # keep the outcome for the next check
-            self._on_error,
-            on_warning,
+            mutes=fleet.alerts.store,
+            started=started,
+            exams=exams,
+            rules=rules,
+            stored=cached.state,
+            states=health_states,
+            own_metrics=overridden_rules,
+            damp=damp,
+            keep=True,  # the next check continues from this one
+            on_error=self._on_error,
+            on_warning=on_warning,
         )
         await self._store_state(cached, report)
         return report
@@ -211,7 +220,10 @@ class LiveChecks:
     def _decline_if_client_is_better(
         self, names: Iterable[str], outdated: Sequence[str], agent: str, is_unattended: bool
     ) -> None:
-        """Raise CheckDeclined if too many of the nodes are outdated, or if the client may have better keys."""
+        """Raise CheckDeclined if too many of the nodes are outdated, or if the client may have better keys.
+
+        In the second case, the monitor also repeats those of its own rejected logins that are due.
+        """
         if len(outdated) > MAX_DIRECT:
             raise CheckDeclined(f"it has no current samples of {len(outdated):,} nodes")
         if self.has_other_keys(names, agent):
@@ -229,8 +241,10 @@ class LiveChecks:
         """Examine nodes as a direct check does. Raises CheckDeclined if the inventory is reloaded in the meantime."""
         fleet = self._fleet
         inventory = fleet.inventory
+        # Unattended checks pause after a rejected login, so that the node does not ban this machine.
         backoff = LoginBackoff(fleet.settings.ssh, is_unattended, self._on_error)
         paused = await asyncio.to_thread(backoff.list_paused, [inventory.nodes[name] for name in names])
+        # Continue from the results that the monitor has of each node's custom checks and queries.
         counters = {name: {"commands": self._monitor.watch(name).describe_commands()} for name in names}
         exams = await fleet.selector.examine(
             names=names, facts=needs_facts, counters=counters, max_runtime=max_runtime, rules=rules, _rejected=paused
@@ -262,7 +276,7 @@ class LiveChecks:
         if report.reboots or any(node.changed for node in report.all):
             await self._write(cached)
         elif not cached.save:
-            cached.save = asyncio.create_task(self._save(cached))
+            cached.save = asyncio.create_task(self._write_later(cached))
 
     def _get_state(self, where: str, exclude: str) -> _CachedState:
         """Return the state of a selection, reading it only if a direct check has replaced the file."""
@@ -274,6 +288,7 @@ class LiveChecks:
                 cached.state.read()
             except StateError as error:
                 self._on_error(error)
+            # `begin_run` takes `warnings` for those of the previous check, so put the stored ones there.
             cached.state.warnings = set(cached.state.previous_warnings)
 
         # The states are in the order of their last use. Forget the oldest one if there are too many.
@@ -283,7 +298,7 @@ class LiveChecks:
             del self._states[oldest]
         return cached
 
-    async def _save(self, cached: _CachedState) -> None:
+    async def _write_later(self, cached: _CachedState) -> None:
         """Write the state after `SAVE_DELAY`, or as soon as the monitor closes."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._closing.wait(), SAVE_DELAY)
@@ -292,10 +307,9 @@ class LiveChecks:
 
     async def _write(self, cached: _CachedState) -> None:
         """Write the state to its file, unless a direct check has the file's lock or has replaced it."""
-        state = cached.state
         path = cached.state.path
         assert path
-        document = state.to_json()
+        document = cached.state.to_json()
 
         def write() -> None:
             with suppress(LockedError), store.lock(path.stem, timeout=0.5):
@@ -313,16 +327,19 @@ class LiveChecks:
         fleet = self._fleet
         started = time.time()
         names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
-        state = replace(self._get_state("", "").state, posture=self._posture)
-        posture = await asyncio.to_thread(plan_posture, fleet.access, state, names, None, self._on_error)
-        if not posture:
+        state = replace(self._get_state(where="", exclude="").state, posture=self._posture)
+        scans = await asyncio.to_thread(
+            plan_posture, fleet.access, state, names, max_runtime=None, on_error=self._on_error
+        )
+        if not scans:
             return
 
-        queries = posture.build_queries()
+        # Each scan runs as the extra query (`also`) of an examination that takes no sample.
+        queries = scans.build_queries()
         due = [name for name in queries if name in fleet.nodes]
         exams = await fleet.selector.examine(names=due, sample=False, also=queries)
         replies = {name: exam.also for name, exam in exams.items() if exam}
-        await posture.store_replies(replies, self._posture, started, fleet.settings.posture.every)
+        await scans.store_replies(replies, schedule=self._posture, now=started, every=fleet.settings.posture.every)
 
     async def close(self) -> None:
         """Write the states that are waiting to be saved."""
@@ -356,8 +373,10 @@ def _read_stamp(path: Path) -> int:
 
 
 async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
-    """Repeat the slow probes, because whoever has just repaired a node expects the next check to see that."""
+    """Have the monitor repeat the slow probes of these nodes, and wait up to `RECHECK_TIMEOUT` for the results.
 
+    Whoever has just repaired a node expects the next check to see that. With too many nodes, nothing is repeated.
+    """
     if len(watches) > MAX_DIRECT:
         return
     waiting = [(watch, _get_probe_times(watch)) for watch in watches if watch.sample]
@@ -381,7 +400,7 @@ def describe_age(report: health.CheckReport) -> str:
     times = [report.time]
     for node in report.nodes:
         times += node.parts.get("taken", {}).values()  # when each slow probe ran
-        times.append(node.parts.get("queried_at") or report.time)
+        times.append(node.parts.get("queried_at") or report.time)  # the same for its commands, such as custom checks
     age = report.time - min(times)
     if age < NOTABLE_AGE:
         return ""
@@ -394,7 +413,7 @@ def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
         # The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has
         # fixed it. It repeats other failures often enough.
         return watch.setup_error is None or watch.setup_error.retry
-    if not watch.is_complete:
+    if not watch.is_complete:  # some command, such as a custom check, has not run yet
         return False
     if watch.node.ping_only:
         return watch.reach.up
@@ -410,7 +429,10 @@ def _is_current(watch: MonitoredNode, needs_facts: bool) -> bool:
 
 
 def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:
-    """Return the examination that a direct check would make, built from the monitor's data about the node."""
+    """Return the examination that a direct check would make, built from the monitor's data about the node.
+
+    Without `all_metrics`, the sample may lack `cpu.core`, which is costly to compute.
+    """
     sample = watch.sample
     if sample and watch.reach.up:
         if not all_metrics:
@@ -422,6 +444,6 @@ def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination
     for rtt in watch.ring.newest(PING_COUNT):
         if rtt == math.inf:  # a lost ping
             recent.add(None)
-        elif not math.isnan(rtt):
+        elif not math.isnan(rtt):  # NaN is a gap in the measurements
             recent.add(rtt)
     return _Observed(node, watch.reach, recent.trips(watch.method), setup_error=watch.setup_error, via=watch.route)

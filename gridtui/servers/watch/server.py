@@ -3,6 +3,9 @@
 Two kinds of clients use the socket: `gridtui check` asks for a report, and a dashboard "attaches" to share the
 monitor's samples. A request that is "declined" makes the client do the work itself. A lock file ensures that each
 inventory has only one monitor. The monitor can have two more "roles": dispatching jobs and exporting metrics.
+
+A "frame" is one message on the socket: its size in four bytes, and then a value encoded with `marshal`. A "build"
+identifies an installation of gridtui.
 """
 
 from __future__ import annotations
@@ -88,7 +91,7 @@ def _describe_reboot(event: NodeRebooted) -> str:
 def _describe_change(event: VerdictChanged) -> str:
     """Return a log line with a node's new state, its confirmed problems, and how they are muted."""
     verdict = event.after
-    details = [reason.text for reason in verdict.reasons if not reason.soft]
+    details = [reason.text for reason in verdict.reasons if not reason.soft]  # a soft one is not confirmed yet
     if details and verdict.mute:
         details.append(verdict.mute.kind.value)
     return f"{event.node}: " + "; ".join([verdict.state.name, *details])
@@ -174,9 +177,9 @@ class WatchServer:
         """Start monitoring the nodes, and open the socket."""
         live = self.fleet.live
         live.is_background = True
-        await live.start(attach=False)
+        await live.start(attach=False)  # monitor the nodes here, and do not look for a background monitor to share
         assert live.monitor
-        self.checks = LiveChecks(self.fleet, live.monitor, lambda error: self.log(str(error)))
+        self.checks = LiveChecks(self.fleet, live.monitor, on_error=lambda error: self.log(str(error)))
         await self._listen()
 
     async def _shut_down(self) -> None:
@@ -208,7 +211,7 @@ class WatchServer:
         path = Path(watch_socket.get_directory(), self.name)
         try:
             self._take_lock()
-            end = _bind(path)
+            bound_socket = _bind(path)
         except (StateError, LockedError) as error:
             if str(error) != self._listen_error:
                 self._listen_error = str(error)
@@ -216,7 +219,7 @@ class WatchServer:
             return
         self._listen_error = ""
         self._socket = _Claim(path)
-        self._listener = await asyncio.start_unix_server(self._on_connection, sock=end)
+        self._listener = await asyncio.start_unix_server(self._on_connection, sock=bound_socket)
 
     def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._spawn(self._serve(reader, writer))
@@ -232,6 +235,7 @@ class WatchServer:
         self._listener = None
 
     def _find_lost_claim(self) -> _Claim | None:
+        """Return the lock or the socket if its file was deleted or replaced. If both were, return the lock."""
         for claim in (self._lock, self._socket):
             if claim and claim.is_lost():
                 return claim
@@ -245,7 +249,7 @@ class WatchServer:
             if lost:
                 text = f"{lost.path} was deleted or replaced; the monitor creates it again"
                 self.log(text)
-                spare.report_damage(lost.path, text)
+                spare.report_damage(lost.path, text)  # the next notification tells the user
                 self._stop_listening()
             is_lock_lost = lost is not None and lost is self._lock
             if is_lock_lost:
@@ -291,14 +295,18 @@ class WatchServer:
         task.add_done_callback(self._tasks.discard)
 
     async def _keep_running(self, role: str, work: Callable[[Callable[[str], None]], Awaitable[None]]) -> None:
-        """Run `work` again whenever it ends. It gets a function that reports its state."""
+        """Run `work` again whenever it ends. It gets a function that reports its state.
+
+        `role` names the work in messages, as in `cannot dispatch jobs`.
+        """
 
         def report(text: str, alarm: bool = False) -> None:
+            """Log the role's state, or raise an alarm, and show it in systemd's status. A repeated text is skipped."""
             if self._reported.get(role) == text:
                 return
             self._reported[role] = text
             if alarm:
-                self.fleet.access.alarm(None, text)
+                self.fleet.access.alarm(node=None, text=text)
             else:
                 self.log(text)
             status = "; ".join(["monitoring", *self._reported.values()])
@@ -308,7 +316,7 @@ class WatchServer:
             pause = RESTART_INTERVAL
             try:
                 await work(report)
-            except LockedError as error:
+            except LockedError as error:  # another process has this role, so wait to take it over
                 report(f"standing by to {role}: {error.message}")
                 pause = STANDBY_INTERVAL
             except GridtuiError as error:
@@ -320,14 +328,15 @@ class WatchServer:
     async def _dispatch_jobs(self, report: Callable[[str], None]) -> None:
         """Run the job dispatcher and log its warnings, until it ends. Raises the dispatcher's error."""
         dispatcher = asyncio.create_task(self.fleet.jobs.dispatch())
-        warned = set[str]()
+        warned_nodes = set[str]()  # `take_session_warnings` adds to it, and warns about each node only once
         try:
             while True:
                 finished, _ = await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL)
                 if finished:
                     break
                 report("dispatching jobs")
-                for text in self.fleet.job_system.dispatching.take_session_warnings(warned):
+                # These warn of nodes whose jobs would end with this process's connection.
+                for text in self.fleet.job_system.dispatching.take_session_warnings(warned_nodes):
                     self.log(text)
         finally:
             dispatcher.cancel()
@@ -339,14 +348,16 @@ class WatchServer:
         exporter.require_extra()
         from ..exporter.server import FleetExporter
 
-        # Its warnings are about policies, which the notifier reports too.
-        metrics = FleetExporter(self.fleet, combine_selections("", "", self.fleet.inventory), lambda text: None)
+        all_nodes = combine_selections(where="", exclude="", inventory=self.fleet.inventory)
+        # Drop its warnings. They are about policies, and the code that sends notifications reports them too.
+        metrics = FleetExporter(self.fleet, all_nodes, warn=lambda text: None)
         hint = "stop the program that uses it, such as `gridtui export`"
         async with metrics.listen(*exporter.ADDRESS, hint=hint) as url:
             report(f"exporting metrics at {url}")
             await asyncio.Future()  # never completes
 
     async def _log_events(self) -> None:
+        """Log messages, reboots and changes of state, except for a node that is healthy when it is first seen."""
         async for event in self.fleet.live.events(statuses=False):
             if isinstance(event, MessageLogged):
                 self.log(f"{event.node}: {event.text}" if event.node else event.text)
@@ -357,7 +368,7 @@ class WatchServer:
 
     async def _follow_files(self) -> None:
         """Reload the inventory whenever its files change."""
-        await self._files.follow(lambda: self.fleet.inventory, self._reload, rerun=True)
+        await self._files.follow(get_inventory=lambda: self.fleet.inventory, reload=self._reload, rerun=True)
 
     async def _reload(self) -> None:
         """Load the inventory again. If it is invalid, keep the old one and log the error once."""
@@ -380,7 +391,11 @@ class WatchServer:
             await asyncio.sleep(min(POSTURE_INTERVAL, self.fleet.settings.posture.every))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one client. Until the reply, it gets a frame with None every second, as a sign of life."""
+        """Answer one client, whose request is of the kind `check` or `attach`.
+
+        Until the reply, the client gets a frame with None every second, as a sign of life. A reply that is a string
+        declines the request. The string is the reason, and may be empty.
+        """
 
         async def send_signs_of_life() -> None:
             while True:
@@ -420,6 +435,7 @@ class WatchServer:
     def _decline_if_unfit(self, kind: str, build: object) -> None:
         """Raise CheckDeclined if the monitor's answer could differ from what the client would find by itself."""
         monitor = self.fleet.live.monitor
+        # After this process has been paused, its data is old. A check needs fresher data than a dashboard does.
         if monitor and monitor.is_catching_up:
             raise CheckDeclined("it was suspended until a moment ago")
         if kind == "check" and monitor and monitor.is_behind:
@@ -440,5 +456,6 @@ class WatchServer:
         assert fleet.live.monitor
         if settings != describe_monitoring(fleet.access.configured) or self.checks.has_other_keys(fleet.nodes, agent):
             raise CheckDeclined
-        await reply((fleet.live.monitor.method.value,))
+        ping_method = fleet.live.monitor.method
+        await reply((ping_method.value,))  # a tuple accepts the request, whereas a string would decline it
         await share_nodes(fleet.live.monitor, link)
