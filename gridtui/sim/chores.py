@@ -96,13 +96,13 @@ _packages: WeakKeyDictionary[Machine, SimPackages] = WeakKeyDictionary()
 def get_packages(machine: Machine) -> SimPackages:
     """Return a machine's packages. At first, they depend only on its name and hardware."""
     if machine not in _packages:
-        seed = zlib.crc32(machine.profile.name.encode())
-        already_updated = seed % 5 * 2
+        seed = zlib.crc32(machine.profile.name.encode())  # makes nodes differ, in the same way in every run
+        already_updated = seed % 5 * 2  # from 0 to 8 packages
         pending = _COMMON_PACKAGES[already_updated:]
         if machine.profile.hardware.gpus:
             pending += _GPU_PACKAGES
         has_stale_lists = seed % 11 == 0
-        age = 40 * 86400 if has_stale_lists else seed % 40_000
+        age = 40 * 86400 if has_stale_lists else seed % 40_000  # 40 days, or up to 11 hours
         _packages[machine] = SimPackages(pending, age)
     return _packages[machine]
 
@@ -124,6 +124,7 @@ def describe_packages(machine: Machine) -> str:
 def list_updates(machine: Machine) -> str:
     """Imitate the listing of pending updates, whose sections have the output of `apt-cache policy` and `apt-get -s`."""
     pending = get_packages(machine).pending
+    # 500 is apt's default priority of a source, and `mirror` stands for its URL.
     sources = "".join(f" 500 mirror {suite}\n     release a={suite}\n" for suite in ("stable", "stable-security"))
     versions = ""
     for name, update in _UPDATES.items():
@@ -154,8 +155,9 @@ def _update(
 ) -> str:
     """Imitate the script for updates, which has the same arguments after `machine`.
 
-    `wanted` lists the packages to upgrade. `continues` is not empty if this continues the last upgrade. The simulation
-    ignores `keep` and `drivers`.
+    The verb `list` reports the state, `refresh` renews the package lists, `plan` shows what an upgrade would do, and
+    `start` does it. `wanted` lists the packages to upgrade. `continues` is not empty if this continues the last
+    upgrade. The simulation ignores `keep`, `drivers` and other verbs.
     """
     packages = get_packages(machine)
     names = [name for name in wanted.split() if name in packages.pending]
@@ -172,7 +174,10 @@ def _update(
 
 
 def _upgrade(machine: Machine, names: list[str], continues: bool) -> None:
-    """Install the updates of these packages at once, and record the outcome."""
+    """Install the updates of these packages at once, and record the outcome.
+
+    With `continues`, the changes are added to the outcome of the last upgrade. A kernel or GPU driver needs a reboot.
+    """
     packages = get_packages(machine)
     if not (continues and packages.outcome):
         packages.outcome = f"@started\n{machine.now:.0f}\n@status\n0\n@changes\n"
@@ -206,18 +211,25 @@ def _measure(machine: Machine, path: str) -> str:
     lines = [
         f"root {path}",
         f"mount {volume.mount}",
+        # The block size; all, free and available blocks; all and free inodes; the login's uid; the type.
         f"system 512 {blocks} {free} {free} 0 0 0 {volume.kind}",
+        # A deleted file that is still open: its blocks, and the pid, user and program that hold it, and its path.
         f"deleted {used * 6 // 100} 812 root rsyslogd/{mount}/var/log/syslog.1",
     ]
     lines += [f"user {uid} {name}" for name, uid in _PEOPLE.items()]
-    lines += _describe_directory(files, path.rstrip("/"), ".")
-    return "\n".join([*lines, "complete", "end 0\n"])
+    lines += _describe_directory(files, path.rstrip("/"), shown_as=".")
+    return "\n".join([*lines, "complete", "end 0\n"])  # 0 directories were unreadable
 
 
 def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: str) -> list[str]:
     """Return the lines about a directory, after those about its subdirectories.
 
-    `files` are all files by absolute path. `shown_as` is the directory's path relative to the start of the scan.
+    `files` are all files by absolute path. `shown_as` is the directory's path relative to the start of the scan. The
+    only name that is not a directory is `data`. The lines are:
+
+        directory BLOCKS FILES -,UID:BLOCKS,UID:BLOCKS PATH    the totals, and the blocks of each owner
+        cache BLOCKS PATH                                      a directory that may be a known cache
+        entry BLOCKS FILES KIND UID NAME                       one file (f) or directory (d) in it
     """
     prefix = f"{directory}/"
     inside: list[_SimFile] = []
@@ -244,22 +256,26 @@ def _describe_directory(files: dict[str, _SimFile], directory: str, shown_as: st
     for entry, entry_files in files_by_entry.items():
         blocks = sum(file.blocks for file in entry_files)
         kind = "f" if entry == "data" else "d"
-        largest = max(entry_files)
+        largest = max(entry_files)  # by `blocks`, the first field
         lines.append(f"entry {blocks} {len(entry_files)} {kind} {largest.uid} {entry}")
     return lines
 
 
 def _list_accounts(machine: Machine) -> str:
-    """Imitate the script that lists the accounts, with their logins, SSH keys and sudo rules."""
+    """Imitate the script that lists the accounts, with their logins, SSH keys and sudo rules.
+
+    The lines after `account NAME UID SHELL` belong to that account. ops/accounts.sh describes all lines.
+    """
+    # The 1 says that the script has run as root.
     lines = [f"node 1 {machine.now:.0f}", "login grace 2026-11-03T09:12:00"]
     lines += [f"login {session.user} now" for session in machine.sessions()]
     for name, uid in _PEOPLE.items():
-        expiry_day = "1" if name == "linus" else ""
+        expiry_day = "1" if name == "linus" else ""  # in days since 1970, so this account has expired
         lines += [
             f"account {name} {uid} /bin/bash",
             f"groups {name}",
             "sshd permitrootlogin no",
-            f"shadow none {expiry_day}",
+            f"shadow none {expiry_day}",  # `none`: it has no password
         ]
         if name in ("sim", "ada", "grace"):
             digest = hashlib.sha256(name.encode()).digest()
@@ -272,7 +288,7 @@ def _list_accounts(machine: Machine) -> str:
 
 def reply_to_script(command: str, machine: Machine) -> str | None:
     """Return the output of a command that runs one of the known scripts, or None for other commands."""
-    if command == "exec /bin/sh -s gridtui-updates count":
+    if command == "exec /bin/sh -s gridtui-updates count":  # the monitor's query for pending updates
         return list_updates(machine)
     if "gridtui-" not in command or _RUN_SCRIPT not in command:
         return None
@@ -296,14 +312,18 @@ def _is_still_quoted(text: str) -> bool:
 
 
 def run_script(name: str, arguments: Sequence[str], machine: Machine) -> str:
-    """Return the output of the script `updates`, `du`, `reboot` or `users`."""
+    """Imitate the script `updates`, `du`, `users` or `reboot`, and return its output. This may change the machine."""
     if name == "updates":
         return _update(machine, *arguments)
     if name == "du":
         return _measure(machine, arguments[0])
-    if name != "reboot":
-        return _list_accounts(machine)
+    if name == "reboot":
+        return _reboot(machine, arguments)
+    return _list_accounts(machine)
 
+
+def _reboot(machine: Machine, arguments: Sequence[str]) -> str:
+    """Imitate the script that reboots a machine."""
     # Without arguments, the script only reports what a reboot would disturb.
     if not arguments:
         return _list_uses(machine)

@@ -46,15 +46,15 @@ _HAS = {
 
 
 def facts(machine: Machine) -> str:
-    """Simulate the output of `probes.facts_command()`."""
+    """Simulate the output of `probes.facts_command()`, in which a line `@gridtui-facts NAME` begins each part."""
     profile = machine.profile
     hardware = profile.hardware
-    is_board = hardware.arch == "aarch64"  # it has no DMI, and names its model in the device tree
+    is_board = hardware.arch == "aarch64"  # a Raspberry Pi: its model is in `board`, and not in `dmi`
     vendor = "" if is_board else hardware.vendor
     product = "" if is_board else hardware.product
     capabilities = ["systemd", "cgroup2"]
     if hardware.pressure:
-        capabilities.append("psi")
+        capabilities.append("psi")  # the kernel's pressure stall information
     capabilities += _HAS[profile.role].split()
 
     parts = {
@@ -88,12 +88,13 @@ def programs(machine: Machine) -> list[str]:
 
 def _cpuinfo(hardware: Hardware) -> str:
     """Return the lines of /proc/cpuinfo that describe the CPUs."""
-    if hardware.arch == "aarch64":
+    if hardware.arch == "aarch64":  # ARM names a CPU by numbers. These mean a Cortex-A76.
         rows = [f"processor\t: {number}\nCPU implementer\t: 0x41\nCPU part\t: 0xd0b" for number in range(hardware.cpus)]
         return "\n".join([*rows, f"Model\t\t: {hardware.product}"])
 
     cores_per_socket = hardware.cores // hardware.sockets
     rows = []
+    # With two threads per core, the first threads of all cores come first, and then the second ones.
     for number in range(hardware.cpus):
         socket = number % hardware.cores // cores_per_socket
         core = number % cores_per_socket
@@ -126,7 +127,9 @@ def top(machine: Machine, pause: float = 0.5) -> str:
         readings += f"@uptime\n{machine.uptime - seconds_ago:.2f} 0.00\n@stat\n{stats}"
     commands = "".join(f"{process.pid}/cmdline:{command_line(process.command)}\n" for process in processes)
     owners = "".join(f"{process.user} /proc/{process.pid}\n" for process in processes)
-    return f"{readings}@login\n{machine.boot_id}\n0 sim\n@page\n4096\n@owners\n{owners}@commands\n{commands}@end\n"
+    login = f"{machine.boot_id}\n0 sim"  # the boot id, and then the uid and name of the login
+    page_size = 4096
+    return f"{readings}@login\n{login}\n@page\n{page_size}\n@owners\n{owners}@commands\n{commands}@end\n"
 
 
 def _format_stat(process: SimProcess, seconds_ago: float) -> str:
@@ -135,6 +138,7 @@ def _format_stat(process: SimProcess, seconds_ago: float) -> str:
     name = process.command[:15]  # as the kernel cuts it
     state = "R" if process.share > 50 else "S"
     parent = 1 if pid > 1 else 0
+    # `share` is in per cent of one CPU, and `seconds` is the CPU time until now.
     ticks = int((process.seconds - seconds_ago * process.share / 100) * HERTZ)
     user_ticks = ticks * 4 // 5
     system_ticks = ticks - user_ticks
@@ -142,6 +146,7 @@ def _format_stat(process: SimProcess, seconds_ago: float) -> str:
     start_time = 300 + pid
     virtual_bytes = process.rss * 3
     pages = process.rss // 4096
+    # The constants are plausible values for the other fields, such as the flags, page faults and priority.
     return (
         f"{pid} ({name}) {state} {parent} {pid} {pid} 0 -1 4194304 9000 0 12 0"
         f" {user_ticks} {system_ticks} 0 0 20 0 {threads} 0 {start_time} {virtual_bytes} {pages}\n"
@@ -172,7 +177,10 @@ _DAY = 86400
 
 
 def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
-    """Return output and exit status of a journal, container or signal command, or None for other commands."""
+    """Imitate gridtui's commands for journals, containers, units and signals. Some of them change the machine.
+
+    Returns the output and the exit status, or None for other commands.
+    """
     unit = _UNIT.search(command)
     if unit and command == probes.journal_command(unit[1]):
         return _journal(unit[1], machine), 0
@@ -183,10 +191,10 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
                 return list_containers(nonce[1], machine, programs(machine)), 0
     if change_container(command, machine):
         return "", 0
-    units = simulate_systemctl(command, get_units(machine), machine.now)
-    if units:
-        return units, 0
-    if " gridtui-uses " in command:
+    systemctl_output = simulate_systemctl(command, get_units(machine), machine.now)
+    if systemctl_output:
+        return systemctl_output, 0
+    if " gridtui-uses " in command:  # the script that asks who is using the node
         uses = "job demo has running jobs\n" if machine.spool.has_unfinished() else ""
         return uses + "end\n", 0
     if _SIGNAL.fullmatch(command):
@@ -286,15 +294,16 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
     if command == LOGS_COMMAND:
         return SimLogShell(machine)
     if command == _FACTS:
-        return FixedReply(facts(machine).encode(), 0)
-    if _PAUSE.sub("sleep", command) == _TOP:
-        return FixedReply(top(machine).encode(), 0)
+        return FixedReply(facts(machine).encode(), status=0)
+    if _PAUSE.sub("sleep", command) == _TOP:  # the list of processes, whatever its pause
+        return FixedReply(top(machine).encode(), status=0)
 
     script_output = chores.reply_to_script(command, machine)
     if script_output is not None:
+        # If the client has used sudo, it expects its mark on standard error.
         sudo_mark = _SUDO_MARK.search(command)
         stderr = sudo_mark[0] if sudo_mark else ""
-        return FixedReply(script_output.encode(), 0, stderr.encode())
+        return FixedReply(script_output.encode(), status=0, stderr=stderr.encode())
     answer = _reply_to_query(command, machine)
     if answer is not None:
         output, status = answer
@@ -303,25 +312,25 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
 
 
 def _simulate_command(command: str, machine: Machine) -> FixedReply:
-    """Simulate a simple command such as `hostname`."""
+    """Simulate a simple command such as `hostname`, or `cat` of files in /proc. Others fail as they would in sh."""
     try:
-        command = fill_placeholders(command)
+        command = fill_placeholders(command)  # unwraps a custom command of the dashboard
         args = shlex.split(command)
     except ValueError:
-        return FixedReply(b"", 2, b"sh: 1: Syntax error: Unterminated quoted string\n")
+        return FixedReply(b"", status=2, stderr=b"sh: 1: Syntax error: Unterminated quoted string\n")
     if not args:
-        return FixedReply(b"", 0)
+        return FixedReply(b"", status=0)
 
     program, *paths = args
     if program == "cat" and paths and all(path in proc.FILES for path in paths):
         content = "".join(proc.FILES[path](machine) for path in paths)
-        return FixedReply(content.encode(), 0)
-    if program == "exec":
-        return FixedReply(b"", 127, b"simulated nodes cannot run scripts or transfer files\n")
+        return FixedReply(content.encode(), status=0)
+    if program == "exec":  # gridtui's own scripts begin like this
+        return FixedReply(b"", status=127, stderr=b"simulated nodes cannot run scripts or transfer files\n")
     imitate = _KNOWN.get(program)
     needs_shell = any(character in command for character in ";|&<>`$\n")
     if imitate is None or needs_shell:
-        return FixedReply(b"", 127, f"sh: 1: {program}: not found\n".encode())
+        return FixedReply(b"", status=127, stderr=f"sh: 1: {program}: not found\n".encode())
     status, text = imitate(args, machine)
     return FixedReply(text.encode(), status)
 

@@ -27,14 +27,15 @@ def fill_placeholders(command: str) -> str:
 
     Raises ValueError for unbalanced quotes.
     """
-    if "_gridtui0=" not in command:
+    if "_gridtui0=" not in command:  # the variable of the first placeholder
         return command
-    encoded = shlex.split(command)[-1]
+    encoded = shlex.split(command)[-1]  # the script is the last word
     match = _SCRIPT.fullmatch(decode_octal_escapes(encoded).decode(errors="replace"))
     if match is None:
         return command
 
     script = _unquote(match[1])
+    # Take the assignments off the front. What remains is the user's own command.
     values = {}
     while assignment := _ASSIGNMENT.match(script):
         variable, quoted_value = assignment.groups()

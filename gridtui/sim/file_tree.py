@@ -21,6 +21,8 @@ HOME = "/home/sim"
 _MODIFIED = 1_760_000_000
 _REQUEST = re.compile(r"exec /bin/sh -c .*?set -- gridtui-files (.*) \"\$@\"\\0012(?:verb|real)=")
 """Matches the command of a file operation. Its group has the arguments, quoted and with octal escapes."""
+_MIN_ARGUMENTS = 5
+"""A write has this many arguments, with its verb and path. The other operations have more."""
 _NGINX = """user www-data;
 worker_processes auto;
 
@@ -41,7 +43,7 @@ _trees: WeakKeyDictionary[Machine, dict[str, bytes]] = WeakKeyDictionary()
 def _create_tree(machine: Machine) -> dict[str, bytes]:
     """Return a machine's initial files. Some nodes have other settings, so that comparing files shows something."""
     profile = machine.profile
-    passwords = "yes" if profile.index % 7 == 3 else "no"
+    passwords = "yes" if profile.index % 7 == 3 else "no"  # on every seventh node
     texts = {
         f"{HOME}/.profile": 'export PATH="$HOME/bin:$PATH"\n',
         f"{HOME}/README": "This node is simulated.\nTry editing /etc/motd, or comparing /etc/ssh/sshd_config.\n",
@@ -66,11 +68,18 @@ def parse_request(command: str) -> list[str] | None:
         arguments = shlex.split(words.decode("utf-8", "surrogateescape"))
     except ValueError:
         return None
-    return arguments if len(arguments) >= 5 else None
+    return arguments if len(arguments) >= _MIN_ARGUMENTS else None
 
 
 def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -> bytes:
-    """Run a file operation on a tree, and return the reply. `arguments` are a verb, a path, and the verb's own."""
+    """Run a file operation on a tree, and return the reply. The `arguments` have one of these forms:
+
+        write PATH OLD_SHA256 OLD_ATTRIBUTES NEW_SHA256    replace the content with `stdin`, unless it has changed
+        hash PATH ...                                      reply with the SHA-256, as sha256sum prints it
+        open|stat PATH OFFSET LIMIT ...                    reply with a part of the content
+
+    A path that is not a file is listed as a directory, whatever the verb.
+    """
     verb, path, *rest = arguments
     path = re.sub(r"^~(/|$)", "", path)  # relative paths start at the home directory anyway
     path = posixpath.normpath(posixpath.join(HOME, path))
@@ -84,7 +93,7 @@ def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -
         if digest != old_digest or hashlib.sha256(stdin).hexdigest() != new_digest:
             return b"error\0changed\0"
         tree[path] = stdin
-        return b"saved\0atomic\0"
+        return b"saved\0atomic\0"  # as if a new file had been renamed over the old one
 
     if verb == "hash":
         data = f"{digest}  -\n".encode()
@@ -92,7 +101,7 @@ def answer_request(tree: dict[str, bytes], arguments: list[str], stdin: bytes) -
         offset = int(rest[0])
         limit = int(rest[1])
         data = tree[path][offset:][: limit + 1]  # one more byte shows the reader that the file goes on
-    head = f"file\0{path}\0{_describe(tree, path)}\0yes\0"
+    head = f"file\0{path}\0{_describe(tree, path)}\0yes\0"  # `yes`: it is writable
     return head.encode("utf-8", "surrogateescape") + data
 
 
@@ -107,7 +116,12 @@ def _list_directory(tree: dict[str, bytes], path: str) -> bytes:
     if not names:
         return b"error\0missing\0"
     records = "".join(f"{_describe(tree, prefix + name)}./{name}//\n" for name in names)
-    fields = ("directory", path, "", records, "0", "", "", "")
+    stat_status = "0"
+    network_mounts = ""
+    users = ""
+    groups = ""
+    links = ""
+    fields = ("directory", path, network_mounts, records, stat_status, users, groups, links)
     return "\0".join(fields).encode("utf-8", "surrogateescape")
 
 
@@ -142,7 +156,7 @@ class SimFileRequest:
         return b""
 
     def end_input(self) -> bytes:
-        if self.status is not None:
+        if self.status is not None:  # already answered
             return b""
         self.status = 0
         return answer_request(self._tree, self._arguments, bytes(self._input))

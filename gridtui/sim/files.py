@@ -50,7 +50,10 @@ class SimFiles:
 
 
 def write(path: Path, endpoints: Sequence[SimEndpoint], login: asyncssh.SSHKey, with_local: bool = False) -> SimFiles:
-    """Write the files, creating the directory if needed. Raises OSError."""
+    """Write the private key `login`, known_hosts and the inventory into the directory `path`. Raises OSError.
+
+    The directory is created if needed. With `with_local`, the inventory also lists this machine.
+    """
     path = path.absolute()
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.chmod(0o700)
@@ -111,7 +114,10 @@ def inventory(folder: SimFiles, endpoints: Sequence[SimEndpoint], with_local: bo
 
 
 def _format_role_groups(endpoints: Sequence[SimEndpoint], own_ports: bool) -> list[str]:
-    """Return the inventory's lines with one group for each role. They define the nodes and their variables."""
+    """Return the inventory's lines with one group for each role. They define the nodes and their variables.
+
+    `own_ports` means that the nodes share no port, so that each needs its own `ansible_port`.
+    """
     roles: dict[str, list[SimEndpoint]] = {}
     for endpoint in endpoints:
         roles.setdefault(endpoint.profile.role, []).append(endpoint)

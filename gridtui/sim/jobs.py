@@ -99,7 +99,7 @@ class SimRunner:
 
     def _handle_line(self, line: bytes) -> None:
         """Handle one line of input: a piece of a text, a setting for the next attempt, or a request."""
-        if self._remaining:
+        if self._remaining:  # pieces of the text that a request `text` has announced
             self._add_piece(line)
         elif line.startswith(b"x "):  # the environment
             self._variables = line[2:].decode("utf-8", "surrogateescape")
@@ -112,7 +112,10 @@ class SimRunner:
             self._handle_request(line)
 
     def _handle_request(self, line: bytes) -> None:
-        """Call the handler of a request's verb. Invalid requests, and all before `hello`, are ignored."""
+        """Call the handler of a request's verb, and end its reply with a dot.
+
+        Invalid requests are ignored, and so are all requests before `hello`.
+        """
         words = line.decode("utf-8", "replace").split()
         if len(words) < 2 or not _COUNT.fullmatch(words[0]):
             return
@@ -147,7 +150,7 @@ class SimRunner:
 
     def _beat(self, number: str, args: Sequence[str]) -> None:
         """`beat`: report the free bytes for jobs."""
-        volume = self._machine.profile.hardware.volumes[-1]
+        volume = self._machine.profile.hardware.volumes[-1]  # the one for data, if the node has one
         self._send(number, f"free {int(volume.size * (1 - volume.used))}")
 
     def _text(self, number: str, args: Sequence[str]) -> None:
@@ -187,6 +190,7 @@ class SimRunner:
         if len(args) != 11 or not _KEY.fullmatch(args[0]):
             return
         # `command`, `script` and `inputs` are names of texts, or 0. `wall` is the time limit in hundredths of a second.
+        # `level` is the kind of sandbox. The simulation ignores the other words.
         key, _, command, script, inputs, wall, _, _, _, level, _ = args
         variables = dict(_VARIABLE.findall(self._variables))
         self._variables = ""
@@ -203,9 +207,9 @@ class SimRunner:
             text = self._texts.get(script) or self._texts.get(command) or b""
             outcome = predict_outcome(key, text.decode("utf-8", "replace"), variables)
             limit = int(wall) / 100 if _COUNT.fullmatch(wall) else None
-            spool.start(SimAttempt(key, outcome, _parse_cpus(variables), level, now, limit, self._gpus))
+            spool.start(SimAttempt(key, outcome, _parse_cpus(variables), level, began=now, wall=limit, gpus=self._gpus))
         self._send_state(number, key)
-        spool.settle(now)  # report instant jobs right away
+        spool.settle(now)  # ends the attempts that take no time, so that they are reported right away
 
     def _refuse(self, number: str, key: str, level: str, reason: str) -> None:
         """Report that an attempt has ended without starting."""
@@ -230,12 +234,12 @@ class SimRunner:
     def _freeze(self, number: str, args: Sequence[str]) -> None:
         """`freeze KEY...`: suspend these attempts."""
         for key in args:
-            self._machine.spool.freeze(key, True, self._clock())
+            self._machine.spool.freeze(key, frozen=True, now=self._clock())
 
     def _thaw(self, number: str, args: Sequence[str]) -> None:
         """`thaw KEY...`: resume these attempts."""
         for key in args:
-            self._machine.spool.freeze(key, False, self._clock())
+            self._machine.spool.freeze(key, frozen=False, now=self._clock())
 
     def _forget(self, number: str, args: Sequence[str]) -> None:
         """`forget KEY...`: remove these attempts."""
@@ -243,7 +247,11 @@ class SimRunner:
             self._machine.spool.forget(key)
 
     def _read(self, number: str, args: Sequence[str]) -> None:
-        """`read KEY OFFSET LIMIT`: send some of the output in base64. A negative offset counts from the end."""
+        """`read KEY OFFSET LIMIT`: send some of the output in base64. A negative offset counts from the end.
+
+        A simulated attempt has output only once it has ended. The lines of base64 follow a line `data`, and have no
+        prefix.
+        """
         if len(args) != 3 or not all(_COUNT.fullmatch(word) for word in args[1:]):
             return
         key, offset, limit = args
@@ -294,7 +302,10 @@ def _parse_cpus(variables: dict[str, str]) -> float:
 
 
 def _format_state(attempt: SimAttempt, now: float) -> str:
-    """Return an attempt's state as the protocol writes it. `took` is in hundredths of a second."""
+    """Return an attempt's state as the protocol writes it. `took` is in hundredths of a second.
+
+    The cause `exit` means that the command has ended by itself, and `wall` that its time limit has ended it.
+    """
     if attempt.state == "lost":
         return "lost the node rebooted"
     if attempt.state != "ended":
@@ -302,7 +313,7 @@ def _format_state(attempt: SimAttempt, now: float) -> str:
         return f"{attempt.state} took={seconds * 100:.0f} level={attempt.level}"
 
     seconds = max(0.0, attempt.ended - attempt.began)
-    cpu_seconds = seconds * attempt.cpus * 0.95
+    cpu_seconds = seconds * attempt.cpus * 0.95  # as if it had kept its CPUs almost fully busy
     status = attempt.outcome.exit if attempt.cause == "exit" else _STATUS_TERMINATED
     reason = "time limit exceeded" if attempt.cause == "wall" else ""
     return (

@@ -88,7 +88,7 @@ class SimLogShell:
         if self._follow:
             output += "".join(self._follow(range(self._next, now)))
             self._next = max(self._next, now)
-            self.wake_at = now + 1
+            self.wake_at = now + 1  # the channel calls `feed` again then, without data
         return output.encode()
 
     def end_input(self) -> bytes:
@@ -102,7 +102,7 @@ class SimLogShell:
         try:
             output = self._call(function, words, now)
         except LookupError as error:
-            return f"{mark} 1 {error}\n"
+            return f"{mark} 1 {error}\n"  # the status 1, and the message
         if self._follow:  # the call does not end
             return output
         return f"{output}{mark} 0\n"
@@ -110,21 +110,22 @@ class SimLogShell:
     def _call(self, function: str, words: list[str], now: int) -> str:
         """Return what a function of the real script would print for these arguments. Raises LookupError if it fails."""
         if function == "hello":
-            return f"0 {now} +0000 \n"
-        if function == "journal_start":
+            return f"0 {now} +0000 \n"  # the uid, the time, its offset from UTC, and no file for the time zone
+        if function == "journal_start":  # the time of the oldest entry, which we leave unknown
             return ""
         if function == "check_journal":
             unknown_units = [word for word in words if not self._match([word])]
             return "".join(f"{unit}\n" for unit in unknown_units)
         if function == "find_container":
-            if self._profile.role not in ("render", "gpu") or words[0] not in self._containers:
+            has_container_engine = self._profile.role in ("render", "gpu")
+            if not has_container_engine or words[0] not in self._containers:
                 raise LookupError(f"unknown container {words[0]}")
-            return "docker true\n"
+            return "docker true\n"  # the engine, and whether the container runs
         if function == "journal":
             patterns = [word.removeprefix("--unit=") for word in words if word.startswith("--unit=")]
             return self._read_log(self._match(patterns or ["*"]), words, now, is_journal=True)
         if function == "container":
-            unit = self._containers[words[-1]]
+            unit = self._containers[words[-1]]  # the container's name comes last
             return self._read_log({unit}, words, now, is_journal=False)
         raise LookupError("simulated nodes have no log files")
 
@@ -139,11 +140,11 @@ class SimLogShell:
             options[name] = value
 
         def read(seconds: range) -> Iterator[str]:
-            level = options.get("--priority", "7")
+            level = options.get("--priority", "7")  # a number or a name; 7 is `debug`, which includes all
             max_priority = int(level) if level.isdigit() else _PRIORITIES.index(level)
             return self._entries(seconds, units, max_priority, is_journal)
 
-        # Times are written like `@1760000000`. A cursor is a second too.
+        # Times are written like `@1760000000`. A cursor, from which a reader continues, is such a number without `@`.
         until = now
         if "--until" in options:
             until = min(now, int(options["--until"].lstrip("@")))
@@ -154,6 +155,7 @@ class SimLogShell:
             return ""
 
         count = int(options.get("--lines") or options.get("--tail") or _HISTORY)
+        # Read from the end, because the newest `count` entries are wanted.
         backwards = range(self._next, until)[::-1]
         entries = list(islice(read(backwards), count))
         if "--reverse" not in options:

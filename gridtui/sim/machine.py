@@ -134,9 +134,10 @@ class Machine:
         self._rng = rng
         self._choose_activity(rng)
 
+        # The usual share of memory in use, and the phase of the slow wave around it.
         self._memory_base = rng.uniform(0.2, 0.5)
         self._memory_phase = rng.uniform(0, _TAU)
-        self._ambient = 27.0 if profile.parent else rng.uniform(21, 25)  # °C
+        self._ambient = 27.0 if profile.parent else rng.uniform(21, 25)  # °C; warmer for a board behind a gateway
         if profile.role in ("gpu", "render", "storage"):
             self._user_count = rng.choice((0, 0, 0, 1, 1, 2))
         else:
@@ -164,7 +165,7 @@ class Machine:
             self.advance(now - seconds_ago)
 
     def _choose_activity(self, rng: random.Random) -> None:
-        """Draw the curves of CPU, disk and GPU activity."""
+        """Draw the curves of CPU, disk and GPU activity, each around a mean share that suits the role and faults."""
         hardware = self.profile.hardware
         is_overloaded = SimFault.LOAD in self.profile.faults
         busy = 0.97 if is_overloaded else min(0.8, hardware.busy * rng.uniform(0.6, 1.4))
@@ -178,7 +179,9 @@ class Machine:
         self._wobbles = tuple((_TAU / rng.uniform(15, 90), rng.uniform(0, _TAU)) for _ in range(min(8, hardware.cpus)))
         """The speed and phase of the sine waves by which single cores differ from the mean."""
         self._wobble_size = 0.8 * min(busy * 0.15, (1 - busy) * 0.15)
+        """The size of those waves. It fits into the room that `ActivityCurve` leaves for them."""
         self._tasks_per_busy_cpu = 4.2 if is_overloaded else rng.uniform(0.85, 1.15)
+        """Turns CPU use into the load average."""
 
     def boot(self, now: float) -> None:
         """Reset all counters and choose a new boot id."""
@@ -187,6 +190,7 @@ class Machine:
         self._last = now
         self.spool.reboot()
         self._job_seconds = 0.0
+        """The part of `cpu_seconds` that jobs have caused."""
         self.uptime = 0.0
 
         # The present activity.
@@ -228,13 +232,14 @@ class Machine:
 
         # Jobs use the remaining capacity, which is added to the integral.
         cpus = self.profile.hardware.cpus
-        job_cpus = self.spool.settle(now)
+        job_cpus = self.spool.settle(now)  # ends the jobs that are due, and returns the CPUs of the others
         spare_share = 0.99 - self._wobble_size - own_cpu
         job_share = max(0.0, min(job_cpus / cpus, spare_share))
         self._job_seconds += job_share * step
         self.cpu_seconds += self._job_seconds
         self.cpu = own_cpu + job_share
 
+        # The load counts the machine's own tasks, some that wait for disks, and one for each CPU of a job.
         tasks_per_cpu = (self.cpu - job_share) * self._tasks_per_busy_cpu + 0.1 * self.io
         runnable = cpus * tasks_per_cpu + job_cpus
         self.running = max(1, round(runnable))
@@ -242,6 +247,7 @@ class Machine:
             self.gpu, _ = self._gpu.at(self.uptime)
         self._update_averages(runnable, step)
 
+        # The use of memory swings slowly, and rises with the activity of the last minute.
         slow_wave = 0.1 * math.sin(_TAU * self.uptime / 2900 + self._memory_phase)
         self.memory = self._memory_base + slow_wave + 0.25 * self.cpu60
 
@@ -295,7 +301,7 @@ class Machine:
         # The integral of each pair's sine wave.
         deviations = [
             self._wobble_size / speed * (math.cos(phase) - math.cos(speed * self.uptime + phase))
-            for speed, phase in self._wobbles[::2]
+            for speed, phase in self._wobbles[::2]  # one wave for two CPUs
         ]
         seconds = []
         for core in range(self.profile.hardware.cpus):
@@ -336,6 +342,7 @@ class Machine:
         for rank, command in enumerate((*hardware.services, "systemd-journald", "sshd", "systemd", "cron")):
             user = _SERVICE_USERS.get(command, "root")
             pid = 1 if command == "systemd" else 700 + 37 * rank
+            # The first process has half of the memory in use, the second an eighth, and so on.
             rss = int(hardware.memory * self.memory * 0.5 / (rank + 1) ** 2)
             processes.append(SimProcess(pid, user, command, total_percent * part, rss, total_seconds * part))
             part *= 0.38
@@ -353,7 +360,7 @@ class Machine:
         notebook, or rendering.
         """
         digits = re.sub(r"\D", "", self.profile.name)
-        turn = (int(digits or 1) - 1) % 3
+        turn = (int(digits or 1) - 1) % 3  # 0 for gpu01, 1 for gpu02, 2 for gpu03, and then 0 again
         if index == 0:
             user = "research"
             command = "train"

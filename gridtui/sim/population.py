@@ -58,6 +58,7 @@ class Volume:
     size: int
     used: float
     inodes: float
+    """The share of inodes in use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,17 +305,17 @@ def generate_population(count: int, seed: int = 0, calm: bool = False) -> tuple[
     for index, role in enumerate(roles):
         numbers[role] += 1
         number = numbers[role]  # among the nodes of this role
-        site, parent = _place(role, number)
-        width = max(2, len(str(totals[role])))  # equal widths let node sets fold
+        site, gateway = _place(role, number)
+        width = max(2, len(str(totals[role])))  # with equal widths, names can be written as `web[01-20]`
         name = f"gw-{site}" if role == "gw" else f"{role}{number:0{width}d}"
         faults = set() if calm else _choose_faults(index, role, site, count, rng)
-        rack = _name_rack(number) if parent is None else "shelf"
+        rack = _name_rack(number) if gateway is None else "shelf"
         labels = {"site": site, "rack": rack, "role": role}
         if role == "gpu":
             labels["card"] = "l40s"
         address = _compute_address(index)
         profiles.append(
-            NodeProfile(index, name, role, site, rack, address, HARDWARE[role], frozenset(faults), parent, labels)
+            NodeProfile(index, name, role, site, rack, address, HARDWARE[role], frozenset(faults), gateway, labels)
         )
     return tuple(profiles)
 
@@ -368,7 +369,10 @@ def _assign_roles(count: int) -> list[str]:
 
 
 def _place(role: str, number: int) -> tuple[str, str | None]:
-    """Return a node's site and gateway. Only boards and gateways are outside the site `centre`."""
+    """Return a node's site, and the name of the gateway that it is behind, or None.
+
+    `number` counts the nodes of this role, from 1. Only boards and gateways are outside the site `centre`.
+    """
     if role not in ("gw", "pi"):
         return "centre", None
     if role == "gw":

@@ -3,6 +3,9 @@
 The real loop is a shell script. Here it is not run, but only searched for its nonce and for the probes that it has.
 Each function in `SECTIONS` imitates what one section of the real output would be for a simulated machine. Other
 sections stay empty.
+
+The "nonce" is a random text that marks the loop's own lines. The controller sends requests, or "ticks", such as
+`12 fast`: a number and a "tier", which says which probes run. The answer to a tick is a "block".
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ def devices(machine: Machine) -> str:
 
 @functools.lru_cache(maxsize=64)
 def _list_devices(hardware: Hardware) -> str:
-    nets = [f"net {name}\n" for name, _ in hardware.nics if not name.startswith("wg")]
+    nets = [f"net {name}\n" for name, _ in hardware.nics if not name.startswith("wg")]  # WireGuard is virtual
     disks = [f"disk {name}\n" for name in hardware.disks]
     return "".join(nets + disks)
 
@@ -46,7 +49,7 @@ def figures(machine: Machine) -> str:
     """Imitate `stat -f`: block size, blocks, free blocks, those free for users, inodes, free inodes, mount point."""
     rows = []
     for volume in machine.profile.hardware.volumes:
-        blocks = volume.size // _BLOCK * 98 // 100
+        blocks = volume.size // _BLOCK * 98 // 100  # the rest is the file system's own data
         reserved = blocks // 20 if volume.kind == "ext4" else 0  # ext4 keeps 5 % for root
         free = int((blocks - reserved) * (1 - proc.usage(machine, volume)))
         inodes = volume.size // _INODE
@@ -63,10 +66,10 @@ def nvidia(machine: Machine) -> str:
     rows = []
     for index, gpu in enumerate(machine.profile.hardware.gpus):
         card_uuid, used, is_working = use_gpu(machine, index)
-        share = 0.0
-        if is_working:
+        share = 0.0  # the card's load, from 0 to 1
+        if is_working:  # further cards are a little less busy than the first
             share = min(1.0, machine.gpu if index == 0 else machine.gpu * 0.82)
-        reserved = gpu.memory // 90
+        reserved = gpu.memory // 90  # by the driver
         free = gpu.memory - reserved - used
         watts = gpu.watts * (0.1 + 0.88 * share)
         celsius = machine.gpu_temperature(index) if share else 34 + index
@@ -112,6 +115,7 @@ def gpu_owners(machine: Machine) -> str:
         return ""
 
     holders = [attempt for attempt in machine.spool.attempts.values() if attempt.gpus and not attempt.ended]
+    # A claim has the fields UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS.
     rows = [f"claim 0,{attempt.key},demo,1,1,0,0,{attempt.gpus}\n" for attempt in holders]
     for index in range(len(gpus)):
         process = machine.gpu_process(index)
@@ -123,7 +127,7 @@ def gpu_owners(machine: Machine) -> str:
 
 
 def reboot(machine: Machine) -> str:
-    """Return the line `file` if a reboot is required, and then `ok`."""
+    """Return the line `file` if a reboot is required, as if /run/reboot-required existed, and then `ok`."""
     return "file\nok\n" if chores.needs_reboot(machine) else "ok\n"
 
 
@@ -169,6 +173,7 @@ def ids(machine: Machine) -> str:
     """Return the current time, and a status file in which intrusion detection has found nothing."""
     now = int(machine.now)
     return (
+        # The status was written at most two minutes ago, and the files were last compared at midnight.
         f"now {now}\nschema=1\ntime={now - now % 120}\nbans=0\nfailed_logins=0\nchanged=0\n"
         f"changed_time={now - now % 86400}\nbaseline=ok\naudit=running\nend=1\n"
     )
@@ -188,7 +193,7 @@ def terminals(machine: Machine) -> str:
     rows = [f"now {machine.now:.0f}\n"]
     for uid, session in enumerate(machine.sessions(), start=1000):
         rows.append(f"{session.active:.0f} {uid} /dev/{session.tty}\n")
-    rows.append(f"{machine.booted:.0f} 0 /dev/tty1\n")
+    rows.append(f"{machine.booted:.0f} 0 /dev/tty1\n")  # the console, which nobody has touched
     return "".join(rows)
 
 
@@ -211,11 +216,14 @@ SECTIONS: dict[str, Callable[[Machine], str]] = {
 
 _MAX_LINE = 1 << 18
 """Maximum bytes of the script, or of any other line of input."""
+_EXIT_INVALID = 2
+"""The exit status of a shell after a syntax error."""
 _NONCE = re.compile(rb"[0-9a-f]{32}")
 _TICK = re.compile(rb"(\d{1,18}) (fast|gpu|slow)")
 _SEPARATOR = probes.SEPARATOR.decode()
 _END_OF_SCRIPT = END_MARK.encode()
 _OVERHEAD = "/proc/self/stat"
+"""The file that shows how much CPU time the loop itself has used."""
 _INCLUDED_TIERS = {
     probes.Tier.FAST: (probes.Tier.FAST,),
     probes.Tier.GPU: (probes.Tier.FAST, probes.Tier.GPU),
@@ -246,13 +254,13 @@ class SimProbeLoop:
         self._buffer += data
         *lines, self._buffer = self._buffer.split(b"\n")
         if len(self._script) + len(self._buffer) > _MAX_LINE:
-            self.status = 2
+            self.status = _EXIT_INVALID
             self._script = b""
             self._buffer = b""
 
         replies = []
         for line in lines:
-            if not self._nonce:
+            if not self._nonce:  # it is set once the script is complete
                 self._read_script_line(line)
             elif match := _TICK.fullmatch(line):
                 number, tier = match.groups()
@@ -275,7 +283,7 @@ class SimProbeLoop:
         """Find the nonce in the script, and the sections that it would print for each tier."""
         nonce = _NONCE.search(script)
         if nonce is None:
-            self.status = 2
+            self.status = _EXIT_INVALID
             self.stderr = b"sh: 1: Syntax error\n"
             return
         self._nonce = nonce[0].decode()
@@ -295,6 +303,7 @@ class SimProbeLoop:
         machine.advance(self._clock())
         self._blocks += 1
 
+        # Only the slow tier reports the node's time.
         clock = f"{machine.now:.9f}" if tier is probes.Tier.SLOW else "-"
         parts = [f"@{nonce} begin {number} {tier.value} {clock}\n", self._read_fast_files()]
         # The first block has its sections even in the fast tier.

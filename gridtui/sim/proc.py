@@ -1,6 +1,9 @@
 """The /proc files of a simulated machine (proc(5)).
 
-Each file uses few format operations, because a thousand machines are sampled every two seconds.
+Each file uses few format operations, because a thousand machines are sampled every two seconds. The
+factors and divisors are invented: they only make the figures plausible. A machine's `cpu_seconds` and `io_seconds` are
+its seconds at full activity since the boot. `cpu`, `io` and `memory` are present shares from 0 to 1, and names such as
+`io60` are their averages over that many seconds.
 """
 
 # ruff: noqa: UP031 - `%d` truncates floats, and % formatting is fastest here
@@ -108,16 +111,17 @@ def pressure(machine: Machine) -> tuple[str, str, str] | None:
         return None
     cpu = (machine.cpu10, machine.cpu60, machine.cpu300)
     io = (machine.io10, machine.io60, machine.io300)
+    # The share of busy time in which tasks wait for a CPU is much higher on an overloaded machine.
     cpu_percent = 85 if machine.load1 > machine.profile.hardware.cpus else 18
     idle = (0, 0, 0)
 
     # `some` is the time in which at least one task was stalled, and `full` the time in which all were.
-    cpu_some = _stall_line("some", cpu_percent, cpu, 0.18 * machine.cpu_seconds)
-    cpu_full = _stall_line("full", 0, idle, 0)
-    memory_some = _stall_line("some", 1, (0, 0.02, 0.01), 4e-5 * machine.uptime)
-    memory_full = _stall_line("full", 0, idle, 1e-5 * machine.uptime)
-    io_some = _stall_line("some", 22, io, 0.22 * machine.io_seconds)
-    io_full = _stall_line("full", 13.2, io, 0.132 * machine.io_seconds)
+    cpu_some = _stall_line("some", scale=cpu_percent, averages=cpu, seconds=0.18 * machine.cpu_seconds)
+    cpu_full = _stall_line("full", scale=0, averages=idle, seconds=0)
+    memory_some = _stall_line("some", scale=1, averages=(0, 0.02, 0.01), seconds=4e-5 * machine.uptime)
+    memory_full = _stall_line("full", scale=0, averages=idle, seconds=1e-5 * machine.uptime)
+    io_some = _stall_line("some", scale=22, averages=io, seconds=0.22 * machine.io_seconds)
+    io_full = _stall_line("full", scale=13.2, averages=io, seconds=0.132 * machine.io_seconds)
     return cpu_some + cpu_full, memory_some + memory_full, io_some + io_full
 
 
@@ -159,12 +163,12 @@ def diskstats(machine: Machine) -> str:
 
 
 def _get_device_numbers(disk: str, index: int) -> tuple[int, int]:
-    """Return the major and minor number of a machine's disk."""
+    """Return the major and minor number of the disk at this position in a machine's list of disks."""
     if disk.startswith("nvme"):
         return 259, index
     if disk.startswith("mmc"):
         return 179, 0
-    return 8, 16 * index
+    return 8, 16 * index  # as for SCSI disks, which keep 15 numbers for their partitions
 
 
 def net_dev(machine: Machine) -> str:
@@ -179,11 +183,12 @@ def net_dev(machine: Machine) -> str:
     local = int(2000 * machine.uptime)
     rows.append(row % ("lo", local, local // 300, 0, 0, local, local // 300))
 
-    # Traffic is half steady and half activity: bytes are the integral of both.
-    worked = 0.3 * machine.uptime + 0.7 / 0.3 * (0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds)
+    # Traffic has a steady part, and a part that follows the activity. This is the integral of both, as the seconds that
+    # it would have taken at an interface's mean rate.
+    seconds_at_mean = 0.3 * machine.uptime + 0.7 / 0.3 * (0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds)
     for (name, _), mean in zip(machine.profile.hardware.nics, machine.network, strict=True):
-        received = int(worked * mean)
-        sent = int(worked * mean * 1.7)
+        received = int(seconds_at_mean * mean)
+        sent = int(seconds_at_mean * mean * 1.7)
         dropped = received // 40_000_000_000
         multicast = received // 2_000_000
         rows.append(row % (name, received, received // 900, dropped, multicast, sent, sent // 1100))
@@ -192,7 +197,7 @@ def net_dev(machine: Machine) -> str:
 
 def usage(machine: Machine, volume: Volume) -> float:
     """The share of `volume` in use now, from 0 to 1."""
-    if machine.full and volume is machine.profile.hardware.volumes[-1]:
+    if machine.full and volume is machine.profile.hardware.volumes[-1]:  # the fault DISK fills the last file system
         return 0.962 + 0.004 * machine.io60
     node_factor = 0.8 + 0.4 * (machine.profile.index * 37 % 100) / 100  # from 0.8 to 1.2, so that nodes differ
     return min(0.88, volume.used * node_factor + 0.02 * machine.io300)

@@ -48,8 +48,10 @@ async def start_process(
 ) -> AsyncIterator[SimProcessInfo]:
     """Run `python -m gridtui.sim` in `folder` for the duration of the context, which is entered when it is ready.
 
-    `cycle` is the rebooting node's seconds up and down. If startup fails or exceeds `timeout` seconds, the process is
-    terminated and GridtuiError is raised.
+    It simulates `nodes` nodes, which are generated from `seed`. With `calm`, they have no faults. With `with_local`,
+    the inventory also lists this machine. One node reboots again and again, and `cycle` is its seconds up and down.
+
+    If startup fails or exceeds `timeout` seconds, the process is terminated and GridtuiError is raised.
     """
     args = [sys.executable, *python_options(), "-m", "gridtui.sim"]
     args += ["--nodes", str(nodes), "--folder", str(folder), "--seed", str(seed)]
@@ -93,7 +95,10 @@ async def start_process(
 
 
 async def _read_first_line(process: asyncio.subprocess.Process, timeout: float) -> tuple[bytes, str]:
-    """Return the simulator's first line, which is empty after a timeout, and what to report if it is not `READY`."""
+    """Return the simulator's first line, and an error message that applies only if that line is not `READY`.
+
+    The line is empty after a timeout, or if the simulator has exited without output.
+    """
     assert process.stdout
     try:
         line = await asyncio.wait_for(process.stdout.readline(), timeout)
@@ -107,11 +112,11 @@ async def _terminate(process: asyncio.subprocess.Process) -> int:
     """End the simulator, and return its exit status. Close its input first, then send SIGTERM, then SIGKILL."""
     assert process.stdin
     process.stdin.close()
-    for finish in (process.terminate, process.kill):
+    for send_signal in (process.terminate, process.kill):
         with suppress(TimeoutError):
             return await asyncio.wait_for(process.wait(), _GRACE)
         with suppress(ProcessLookupError):
-            finish()
+            send_signal()
     return await process.wait()
 
 

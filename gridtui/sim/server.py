@@ -62,6 +62,7 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         return False
 
     def exec_requested(self, command: str) -> bool:
+        # The client may have put a command in front that prints `_MARK`. `session_started` prints it instead.
         plain = preamble.remove_marker(command)
         self._marked = plain != command
         self._handler = create_handler(plain, self._machine)
@@ -71,10 +72,11 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         if self._marked and self._channel:
             self._channel.write(_MARK)
             self._channel.write_stderr(_MARK)
-        self.data_received(b"", None)
+        self.data_received(b"", datatype=None)  # lets the handler send its first output
 
     def data_received(self, data: bytes, datatype: asyncssh.DataType) -> None:
-        # While the client does not read, requests for samples are dropped, and other requests wait.
+        # While the client does not read, requests for samples are dropped. For other requests, `pause_writing` stops
+        # the input, so they wait.
         if self._handler is None or (self._blocked and self._handler.drops_requests):
             return
         self._answer(self._handler.feed(data), self._handler)
@@ -105,7 +107,7 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
 
     def _on_timer(self) -> None:
         self._timer = None
-        self.data_received(b"", None)
+        self.data_received(b"", datatype=None)
 
     def _answer(self, answer: bytes, handler: CommandHandler) -> None:
         """Send a handler's output, and its exit status if it has ended. A slow node sends them after a delay."""
@@ -119,7 +121,7 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
 
         # Delay replies without reordering them.
         loop = asyncio.get_running_loop()
-        delay = min(5 * latency, random.expovariate(1 / latency))
+        delay = min(5 * latency, random.expovariate(1 / latency))  # random, with `latency` as its mean
         self._last_reply_at = max(self._last_reply_at, loop.time() + delay)
         loop.call_at(self._last_reply_at, self._send, answer, stderr, status)
 
@@ -157,7 +159,8 @@ class SimConnection(asyncssh.SSHServer):
         self._host.connections.add(conn)
 
     def auth_completed(self) -> None:
-        # OpenSSH sends none either. With them, a benchmark would measure the simulator.
+        # asyncssh sends extra SSH_MSG_IGNORE packets, and OpenSSH does not. With them, a benchmark would measure the
+        # simulator.
         disable_ignore_packets(self._connection)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -185,7 +188,7 @@ class SimHost:
         self._acceptor: asyncssh.SSHAcceptor | None = None
 
     async def up(self, sock: socket.socket | None = None) -> None:
-        """Listen. Raises OSError when the address is taken."""
+        """Listen on `sock`, or else on a new socket at the node's address. Raises OSError if the address is taken."""
         self._acceptor = await asyncssh.listen(
             sock=sock or _bind(self.endpoint.host, self.endpoint.port),
             options=self._options,
@@ -241,10 +244,14 @@ async def serve(
 ) -> AsyncIterator[Simulation]:
     """Serve `nodes` simulated nodes on the running loop for the duration of the context. Files are written first.
 
+    The inventory and the keys go into `folder`. The nodes are generated from `seed`, and with `calm` they have no
+    faults. With `with_local`, the inventory also lists this machine. One node reboots again and again, and `cycle` is
+    its seconds up and down.
+
     Raises ValueError for an invalid node count, and OSError if ports, descriptors or the directory are unavailable.
     """
     profiles = generate_population(nodes, seed, calm)
-    descriptors.raise_limit()
+    descriptors.raise_limit()  # each node and each connection needs an open file
     logging.getLogger("asyncssh").setLevel(logging.CRITICAL)
     login = asyncssh.generate_private_key("ssh-ed25519", comment="gridtui simulation")
     options = await _build_server_options(login)
@@ -323,7 +330,8 @@ def _listen_all(addresses: Sequence[str]) -> list[socket.socket]:
             return _bind_to_same_port(addresses)
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
-                return [_bind("127.0.0.1", 0) for _ in addresses]
+                return [_bind("127.0.0.1", 0) for _ in addresses]  # port 0 lets the kernel choose
+            # The port of the first address may be taken on another one. Then try a new port.
             if error.errno != errno.EADDRINUSE or not tries_left:
                 raise
 
@@ -331,7 +339,7 @@ def _listen_all(addresses: Sequence[str]) -> list[socket.socket]:
 def _bind_to_same_port(addresses: Sequence[str]) -> list[socket.socket]:
     """Bind the first address to a free port, and the others to that port. On OSError, all sockets are closed."""
     sockets: list[socket.socket] = []
-    port = 0
+    port = 0  # lets the kernel choose
     try:
         for address in addresses:
             sockets.append(_bind(address, port))

@@ -99,7 +99,14 @@ _stopped: WeakKeyDictionary[Machine, set[str]] = WeakKeyDictionary()
 
 
 def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
-    """Simulate the output of `probes.containers_command`."""
+    """Simulate the output of `probes.containers_command`, with a container for each of the first three services.
+
+    `programs` are the installed programs, and `nonce` is the random text that marks the script's own lines.
+
+        @NONCE ENGINE own 0                  the login's own containers follow, and listing them has succeeded
+        ID NAME IMAGE STATUS PORTS           one container, with tabs between the fields
+        = ID IS_TEMPORARY RESTART_POLICY     its settings
+    """
     reply = ""
     profile = machine.profile
     for engine in {"docker", "podman"}.intersection(programs):
@@ -137,12 +144,16 @@ def command_line(program: str) -> str:
 
 
 def simulate_systemctl(command: str, units: dict[str, SimUnit], now: float) -> str | None:
-    """Imitate `probes.services.SCRIPT`, which lists, shows or changes units. Return None for other commands."""
+    """Imitate `probes.services.SCRIPT`, which lists, shows or changes units. Return None for other commands.
+
+    In the output, a line `@` separates the sections. A change has three: the unit before, the result, and the unit
+    afterwards.
+    """
     match = _ARGUMENTS.search(command)
     if not match:
         return None
     arguments = match[1]
-    if command != "exec " + portable(SCRIPT, *arguments.split()):
+    if command != "exec " + portable(SCRIPT, *arguments.split()):  # another script with similar arguments
         return None
 
     verb, _, name = arguments.partition(" ")
@@ -153,7 +164,7 @@ def simulate_systemctl(command: str, units: dict[str, SimUnit], now: float) -> s
         sections = [_show(name, unit, now)]
     else:
         before = _show(name, unit, now)
-        result = unit.apply(verb, now) if unit else f"Unit {name} not found.\n5"
+        result = unit.apply(verb, now) if unit else f"Unit {name} not found.\n5"  # 5 is the exit status
         after = _show(name, unit, now)
         sections = [before, result, after]
     return "\n@\n".join(sections) + "\n@end\n"
@@ -175,6 +186,7 @@ def _show(name: str, unit: SimUnit | None, now: float) -> str:
         seed = zlib.crc32(f"{name} {unit.since}".encode())  # other numbers after each restart
         usage = f"\nMainPID={700 + seed % 30000}\nMemoryCurrent={seed >> 4}"
     since = time.strftime("%F %T UTC", time.gmtime(unit.since))
+    # The result and the exit status are those of the failed backup, for every unit.
     return (
         f"Id={name}\nDescription={unit.description}\nActiveState={unit.state}\nSubState={unit.detail}\n"
         f"UnitFileState={unit.boot}\nResult=exit-code\nExecMainStatus=4\nNow={now:.0f}\nUid=0\n"

@@ -137,14 +137,14 @@ class Spool:
         return any(not attempt.ended for attempt in self.attempts.values())
 
     def settle(self, now: float) -> float:
-        """Finish due attempts and return the CPUs still in use."""
+        """End the attempts whose time has come, and return how many CPUs the running ones still use."""
         cpus = 0.0
         for attempt in list(self.running.values()):
             if attempt.state != "running":
                 continue
             if attempt.due <= now:
                 exceeds_limit = attempt.wall is not None and attempt.wall < attempt.outcome.seconds
-                self._end(attempt, "wall" if exceeds_limit else "exit", attempt.due)
+                self._end(attempt, cause="wall" if exceeds_limit else "exit", when=attempt.due)
             else:
                 cpus += attempt.cpus
         return cpus
@@ -157,11 +157,11 @@ class Spool:
         """End an attempt now, if it is running or frozen."""
         attempt = self.running.get(key)
         if attempt:
-            self._pause(attempt, now)
+            self._count_time_spent(attempt, now)
             self._end(attempt, "cancelled", now)
 
     def freeze(self, key: str, frozen: bool, now: float) -> None:
-        """Suspend or resume an attempt."""
+        """Suspend an attempt if `frozen` is true, and otherwise resume it."""
         attempt = self.running.get(key)
         if attempt is None:
             return
@@ -170,7 +170,7 @@ class Spool:
             return
 
         if frozen:
-            self._pause(attempt, now)
+            self._count_time_spent(attempt, now)
         attempt.since = now
         attempt.state = "frozen" if frozen else "running"
         self._notify(attempt)
@@ -186,7 +186,7 @@ class Spool:
             attempt.state = "lost"
         self.running.clear()
 
-    def _pause(self, attempt: SimAttempt, now: float) -> None:
+    def _count_time_spent(self, attempt: SimAttempt, now: float) -> None:
         """Add the time since the attempt's last start or resume to the time that it has run."""
         if attempt.state == "running":
             attempt.spent += max(0.0, now - attempt.since)
