@@ -6,6 +6,9 @@ in SSH's binary format. A "pair" is asyncssh's object for a key that can sign. A
 A key that was added with `ssh-add -h` is "restricted" to certain hosts. The agent uses it only on a connection that is
 "bound" to the login (OpenSSH's PROTOCOL.agent, session-bind@openssh.com). Binding takes 2 ms, so all other logins share
 one agent connection.
+
+`clean(text, limit)` turns untrusted text into one printable line. `patches.APPLY` is false for a version of asyncssh
+that we have not tested; we then avoid its private parts.
 """
 
 from __future__ import annotations
@@ -101,17 +104,21 @@ class SharedAgent(asyncssh.SSHAgentClient):
 
         was_quick = time.monotonic() - began < _HUMAN_DELAY
         if was_quick and self._read_child_faults() == faults_before:
-            public_key = SSHPacket(args[0]).get_string()
+            key_field = args[0]  # a request for a signature has the key, the data and the flags
+            public_key = SSHPacket(key_field).get_string()
             self.unconfirmed.add(public_key)
         return reply
 
     def _read_child_faults(self) -> list[bytes]:
-        """Return counters that grow when a child process of the agent has ended: `cminflt` in proc(5).
+        """Return the page faults of the agent's ended child processes (`cminflt` in proc(5)), as raw text.
 
-        We try two process ids: that in SSH_AGENT_PID, and that of the socket's other end. The latter is not enough,
-        because for an agent that has become a daemon, it is the id of the parent.
+        If two calls give different results, the agent has run a program in between, such as a confirmation dialog.
+
+        The list has one counter for each process that may be the agent: that in SSH_AGENT_PID, and the socket's other
+        end. The latter is not enough, because for an agent that has become a daemon, it is the id of the parent.
         """
         pids = [os.environ.get("SSH_AGENT_PID", "")]
+        # AttributeError means that we are not connected yet, or that this system has no SO_PEERCRED.
         with contextlib.suppress(AttributeError, OSError):
             sock = self._writer.get_extra_info("socket")  # type: ignore[union-attr]
             credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
@@ -121,12 +128,16 @@ class SharedAgent(asyncssh.SSHAgentClient):
         faults = []
         for pid in filter(str.isdecimal, pids):
             with contextlib.suppress(OSError):
+                # The line looks like `4711 (ssh-agent) S 1 …`.
                 _, _, after_name = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")
                 faults.append(after_name.split()[_CHILD_FAULTS_FIELD])
         return faults
 
     async def limited(self, agent_keys: frozenset[bytes]) -> frozenset[bytes]:
-        """Return the keys that are restricted to certain hosts. Concurrent logins share the result."""
+        """Return those of the blobs in `agent_keys` that are restricted to certain hosts.
+
+        Concurrent logins share the result. We check again after `RESTRICTION_TTL`, or if the agent has other keys.
+        """
         async with self._check_lock:
             has_expired = time.monotonic() > self._checked_at + RESTRICTION_TTL
             if patches.APPLY and (has_expired or agent_keys != self._checked_keys):
@@ -151,7 +162,7 @@ class AgentBinding:
 async def bind_agent(path: str, session: AgentBinding) -> asyncssh.SSHAgentClient:
     """Open an agent connection that is bound to one login. Raises ValueError or OSError.
 
-    It also works with an agent that does not know this extension.
+    `path` is the agent's socket. The reply is not checked, so an agent that cannot bind gives an ordinary connection.
     """
     agent = asyncssh.SSHAgentClient(path)
     strings = (b"session-bind@openssh.com", session.host_key, session.identifier, session.signature)
@@ -269,7 +280,10 @@ class _IdentityFile:
 
 
 class _LockedKey(asyncssh.SSHKeyPair):
-    """The public part of an encrypted key. As in ssh, we ask for the passphrase only after the server accepts it."""
+    """The public part of an encrypted key. As in ssh, we ask for the passphrase only after the server accepts it.
+
+    asyncssh calls `sign` only for a key that the server accepts, so that is how we find out.
+    """
 
     def __init__(self, path: Path, key: asyncssh.SSHKey, cert: asyncssh.SSHCertificate | None, offer: KeyOffer) -> None:
         super().__init__(
@@ -294,8 +308,8 @@ class _LockedKey(asyncssh.SSHKeyPair):
 class Keyring:
     """The user's keys, for the logins of one connection pool.
 
-    `ask` prompts for a passphrase, and returns None to skip the key. A worker process has `fetch` instead, which calls
-    `export` in the main process.
+    `ask` prompts for a passphrase, and returns None to skip the key. A worker process cannot prompt, so it has `fetch`
+    instead, which calls `export` in the main process and returns its result.
     """
 
     def __init__(
@@ -305,6 +319,7 @@ class Keyring:
         self._fetch = fetch
         self.is_asking = False
         self._unlocked = get_unlocked(ask)
+        """The decrypted keys, by the content of their encrypted file. All keyrings with the same `ask` share them."""
         self.can_unlock = bool(ask or fetch)
         self._files: dict[Path, _IdentityFile] = {}
         self._locks: dict[Path, asyncio.Lock] = {}
@@ -316,7 +331,7 @@ class Keyring:
     def list_login_keys(self) -> dict[str, bool]:
         """Return the keys that have logged in, as `TYPE BASE64`.
 
-        The value for each is whether the user's agent signs with it without asking.
+        The value for each is True if we have seen the user's agent sign with it without asking for a confirmation.
         """
         agent = self._agents.get(os.environ.get("SSH_AUTH_SOCK", ""))
         unconfirmed = agent.unconfirmed if agent is not None else set()
@@ -339,8 +354,13 @@ class Keyring:
     ) -> KeyOffer:
         """Collect the keys that one login offers to the server.
 
-        The arguments come from ssh_config: IdentityFile (None for the default files), CertificateFile, IdentitiesOnly,
-        IdentityAgent and BatchMode. In batch mode, encrypted files are skipped.
+        The arguments come from ssh_config:
+
+        - `identities`: the key files (IdentityFile), or None for the default files.
+        - `certificates`: the certificate files (CertificateFile).
+        - `only`: leave out the agent's keys that belong to none of the key files (IdentitiesOnly).
+        - `agent`: the agent's socket (IdentityAgent), or None to use no agent.
+        - `batch_mode`: skip encrypted files instead of asking for a passphrase (BatchMode).
 
         The order is that of ssh (sshconnect2.c, pubkey_prepare): CertificateFile, the agent's keys that are also named
         as files, its other keys, and then the files.
@@ -360,6 +380,7 @@ class Keyring:
         has_usable_key = any(not isinstance(pair, _LockedKey) for pair in offer.pairs)
         if len(locked_files) == 1 and not has_usable_key:
             # This is the only key. So prompt at once, without a login that tests whether the server accepts it.
+            # Then collect the keys again, because this one is now either usable or skipped.
             await self.unlock(locked_files.pop())
             return await self.offer(identities, certificates=certificates, only=only, agent=agent)
         return offer
@@ -402,6 +423,7 @@ class Keyring:
                 self._unlocked[file.encrypted] = file.private
                 file.encrypted = None
             except (asyncssh.KeyImportError, asyncssh.KeyEncryptionError) as error:
+                # asyncssh needs this optional package to decrypt OpenSSH's format, so no passphrase would work.
                 if "bcrypt" in str(error):
                     file.give_up("encrypted: use an agent, or install the Python package bcrypt")
                     return
@@ -411,7 +433,10 @@ class Keyring:
             file.give_up(f"encrypted, and {PASSPHRASE_ATTEMPTS} passphrases were wrong")
 
     async def export(self, path: Path) -> tuple[bytes, str]:
-        """Unlock a file. Return its unencrypted key, or b"" and the reason."""
+        """Unlock a file for a worker process. Return its unencrypted key and a problem.
+
+        If the key cannot be used, it is b"", and the problem says why.
+        """
         try:
             await self.unlock(path)
         except Exception as error:  # raised by `ask`; the worker must get an answer
@@ -454,7 +479,7 @@ class Keyring:
         lock = self._locks.get(path)
         if lock and lock.locked():
             async with lock:
-                pass
+                pass  # only wait until `unlock` has released it
         return self._read(path)
 
     def _read(self, path: Path) -> _IdentityFile:
@@ -465,7 +490,7 @@ class Keyring:
             # The same test as sshkey_perm_ok in OpenSSH's authfile.c.
             is_open_to_others = info.st_uid == os.getuid() and bool(info.st_mode & 0o077)
         except OSError:
-            stamp = (0, 0, 0)
+            stamp = (0, 0, 0)  # `_read_private_key` records why the file cannot be read
             is_open_to_others = False
 
         file = self._files.get(path)
@@ -475,7 +500,7 @@ class Keyring:
         file = _IdentityFile(stamp)
         self._files[path] = file
         file.public = _read_public_key(path.with_name(path.name + ".pub")) or _read_public_key(path)
-        file.certificates = _read_certificates(path.with_name(path.name + "-cert.pub"), None)
+        file.certificates = _read_certificates(path.with_name(path.name + "-cert.pub"), offer=None)
         self._read_private_key(path, file, is_open_to_others)
         return file
 
@@ -500,7 +525,7 @@ class Keyring:
         if looks_private and is_open_to_others:
             file.is_exposed = True
             file.problem = "ignored because other users can read it"
-        elif looks_private or file.public is None:
+        elif looks_private or file.public is None:  # else the file is only a public key, which IdentityFile may name
             self._decode_private_key(data, file)
 
     def _decode_private_key(self, data: bytes, file: _IdentityFile) -> None:
@@ -529,9 +554,9 @@ class Keyring:
 
 
 class _KeyCollector:
-    """Fills the `KeyOffer` of one login from the keys of the agent, by their blob, and from the key files.
+    """Fills the `KeyOffer` of one login from the keys of the agent and from the key files.
 
-    The agent's pairs are copied, because a login modifies them.
+    `agent_keys` maps each blob to its pair. These pairs are copied, because a login modifies them.
     """
 
     def __init__(
@@ -592,17 +617,22 @@ class _KeyCollector:
         return [] if self._certificate_files else file.certificates
 
     def _add_key_file(self, path: Path, file: _IdentityFile, is_named: bool) -> None:
-        """Offer the key of one file, or record why not. A default file that does not exist is not worth a mention."""
+        """Offer the key of one file, or record why not.
+
+        `is_named` is false for a default file such as id_rsa. If that does not exist, it is not worth a mention.
+        """
         offer = self._offer
         if file.private:
             offer.add(str(path), asyncssh.load_keypairs([file.private])[0])
         elif file.encrypted and offer.can_unlock:
             if file.public:
-                offer.add(str(path), _LockedKey(path, file.public, None, offer))
+                offer.add(str(path), _LockedKey(path, file.public, cert=None, offer=offer))
             else:
                 offer.unread.append(path)
-        elif file.public or is_named or not file.is_missing:
-            self._skip_key_file(path, file)
+        else:
+            is_absent = file.is_missing and not file.public
+            if is_named or not is_absent:
+                self._skip_key_file(path, file)
 
     def _skip_key_file(self, path: Path, file: _IdentityFile) -> None:
         """Record why a key file is not offered, and the commands that would make it usable."""
@@ -654,7 +684,7 @@ def negotiate_signature(
 ) -> bool:
     """Choose the algorithm with which a key signs, as ssh does (sshconnect2.c, key_sig_algorithm).
 
-    Returns False if no algorithm is allowed, so that offering the key would waste an attempt.
+    The choice is stored in `pair`. Returns False if no algorithm is allowed: offering the key would waste an attempt.
 
     `ours` is PubkeyAcceptedAlgorithms. If it is None, SHA-1 is allowed as a last resort. `theirs` is the server's
     `server-sig-algs`, which may be empty. `version` is the server's banner.
@@ -665,22 +695,24 @@ def negotiate_signature(
 
     # Other key types have only one algorithm, which has the name of the type.
     if ours is None:
-        return not key_type.startswith("ssh-dss")
+        is_dsa = key_type.startswith("ssh-dss")  # obsolete, so it is used only if ssh_config asks for it
+        return not is_dsa
     return key_type in ours
 
 
 def _negotiate_rsa_signature(
     pair: asyncssh.SSHKeyPair, ours: Sequence[str] | None, theirs: Collection[str], version: str
 ) -> bool:
-    """Let an RSA key or certificate sign with the first of our algorithms that the server has. Else return False.
+    """Set an RSA key or certificate to sign with the first of `ours` that is also in `theirs`, the server's list.
 
-    The arguments are those of `negotiate_signature`. In `ours`, the algorithms for certificates have a suffix.
+    Returns False if there is none. The arguments are those of `negotiate_signature`. For certificates, a name in `ours`
+    looks like `rsa-sha2-512-cert-v01@openssh.com`, but `theirs` has only `rsa-sha2-512`.
     """
     is_certificate = pair.algorithm.decode().endswith(_CERTIFICATE_SUFFIX)
     suffix = _CERTIFICATE_SUFFIX if is_certificate else ""
     if ours is None:
         ours = [algorithm + suffix for algorithm in _RSA_ALGORITHMS]
-    if not theirs:
+    if not theirs:  # the server has announced nothing, so assume only the original algorithm, with SHA-1
         theirs = ("ssh-rsa",)
     elif "OpenSSH_7.4" in version and not is_certificate:  # supports SHA-2 without announcing it
         theirs = _RSA_ALGORITHMS

@@ -3,6 +3,10 @@
 Each command runs as `/bin/sh -c` in its own process group, which ends with it. The methods of `Connection` and
 `Channel` are documented in the module `connection`. The module `multiplexed` extends these classes to run `ssh`
 processes.
+
+A `Receiver` is the caller's object that gets a command's output. A channel inherits these from `BaseChannel`:
+`_receiver` (None after `detach`), `_deliver`, which passes output to it, `_closing`, which says that we have closed the
+channel, and the event `_writable`, for which writers wait.
 """
 
 from __future__ import annotations
@@ -48,8 +52,11 @@ class LocalConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
-        done = await run_command(self, self.node, self.node, command, input, timeout, limit)
-        if not self.is_open:
+        """Run a command and collect up to `limit` bytes of each output. Raises ConnectionLost or ShellError."""
+        done = await run_command(
+            self, where=self.node, node=self.node, command=command, input=input, timeout=timeout, limit=limit
+        )
+        if not self.is_open:  # closing the connection may have cut the command short
             raise self.closed_error()
         return done
 
@@ -74,6 +81,7 @@ class LocalConnection:
         return None
 
     async def close(self) -> None:
+        """Terminate all commands, and wait until they have ended."""
         if not self._end.done():
             self._end.set_result(None)
         for channel in tuple(self._channels):
@@ -97,7 +105,7 @@ class LocalConnection:
         except (OSError, ValueError) as error:
             channel.gone.set()
             self.release(channel)
-            program = self._build_argv("")[0]
+            program, *_ = self._build_argv(command="")
             raise ShellError(
                 f"{self.node}: cannot start {program}: {clean(str(error), 200)}",
                 evidence=Evidence(self.node, clean(command, 500)),
@@ -176,6 +184,7 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             pipe.resume_reading()
 
     def close(self) -> None:
+        """Terminate the command, without waiting for its end. Idempotent."""
         if self._closing or self.gone.is_set():
             return
         self._closing = True
@@ -206,12 +215,13 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             self._writable.set()  # the command closed its input
 
     def process_exited(self) -> None:
+        """Record the exit status as a shell would: 128 + n after signal n. The pipes may still be open."""
         assert self._transport is not None
         code = self._transport.get_returncode()
         assert code is not None
         if code < 0:  # killed by a signal
             signal_number = -code
-            with contextlib.suppress(ValueError):
+            with contextlib.suppress(ValueError):  # Python has no name for some signals
                 self.signal = signals.Signals(signal_number).name.removeprefix("SIG")
             self.exit_status = 128 + signal_number
         else:
@@ -231,7 +241,7 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
         receiver = self._receiver
         self._receiver = None
         self.gone.set()
-        self._writable.set()
+        self._writable.set()  # wake a writer that still waits
         self._on_end(self)
         self._finish(receiver)
 

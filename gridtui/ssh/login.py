@@ -3,6 +3,9 @@
 A login has three stages: the TCP connection, the server's "banner" (its SSH version line), and the authentication. A
 `Route` has the parameters from ssh_config, and a `KeyOffer` the keys to try. `throttle` limits how many connection
 attempts and logins run at once; each holds a "slot". A "service" is gridtui when it runs from cron or systemd.
+
+`gate` is the throttle that hands out the slots, and `trust` checks the server's host key. `route.where` names the login
+in messages, as `user@host`. `patches` uses private parts of asyncssh, but only on a tested version (`patches.APPLY`).
 """
 
 from __future__ import annotations
@@ -135,6 +138,7 @@ class LoginClient(asyncssh.SSHClient):
 
     @property
     def stage(self) -> LoginStage:
+        """The stage that the login has reached, and so the one that has failed if it ends now."""
         if self.connection is None:
             return LoginStage.CONNECT
         if not self.connection.get_extra_info("server_version"):
@@ -144,7 +148,7 @@ class LoginClient(asyncssh.SSHClient):
     def connection_made(self, conn: asyncssh.SSHClientConnection) -> None:
         self.connection = conn
         patches.defer_keepalive_timer(conn)
-        patches.intercept_host_key(conn, self.trust.unwrap_certificate, self._on_host_signature)
+        patches.intercept_host_key(conn, unwrap=self.trust.unwrap_certificate, on_signature=self._on_host_signature)
 
     def _on_host_signature(self, host_key: bytes, identifier: bytes, signature: bytes) -> None:
         """Keep the data of the first key exchange, with which we can prove to an agent where this login goes."""
@@ -164,8 +168,10 @@ class LoginClient(asyncssh.SSHClient):
         return self.trust.verify_key(key)
 
     def auth_banner_received(self, msg: str, lang: str) -> None:
+        """Keep a text that the server sends during the authentication. Despite the name, it is not the version line."""
         self.banner = (self.banner + msg)[:_MAX_MESSAGE_LENGTH]
-        # Each login starts with the method `none`, which gets the server's general message.
+        # Each login starts with the method `none`, and asyncssh lists only that until the server has refused it. Text
+        # that comes so early is the server's general message for everybody.
         has_offered_key = self.connection and list(self.connection.get_server_auth_methods()) != ["none"]
         if has_offered_key:
             self.verdict = (self.verdict + msg)[:_MAX_MESSAGE_LENGTH]
@@ -183,7 +189,8 @@ class LoginClient(asyncssh.SSHClient):
                 self.last_pair = pair
                 return pair
 
-        # No key has worked. So it is worth asking for the passphrases of the files whose key we could not offer.
+        # No key has worked. `unread` has the encrypted files that we could not offer, because even their public key is
+        # unknown. They are now worth a passphrase prompt, which `login` shows for the files in `locked`.
         self._offer.locked += self._offer.unread
         self.methods = list(self.connection.get_server_auth_methods())
         return None
@@ -198,9 +205,11 @@ class LoginClient(asyncssh.SSHClient):
     async def _may_use(self, pair: asyncssh.SSHKeyPair) -> bool:
         """Whether the agent lets us use this key for this host. Only a key from `ssh-add -h` can be refused.
 
-        Such a key is also made to sign through an agent connection that is bound to this login.
+        Such a key is restricted to certain hosts. It works only on an agent connection that is "bound" to this login,
+        which means that we have proved to the agent which host this is. So we open one, and let `pair` sign through it.
         """
-        if pair.key_public_data not in self._offer.limited:
+        restricted_keys = self._offer.limited
+        if pair.key_public_data not in restricted_keys:
             return True
         if self._agent is None and self._session:
             try:
@@ -254,12 +263,13 @@ async def login(
         try:
             result = await _login(route, offer, login_timeout, gate, tunnel, until, last)
             pair = result.client.last_pair
-            if pair:
+            if pair:  # record which key has worked, and whether as itself or as a certificate
                 keys.accepted[pair.key_public_data] = pair.public_data
             return result
         except LoginError:
             if not offer.locked:
                 raise
+        # `locked` has the encrypted key files that may get us in. Ask for one passphrase, and try again.
         await keys.unlock(offer.locked[0])
 
 
@@ -274,10 +284,10 @@ async def _login(
 ) -> LoginResult:
     """Make one attempt with the keys in `offer`. The other arguments are those of `login`. Raises SshError."""
     trust = HostKeyVerifier(
-        route.known_as,
+        route.known_as,  # the host name to look up in known_hosts
         route.known_port,
         route.known_hosts,
-        pins=route.pins,
+        pins=route.pins,  # the file to which a new host key is added
         accept_new=route.accept_new,
         always_strict=route.always_strict,
         hash_names=route.hash_names,
@@ -317,8 +327,10 @@ async def _connect(
 ) -> asyncssh.SSHClientConnection:
     """Connect and authenticate, with a timeout per stage. The time spent waiting for a slot does not count.
 
-    Raises TimeoutError, OSError, and the errors of asyncssh.
+    `proxy` is the running ProxyCommand, if any. For `gate`, `tunnel`, `until` and `last`, see `login`. Raises
+    TimeoutError, OSError, and the errors of asyncssh.
     """
+    # `limit` starts without a deadline. The timer gives it one.
     async with AsyncExitStack() as slots, time_limit(None) as limit:
         connect_slot = await slots.enter_async_context(gate.connect_slot(last))
         timer = _LoginTimer(client, limit, route.connect_timeout, login_timeout, until)
@@ -333,11 +345,11 @@ async def _connect(
 
         endpoint = route.endpoint
         banner_wait = min(BANNER_WAIT, route.connect_timeout / 4)
-        dialer = Dialer(route, tunnel, proxy, banner_wait, on_server_reply)
+        dialer = Dialer(route, tunnel, proxy, banner_wait, begin=on_server_reply)
         try:
             await dialer.open(endpoint.host, endpoint.port)
             options = _build_options(route, client)
-            options["tunnel"] = dialer
+            options["tunnel"] = dialer  # so asyncssh uses the dialer's stream instead of connecting by itself
             return await asyncssh.connect(endpoint.host, endpoint.port, options=_base_options(), **options)
         finally:
             timer.stop()
@@ -378,7 +390,10 @@ class _LoginTimer:
         return min(began + seconds, self._until)
 
     def _on_connect_timeout(self) -> None:
-        """End the login now, unless the server has sent its banner. In that case, the login timeout applies."""
+        """End the login now, unless the server has sent its banner. In that case, the login timeout applies.
+
+        If our own event loop was too busy to call this in time, the server first gets that much more time, once.
+        """
         lag = self._loop.time() - self._handle.when()
         if lag > MAX_LOOP_LAG and not self._was_extended:  # the server's reply may be waiting to be read
             self._was_extended = True
@@ -420,8 +435,8 @@ def _build_options(route: Route, client: LoginClient) -> dict[str, Any]:
 def _build_known_hosts(trust: HostKeyVerifier) -> tuple[list[asyncssh.SSHKey], ...]:
     """Return asyncssh's `known_hosts` option: trusted keys, authorities, revoked keys, and four lists for X.509.
 
-    It trusts no key, so asyncssh asks `HostKeyVerifier`, which gives better errors. Only if asyncssh cannot be patched,
-    it must check host certificates itself.
+    No key is listed as trusted, so asyncssh asks `HostKeyVerifier`, which gives better errors. That class also checks
+    host certificates, but needs a patch for it. Without the patch, asyncssh gets the lists to check them itself.
     """
     authorities: list[asyncssh.SSHKey] = []
     revoked: list[asyncssh.SSHKey] = []
@@ -461,7 +476,7 @@ def _build_error(
         stage,
         route.where,
         route.name,
-        seconds=min(timeout, elapsed),
+        seconds=min(timeout, elapsed),  # the overall deadline may have ended the login before its timeout
         detail=detail,
         verdict=client.verdict,
         port=None if route.endpoint.port == PORT else route.endpoint.port,  # as in `route.where`
@@ -495,7 +510,7 @@ def _check_host_key_algorithms(client: LoginClient, route: Route) -> LoginError 
 def _build_denial(client: LoginClient, route: Route, offer: KeyOffer, evidence: Evidence) -> LoginDenied:
     """Return the error for `permission denied`. It is a KeysInsufficient if the system's ssh may still get in."""
     is_service = bool(os.environ.get(SERVICE_VARIABLE))
-    refusal = refusals.find(client.verdict)
+    refusal = refusals.find(client.verdict)  # `verdict` is the server's text after we offered a key
     if refusal:  # the server has said why, such as an expired account
         message = _describe_denial(route, offer, with_skipped=True)
         return LoginDenied(clean(f"{message}: {refusal.text}", 600), hint=refusal.hint, evidence=evidence)
@@ -509,6 +524,7 @@ def _build_denial(client: LoginClient, route: Route, offer: KeyOffer, evidence: 
     if server_takes_only_keys and not ssh_may_have_more_keys:
         return LoginDenied(message, hint=hint, evidence=evidence)
 
+    # `methods` is what the server still wanted at the end. If that has no key, ours may have been the first factor.
     server_wants_key = "publickey" in client.methods
     denial = KeysInsufficient(message, hint=hint, evidence=evidence)
     denial.methods = client.methods
@@ -534,23 +550,24 @@ def _describe_denial(route: Route, offer: KeyOffer, with_skipped: bool) -> str:
 
 def _suggest_fix(route: Route, offer: KeyOffer, other_methods: list[str]) -> str:
     """Return the hint for a denied login. `other_methods` are those that the server accepts besides keys."""
-    if not offer.names:
+    has_offered_keys = bool(offer.names)
+    if not has_offered_keys:
         hint = (
             "name your key with IdentityFile in ssh_config, load it with `ssh-add FILE`, "
             "or create one: `ssh-keygen -t ed25519`"
         )
-    elif route.key_hint:
+    elif route.key_hint:  # this account has its own way to install a key
         hint = route.key_hint
     else:
         user = clean(route.endpoint.user, 60)
         hint = f"put a public key into ~{user}/.ssh/{refusals.KEY_PLACE}"
 
-    if offer.fixes:
+    if offer.fixes:  # commands that make a skipped key usable, such as `ssh-add FILE`
         commands = "; ".join(dict.fromkeys(offer.fixes))
-        hint = f"run `{commands}`, or {hint}" if offer.names else f"run `{commands}`"
+        hint = f"run `{commands}`, or {hint}" if has_offered_keys else f"run `{commands}`"
     if other_methods:
         methods = ", ".join(other_methods)
         hint += f" (the server also accepts {methods})"
-    if offer.names:
-        hint += f"; {refusals.LOG_HINT}"
+    if has_offered_keys:
+        hint += f"; {refusals.LOG_HINT}"  # where sshd logs why it has rejected them
     return hint

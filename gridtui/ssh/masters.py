@@ -6,6 +6,9 @@ A "master" is an ssh process that has logged in, and lets other ssh processes us
 
 A login that needs a person, for a password or a second factor, uses a "shared" master instead. That runs in the
 background, and serves all gridtui processes of the user (see `shared`).
+
+A `link` is a `MasterConnection`. A node's `login_key` is a tuple of all that its connection depends on, such as its
+name, address and user. The `Pool` has gridtui's own connections, which use asyncssh; here it helps with failed logins.
 """
 
 from __future__ import annotations
@@ -107,7 +110,10 @@ class MasterConnection:
     async def run(
         self, command: str, input: bytes = b"", *, timeout: float, limit: int = _HEAD
     ) -> tuple[int, bytes, bytes]:
-        """Return a command's exit status and the first `limit` bytes of each output. Raises OSError or TimeoutError."""
+        """Run a command on the node. Return its exit status, and the first `limit` bytes of its stdout and stderr.
+
+        Raises OSError or TimeoutError.
+        """
         process = await children.start([*self.argv, self.host, command], stdin=asyncio.subprocess.PIPE)
         try:
             assert process.stdin
@@ -134,8 +140,10 @@ class MasterConnection:
         if preamble.MARK.encode() in stdout or self.lost():
             return None
         if status == _FAILED and not refusals.find(stderr):
-            return None  # the connection was just lost; the master may exit a little later
-        return refusals.session_error(stdout, stderr, self.node.name, self.node.name, status)
+            # ssh itself has failed, and the server has sent no known reason, such as an expired password. So the
+            # connection was just lost; the master may exit a little later.
+            return None
+        return refusals.session_error(stdout, stderr, node=self.node.name, where=self.node.name, status=status)
 
 
 class ControlMasters:
@@ -175,10 +183,10 @@ class ControlMasters:
     async def open(self, node: Node) -> MasterConnection:
         """Return the node's live master connection, logging in if necessary. Raises SshError."""
         task = self._logins.get(login_key(node))
-        if task is None or (task.done() and not self.find(node)):
+        if task is None or (task.done() and not self.find(node)):  # the last login has failed, or its master has ended
             task = asyncio.create_task(self._login(node), name=f"master {node.name}")
             self._logins[login_key(node)] = task
-        return await asyncio.shield(task)
+        return await asyncio.shield(task)  # other callers may be waiting for the same login
 
     def find(self, node: Node) -> MasterConnection | None:
         """Return the node's live master connection, without logging in."""
@@ -239,7 +247,9 @@ class ControlMasters:
         if link:
             return link
 
-        if "proxyjump" in config:  # ssh would give empty answers to a jump host's questions, once for each node
+        if "proxyjump" in config:
+            # A jump host may ask for a password or code. An unattended ssh would send it empty answers, once for each
+            # node. So first open shared masters for the jump hosts that need a person.
             await self._get_pool().open_jump_masters(node)
         try:
             return await self._login_unattended(node, config)
@@ -247,18 +257,21 @@ class ControlMasters:
             await self._get_pool().connect(node)  # raises a better error, with the key and the command that adds it
             raise
         except LoginError as error:
-            if error.retry or not await self._resolve_denial(node, error):
+            is_temporary = error.retry  # such as a timeout, where the user cannot help
+            if is_temporary or not await self._resolve_denial(node, error):
                 raise
+        # Now there is a shared master, or a key has been unlocked.
         return await self._use_shared(node) or await self._login_unattended(node, config)
 
     async def _resolve_denial(self, node: Node, error: LoginError) -> bool:
         """Find another way in after a login was denied. Returns whether to try again. Raises SshError."""
+        # The user may have opened a master by hand, which then becomes a shared one.
         users_master = await asyncio.to_thread(shared.adopt, node, self._settings)
         if users_master:
             return True
 
-        methods = error.methods if isinstance(error, LoginDenied) else ()
-        wants_typed_answer = any(method in TYPED_METHODS for method in methods)
+        server_methods = error.methods if isinstance(error, LoginDenied) else ()
+        wants_typed_answer = any(method in TYPED_METHODS for method in server_methods)  # a password or a code
         if not self._ask and not wants_typed_answer:
             return False
         # This opens a shared master, or unlocks a key, or raises an error that says what to do.
@@ -288,13 +301,15 @@ class ControlMasters:
 
         for attempt in range(1, _TRIES + 1):
             try:
+                # Wait for our turn, first among the logins to this address and then among all. During the login,
+                # run an SSH agent that offers the keys which the user has unlocked.
                 async with (
                     self._throttle.for_address(address).acquire(),
                     self._throttle.login_slot(),
                     agent.serve(self._ask, os.environ.get("SSH_AUTH_SOCK")) as agent_socket,
                 ):
                     return await self._start_master(node, self._folder, config, agent_socket)
-            except BannerError:
+            except BannerError:  # sshd has not sent its version line, as when it is overloaded
                 if attempt == _TRIES:
                     raise
             await asyncio.sleep(attempt * random.uniform(0.1, 0.4))  # noqa: S311 - spreading load, not a secret
@@ -312,7 +327,7 @@ class ControlMasters:
         client_argv = await asyncio.to_thread(system.base_argv, node, self._settings, control, config)
         prefers_aes = self._aes and "ciphers" not in config and login_key(node) not in self._without_aes
         master_argv = await asyncio.to_thread(
-            system.master_argv, node, self._settings, control, config, agent_socket, prefers_aes
+            system.master_argv, node, self._settings, control, config, agent=agent_socket, aes=prefers_aes
         )
         try:
             process = await children.start(master_argv)
@@ -327,7 +342,10 @@ class ControlMasters:
         return link
 
     async def _wait_for_login(self, link: MasterConnection, process: children.ChildProcess) -> None:
-        """Wait for the line that a new master prints after its login. Else end the master, and raise SshError."""
+        """Wait for the line that a new master prints after its login, and start copying its stderr to `link.log`.
+
+        If the master exits or the time runs out first, this ends the master and raises SshError.
+        """
         node = link.node
         log_reader = asyncio.create_task(_read_log(process, link.log), name=f"stderr {node.name}")
         self._log_readers.add(log_reader)
@@ -397,7 +415,8 @@ async def _read_log(process: children.ChildProcess, log: deque[str]) -> None:
 def _make_socket_directory() -> Path:
     """Create a private directory for the sockets.
 
-    It is in the first usable one of XDG_RUNTIME_DIR, the state directory, TMPDIR and /tmp.
+    It is in the first usable one of XDG_RUNTIME_DIR, the state directory, TMPDIR and /tmp. In the first two, its name
+    has our process id, so that a later run can remove it if we are killed.
     """
     for base in (os.environ.get("XDG_RUNTIME_DIR", ""), str(state_folder())):
         if not _is_short_enough(base):

@@ -8,7 +8,11 @@ prints the command's process id, and turns a signal into the status 128 + n, whe
 that from `exit 128 + n`, so no signal is named.
 
 Each command prints a "marker" line when it begins. What the login shell prints before that is held back by a filter for
-each output (see `preamble`).
+each output (see `preamble`). A filter's `feed` returns the command's part of a chunk, and its `before` has the text
+before the marker. If no marker has come, `end` returns the text that is still held back.
+
+A `Receiver` is the caller's object that gets a command's output. A channel inherits `_deliver`, which passes output to
+the receiver, and `_closing`, which says that we have closed the channel. An exit status of -1 means "unknown".
 """
 
 from __future__ import annotations
@@ -81,7 +85,7 @@ class MultiplexedConnection(LocalConnection):
                 if await asyncio.shield(channel.accepted):
                     return channel
             except asyncio.CancelledError:
-                channel.detach()
+                channel.detach()  # stops the calls to the receiver
                 channel.close()
                 raise
 
@@ -93,12 +97,14 @@ class MultiplexedConnection(LocalConnection):
 
     @contextlib.asynccontextmanager
     async def open_tunnel(self, host: str, port: int) -> AsyncIterator[Tunnel]:
+        """Connect from the node to a TCP port, through `ssh -W`. If ssh has failed, OSError is raised on exit."""
         proxy = await ProxyProcess.start(self.build_tunnel_command(host, port))
         try:
+            # The stream gets a copy of the socket, because it closes its own, and so does `proxy`.
             reader, writer = await asyncio.open_connection(sock=proxy.socket.dup())
             with contextlib.closing(writer):
                 yield Tunnel(reader, writer, proxy.wait_closed)
-            if proxy.last_error():  # a master does not tell its clients why
+            if proxy.last_error():  # ssh has printed an error, but a master does not tell its clients the reason
                 raise OSError("the port is closed, or forwarding is not allowed")
         finally:
             await proxy.close()
@@ -151,11 +157,12 @@ class MultiplexedConnection(LocalConnection):
         return MultiplexedChannel(self, receiver)
 
     def _build_argv(self, command: str) -> list[str]:
+        """Return the ssh command that runs `command` below supervise.sh. `portable` quotes it for any login shell."""
         supervised = portable(read_stripped_script(_SUPERVISOR), preamble.add_marker(command))
         return [*shared.client_argv(self._path), f"exec {supervised}"]
 
     def _on_readable(self) -> None:
-        """Notice the end of the master, which closes its socket then."""
+        """Read from our socket to the master. The end of the data, or an error, means that the master has ended."""
         with contextlib.suppress(OSError):
             if self._socket.recv(4096):  # the master's greeting
                 return
@@ -163,6 +170,7 @@ class MultiplexedConnection(LocalConnection):
         self._disconnect()
 
     def _disconnect(self) -> None:
+        """Mark the connection as closed, which the inherited future `_end` stands for, and release the master."""
         if not self._end.done():
             self._end.set_result(None)
             asyncio.get_running_loop().remove_reader(self._socket)
@@ -193,13 +201,17 @@ class MultiplexedChannel(LocalChannel):
     def _terminate(self) -> None:
         """Send SIGTERM to the command on the node, and kill the local ssh if the command does not end soon."""
         self.write_eof()
-        self.resume()
+        self.resume()  # read the output again if that was paused, so that the command is not blocked
         if self._connection.is_open:
             self.kill("TERM")
         wait = CLOSE_WAIT if self._connection.is_open else 0
         self._kill_timer = asyncio.get_running_loop().call_later(wait, self._signal_group, signals.SIGKILL)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
+        """Pass the command's part of ssh's output to the receiver, and notice when sshd has accepted the session.
+
+        The process id, or output of the command on stdout, proves that. stderr does not: ssh itself writes there too.
+        """
         is_error = fd != _STDOUT
         if is_error:
             data = self._stderr_filter.feed(data)
@@ -233,6 +245,7 @@ class MultiplexedChannel(LocalChannel):
             self.signal = ""
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Handle the end of the local ssh process and its pipes. The base class cleans up, and calls `_finish`."""
         if self.exit_status == _FAILED and self._connection.is_open and not self._closing:
             # The master may have ended. Give the connection time to notice, so that `_finish` reports the loss.
             asyncio.get_running_loop().call_later(_LOSS_DELAY, super().connection_lost, exc)
@@ -240,9 +253,13 @@ class MultiplexedChannel(LocalChannel):
             super().connection_lost(exc)
 
     def _finish(self, receiver: Receiver | None) -> None:
-        """Tell the receiver how the command has ended, unless sshd has refused the session."""
+        """Tell the receiver how the command has ended.
+
+        If sshd has refused the session, the receiver hears nothing, because `MultiplexedConnection.open` tries again.
+        """
         self._stdout_filter.end()
         held_stderr = self._stderr_filter.end()
+        # The text before the marker. If no marker came, it is the start of the output, which may say why.
         early_stdout = self._stdout_filter.before
         early_stderr = self._stderr_filter.before
 
@@ -257,7 +274,7 @@ class MultiplexedChannel(LocalChannel):
 
         connection = self._connection
         error: SshError | None = None
-        if self.exit_status == _FAILED and not connection.is_open:
+        if self.exit_status == _FAILED and not connection.is_open:  # the status is that of ssh, not of the command
             error = connection.closed_error()
             self.exit_status = -1
         elif self._was_replaced():
@@ -265,6 +282,7 @@ class MultiplexedChannel(LocalChannel):
                 early_stdout, early_stderr, connection.node, connection.where, self.exit_status
             )
         elif held_stderr:
+            # No marker came on stderr, as after a syntax error, so the receiver has not yet seen this text.
             # `_deliver` needs the receiver, which `connection_lost` has already removed.
             self._receiver = receiver
             self._deliver(early_stderr, is_error=True)
@@ -280,5 +298,6 @@ class MultiplexedChannel(LocalChannel):
             return False
         if self._pid and (self.exit_status or 0) > 128:  # killed by a signal while the login shell was starting
             return False
+        # A login shell that cannot parse our command may print no marker either. But that is an error in the command.
         has_syntax_error = self.exit_status and refusals.find_syntax_error(self._stderr_filter.before)
         return not has_syntax_error

@@ -98,10 +98,12 @@ def intercept_host_key(
 ) -> None:
     """Add two callbacks to asyncssh's check of the server's host key.
 
-    `unwrap` gets the host key as the server sent it. If that is a certificate, it checks it and returns the plain key
-    inside. asyncssh alone would reject an invalid certificate, even if known_hosts has its plain key.
+    `unwrap` gets the host key as the server sent it, and returns a plain key unchanged. For a certificate, `unwrap`
+    checks it and returns the plain key inside. asyncssh alone would reject an invalid certificate, even if known_hosts
+    has its plain key.
 
-    `on_signature` gets the host key, the session identifier and its signature, which bind an agent to this login.
+    `on_signature` gets the host key, the session identifier and its signature. With these, the caller can prove to an
+    SSH agent which host this login goes to.
     """
     if not APPLY:
         return
@@ -111,10 +113,11 @@ def intercept_host_key(
         plain_key = unwrap(sent_key)
         was_certificate = plain_key != sent_key
         if was_certificate:
+            # asyncssh now gets a plain key, so replace the certificate's algorithm with that of the plain key.
             connection.set_server_host_key_alg(get_signature_alg(connection._server_host_key_alg))
         key = original_validate(plain_key, signature)
 
-        # The session identifier is the data that asyncssh verifies with this key next.
+        # Next, asyncssh calls `key.verify` with the session identifier. So we wrap that method to get the identifier.
         original_verify = key.verify
 
         def report_and_verify(data: bytes, signature: bytes) -> Any:

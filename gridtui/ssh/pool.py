@@ -6,6 +6,10 @@ because retry loops would trigger fail2ban and sshd's PerSourcePenalties.
 A node's `Route` has its login parameters from ssh_config. Each jump host, or "hop", is treated as a node of its own. A
 `chain` lists the nodes whose logins are waiting for a jump host, so that a loop is noticed. A "master" is an OpenSSH
 process in the background that shares its connection; we use one for logins that need a person (see `interactive`).
+
+A node's `login_key` is a tuple of all that its connection depends on, such as its name, address and user. `route.where`
+names a login in messages, as `user@host`. `route.jump` has the hops as `[user@]host[:port]`, first to last. The `retry`
+of an error says whether another attempt may help; it is false for a rejected login.
 """
 
 from __future__ import annotations
@@ -114,7 +118,8 @@ class Pool:
         self._last = last
         self.keys = Keyring(ask)
         self._routes = RouteCache(settings, sends_environment)
-        self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
+        self.logins = LoginRegistry(LoginThrottle(total=settings.logins, each=settings.logins_per_host), note)
+        """Knows the running and the rejected logins. A worker process replaces it, so always look it up here."""
         self._fresh = fresh
         self._homes = NetworkHomes()
         self._interactive = InteractiveLogins(settings, lambda node, text: self.logins.notify(node, text))
@@ -135,13 +140,14 @@ class Pool:
         return self.logins.throttle.waiting > self._settings.logins
 
     async def locate(self, node: Node) -> Endpoint:
-        """Resolve the node's endpoint through ssh_config. Raises ResolveError."""
+        """Return the host, port and user that ssh_config gives for a node. Raises ResolveError."""
         try:
             if node.local:
                 return resolve(node, self._settings)
             route = await self._routes.find(node)
             return route.endpoint
         except SshError as error:
+            # The message must not show values that are encrypted in the inventory.
             raise failures.mask_encrypted(error, node) from None
 
     async def connect(self, node: Node) -> Connection:
@@ -151,11 +157,15 @@ class Pool:
         try:
             return await self._connect(node, chain=())
         except SshError as error:
-            failures.mask_encrypted(error, node)
+            failures.mask_encrypted(error, node)  # hides the inventory's encrypted values in the message
             raise
 
     async def open_jump_masters(self, node: Node) -> None:
-        """Open the masters that other programs need to pass the node's jump hosts. Raises InteractiveLoginError."""
+        """Log in to the node's jump hosts, which opens a master for each one that needs a person.
+
+        Other programs, such as rsync, can then pass these hosts without questions. Raises InteractiveLoginError if such
+        a login fails, and ignores all other errors.
+        """
         if node.local:
             return
         try:
@@ -176,7 +186,7 @@ class Pool:
 
     def forget(self, node: Node) -> None:
         """Clear the back-off, a rejected login and the cached route, for a retry requested by the user."""
-        self._interactive.forget()
+        self._interactive.forget()  # allows questions again, even if the user has declined one
         for hop in self._list_hops(node):
             self._routes.forget(hop.name)
             self.logins.forget(login_key(hop))
@@ -217,7 +227,7 @@ class Pool:
         try:
             route = self._routes.known(node)
             specs = route.jump if route else ()
-            jump_hosts = [build_jump_node(spec, specs[:index], node) for index, spec in enumerate(specs)]
+            jump_hosts = [build_jump_node(spec, before=specs[:index], after=node) for index, spec in enumerate(specs)]
         except SshError:
             return [node]
         return [node, *jump_hosts]
@@ -254,7 +264,7 @@ class Pool:
             else:
                 to_nodes.append(entry.connection)
         await asyncio.gather(*(connection.close() for connection in to_nodes))
-        for connection in reversed(to_jump_hosts):
+        for connection in reversed(to_jump_hosts):  # one by one, because a jump host may be behind another
             await connection.close()
         await self.keys.close()
         await self._homes.close()
@@ -268,7 +278,7 @@ class Pool:
 
             if self._has_master(node):  # somebody may have opened it since the login was rejected
                 self.logins.forget(login_key(node))
-            self.logins.check(login_key(node))
+            self.logins.check(login_key(node))  # raises the stored error of a rejected login
 
             if entry.attempt is None:
                 entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
@@ -281,7 +291,7 @@ class Pool:
 
     def _has_master(self, node: Node) -> bool:
         """Whether a master runs that we may use for this node. False if its route is not known yet."""
-        if node.problem or self._fresh:
+        if node.problem or self._fresh:  # a `problem` is an error in the node's inventory entry
             return False
         route = self._routes.known(node)
         return route is not None and shared.find(route) is not None
@@ -291,7 +301,8 @@ class Pool:
         entry = self._entries.get(login_key(node))
         if entry is None:
             entry = _PoolEntry(node, Backoff(self._settings.backoff, self._settings.backoff_max))
-            entry.is_requested = self._fresh or self.keys.ask is not None
+            can_ask_person = self.keys.ask is not None
+            entry.is_requested = self._fresh or can_ask_person
             self._entries[login_key(node)] = entry
         elif entry.retirement:
             entry.retirement.cancel()
@@ -350,7 +361,8 @@ class Pool:
             if route.jump:  # outside the `try`, because a denial by the jump host is not one by this node
                 await self._connect_to_jump_host(node, route, (*chain, node))
 
-            # Logins that have hung on a network home are paused, unless a person has asked for this one.
+            # If this login has its home directory on a file server and has recently hung, `check_pause` may raise
+            # LoginTimeout instead of hanging again. A login that a person has asked for is always tried.
             is_requested = entry.is_requested
             entry.is_requested = False
             if not is_requested:
@@ -360,16 +372,19 @@ class Pool:
                 return await self._login_and_check_home(entry, route, chain)
             except LoginError as error:
                 if error.retry or isinstance(error, HostKeyError | shared.InteractiveLoginError):
-                    raise
+                    raise  # our keys were not the problem, so the system's ssh would do no better
                 entry.is_interactive = True
-                master = await self._interactive.open(node, route, error, self.keys.ask, needs_new_login)
+                master = await self._interactive.open(
+                    node, route, denial=error, ask=self.keys.ask, proves=needs_new_login
+                )
 
         login_seconds = time.monotonic() - began
         return MultiplexedConnection(master, route.where, node.name, self._settings.sessions, login_seconds)
 
     async def _login_and_check_home(self, entry: _PoolEntry, route: Route, chain: tuple[Node, ...]) -> RemoteConnection:
         """Log in with asyncssh. If the home directory is on the network, also test that a shell starts."""
-        # Behind a jump host, we may have no way to reach the file server.
+        # If the block times out, `explain` adds a hint about the home directory. With `may_ask`, it tests whether the
+        # file server answers. Behind a jump host, we may have no way to reach that server.
         async with self._homes.explain(route.where, may_ask=not route.jump) as is_network_home:
             connection = await self._login(entry, chain)
             if is_network_home:
@@ -385,6 +400,7 @@ class Pool:
         seconds = min(self._settings.login_timeout, max(MIN_TIMEOUT, until_deadline))
         try:
             with contextlib.suppress(SshError):  # the first real command reports it
+                # Our own limit must expire first: the timeout of `run` raises an SshError, which is suppressed here.
                 async with time_limit(seconds):
                     await connection.run("true", timeout=2 * seconds, limit=1 << 16)
         except BaseException as error:
@@ -400,7 +416,7 @@ class Pool:
         """
         node = entry.node
         route = await self._routes.find(node)
-        for text in route.notes:
+        for text in route.notes:  # warnings about options of ssh_config that we ignore
             self.logins.notify(node.name, text, once=True)
 
         jump_host = None
@@ -421,14 +437,17 @@ class Pool:
 
         open_another = partial(self._login, entry, chain, extra - 1) if extra else None
         connection = RemoteConnection(result, route.where, node.name, self._settings.sessions, open_another)
-        if connection.pinned:
-            self.logins.notify(
-                node.name, f"pinned the new host key {connection.pinned} of {route.where} in {route.pins}"
-            )
+        new_fingerprint = connection.pinned  # set if this login has added a host key to known_hosts
+        if new_fingerprint:
+            self.logins.notify(node.name, f"pinned the new host key {new_fingerprint} of {route.where} in {route.pins}")
         return connection
 
     async def _login_despite_drops(self, node: Node, route: Route, jump_host: Connection | None) -> LoginResult:
-        """Log in within the limits for the address. Try again if sshd drops us because we log in too often at once."""
+        """Wait for our turn at the node's sshd, and log in. Raises SshError.
+
+        An sshd with too many pending logins (MaxStartups) drops new connections before its SSH banner. If our own
+        logins may be the cause, `record_drop` lowers their limit, and we try again, up to `MAX_DROPS` times.
+        """
         address = (route.endpoint.host, route.endpoint.port)
         drops = 0
         while True:
@@ -465,14 +484,7 @@ class Pool:
         try:
             return await self._connect(hop, chain)
         except SshError as error:
-            # Other nodes get the same error, so change a copy. It has all attributes, but names the jump host.
-            copy = type(error)(f"{hop.name}: {error.message}")
-            vars(copy).update(vars(error), message=copy.message)
-            if isinstance(copy, TcpError):
-                copy.failure = None  # it says nothing about the node's own sshd
-            if isinstance(copy, HostKeyMissing) and not hop.encrypted:
-                copy.jump_host = route.jump[-1]
-            raise copy from error
+            raise _copy_hop_error(error, hop, route) from error
 
     async def _watch(self, entry: _PoolEntry, connection: Connection) -> None:
         """Wait until a connection ends, and update the back-off. A connection that ends at once counts as a failure."""
@@ -484,17 +496,32 @@ class Pool:
             entry.backoff.succeeded()
             await connection.closed()
 
-        if entry.connection is connection and not self._closed:
+        if entry.connection is connection and not self._closed:  # else it was replaced, or we are closing anyway
             if time.monotonic() - begun < STABLE_AFTER:
                 entry.backoff.failed()
             else:
                 entry.backoff.lost()
-            await connection.close()
+            await connection.close()  # it has ended, but its proxy process and tasks may be left
 
 
 def _build_last_hop(node: Node, route: Route) -> Node:
     """Return the jump host that connects directly to the node."""
-    return build_jump_node(route.jump[-1], route.jump[:-1], node)
+    return build_jump_node(route.jump[-1], before=route.jump[:-1], after=node)
+
+
+def _copy_hop_error(error: SshError, hop: Node, route: Route) -> SshError:
+    """Turn the error of `hop`, the last jump host of `route`, into one for the node behind it.
+
+    All nodes behind that host get the same `error`, so this changes a copy. The copy has the same class and attributes,
+    but its message begins with the name of the jump host.
+    """
+    copy = type(error)(f"{hop.name}: {error.message}")
+    vars(copy).update(vars(error), message=copy.message)
+    if isinstance(copy, TcpError):
+        copy.failure = None  # "refused" or "no reply" was the jump host's sshd, and says nothing about the node's
+    if isinstance(copy, HostKeyMissing) and not hop.encrypted:  # an address from Ansible Vault must not be shown
+        copy.jump_host = route.jump[-1]
+    return copy
 
 
 def _blame_jump_host(error: SshError, jump_host: Connection, route: Route) -> None:
@@ -524,6 +551,7 @@ async def _wait_for_attempt(entry: _PoolEntry, attempt: asyncio.Task[Connection]
 
 
 def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
+    """Remove a login that has ended from its entry, so that the next caller can start another."""
     entry.attempt = None
     entry.is_interactive = False
     if not task.cancelled():
@@ -531,11 +559,14 @@ def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
 
 
 async def _close_when_idle(entry: _PoolEntry) -> None:
-    """Close the entry's connection once it has run no command for `RETIRE_DELAY`. Only asyncssh's are closed."""
+    """Close the entry's connection once it has run no command for `RETIRE_DELAY`.
+
+    Only a `RemoteConnection`, which uses asyncssh, is closed. A local one, or one through a master, is left as it is.
+    """
     while True:
         since = asyncio.get_running_loop().time()
         await asyncio.sleep(RETIRE_DELAY)
-        if entry.attempt:
+        if entry.attempt:  # a login is still running, so wait for its connection
             continue
         connection = entry.connection
         if not isinstance(connection, RemoteConnection):
@@ -555,6 +586,7 @@ def _is_provisioned_login(node: Node) -> bool:
 
     That account has no password, so ssh-copy-id cannot install a key for it.
     """
+    # Either inventory variable can name the account that is set up. `ansible_user` is the administrator's login.
     grid_user = node.vars.get("base_user") or node.vars.get("gridtui_grid_user") or "grid"
     is_job_account = node.user == node.job_user == grid_user
     is_admin_account = node.user == node.vars.get("ansible_user")
@@ -562,4 +594,4 @@ def _is_provisioned_login(node: Node) -> bool:
 
 
 def _is_jump_host(node: Node) -> bool:
-    return node.name.startswith("jump host")
+    return node.name.startswith("jump host")  # `build_jump_node` gives them such names

@@ -58,7 +58,10 @@ class PreambleFilter:
         """Whether we have stopped looking for the marker, and pass on all output."""
 
     def feed(self, data: bytes) -> bytes:
-        """Consume a chunk and return the part that belongs to the command."""
+        """Consume a chunk and return the part that belongs to the command.
+
+        Until the marker arrives, that is b"". If it is still missing after `LIMIT` bytes, all output is passed on.
+        """
         if self._is_passing:
             return data
 
@@ -90,4 +93,5 @@ BLOCKING = "--blocking-io"
 
 def wrap_with_filter(argv: Sequence[str]) -> list[str]:
     """Wrap an argument list so that its output starts after the marker."""
+    # "sh" becomes the script's $0.
     return ["/bin/sh", "-c", FILTER_SCRIPT, "sh", *argv]

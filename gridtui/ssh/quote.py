@@ -31,6 +31,7 @@ def portable(text: str, *arguments: str) -> str:
     script += text
 
     encoded = _SPECIAL.sub(_escape_as_octal, script)
+    # For that sh, `gridtui` is $0 and the encoded script is $1. printf decodes the script, and eval runs it.
     return f"""/bin/sh -c 'eval "$(printf %b "$1")"' gridtui '{encoded}'"""
 
 

@@ -137,10 +137,12 @@ def explain_login(output: str | bytes, verdict: str = "") -> ServerRefusal | Non
     if known:
         return known
 
+    # The message is not a known one. Text that came after our key is about this login, so show it as it is.
     verdict_lines = split(verdict)
     if verdict_lines:
         return ServerRefusal(_format_for_message(" ".join(verdict_lines)))
 
+    # Otherwise we can only guess that the reason is among the lines that are no general notice or harmless warning.
     lines = [line for line in split(output) if not _NOTICE.search(line) and not _WARNING.search(line)]
     if not lines:
         return None
@@ -176,6 +178,7 @@ def explain_session(stdout: str | bytes, stderr: str | bytes, status: int | None
         text = _format_for_message(" ".join(lines))
         return ServerRefusal(f"login refused by the server: {text}")
 
+    # Something has printed text, and it was not our command.
     return ServerRefusal(
         f"the login runs a forced command: {_format_for_message(lines[0])}",
         "see `command=` in authorized_keys, ForceCommand in sshd_config, "
@@ -206,7 +209,11 @@ def login_error(where: str, output: str | bytes, evidence: Evidence, verdict: st
 def session_error(
     stdout: str | bytes, stderr: str | bytes, node: str, where: str = "", status: int | None = None
 ) -> ShellError:
-    """Build the error for a session that ended without running its command."""
+    """Build the error for a session that ended without running its command.
+
+    `node` is the node's name, and `status` is the session's exit status. If `where` is given, such as `user@host`, the
+    message begins with it.
+    """
     refusal = explain_session(stdout, stderr, status)
     output = clean("\n".join([*split(stderr), *split(stdout)]))
     return ShellError(
@@ -217,7 +224,10 @@ def session_error(
 
 
 def split(output: str | bytes) -> list[str]:
-    """Return the sanitised lines that contain text. Also splits lines that `clean` has joined with `·`."""
+    """Split the end of a server's output into sanitised lines, and drop those without a letter or digit.
+
+    The output may have been sanitised before by `clean`, which replaces each newline with `·`. So that splits too.
+    """
     if isinstance(output, bytes):
         output = output.decode("utf-8", "replace")
     raw_lines = re.split(r"[\r\n·]+", output[-_MAX_READ:])

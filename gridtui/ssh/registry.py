@@ -31,10 +31,11 @@ class LoginRegistry:
 
     @asynccontextmanager
     async def admit(self, key: object, address: tuple[str, int]) -> AsyncIterator[None]:
-        """Let one attempt at a login run inside this block, which holds one of the address's slots.
+        """Wait until an attempt at a login may start. The caller then makes it inside this block.
 
-        If another attempt at the same login is running, this waits for it first. If that fails, this raises a copy of
-        its SshError.
+        Only a few attempts per address run at once, and only one per login. If the attempt at the same login that we
+        have waited for fails, ours is not made, and gets a copy of that SshError. Also raises LoginError if the login
+        was rejected before.
         """
         while key in self._running:
             other_failure = await asyncio.shield(self._running[key])

@@ -5,7 +5,12 @@ Each command needs one SSH session, or "channel", and holds one of the connectio
 saves a quarter of the CPU time at 200 streams.
 
 Each command prints a "marker" line when it begins. What the login shell prints before that is held back by a filter for
-each output (see `preamble`).
+each output (see `preamble`). A filter's `feed` returns the command's part of a chunk, and its `before` has the text
+before the marker. If no marker has come, `end` returns the text that is still held back.
+
+A `Receiver` is the caller's object that gets a command's output. A channel inherits `_deliver`, which passes output to
+the receiver, `detach`, which sets `_receiver` to None, and `_closing`, which says that we have closed the channel. A
+command is "abandoned" if it still runs although we have closed its channel.
 """
 
 from __future__ import annotations
@@ -55,6 +60,9 @@ EXTRA_LOGIN_RETRY = 60.0
 REAP_TIMEOUT = 8.0
 """Seconds allowed for `reap_orphans`."""
 
+_NO_STATUS = -1
+"""The exit status of a command for which the node has reported none."""
+
 _REAP_SCRIPT = Path(__file__).with_name("reap_orphans.sh")
 
 ExtraLogin = Callable[[], Awaitable["RemoteConnection"]]
@@ -72,6 +80,7 @@ class RemoteConnection:
     ) -> None:
         self.ssh = login.connection
         self._client = login.client
+        """Its future `ended` resolves when the connection ends, to the exception that was the cause, or None."""
         self._proxy = login.proxy
         self.login_seconds = login.seconds
         self.where = where
@@ -121,13 +130,15 @@ class RemoteConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
+        """Run a command and collect up to `limit` bytes of each output. Raises ConnectionLost or ShellError."""
         done = await run_command(self, self.where, self.node, command, input, timeout, limit)
-        if done.exit_status == -1 and not self.is_open:
+        if done.exit_status == _NO_STATUS and not self.is_open:
             raise self.lost()
         return done
 
     @contextlib.asynccontextmanager
     async def open_tunnel(self, host: str, port: int) -> AsyncIterator[Tunnel]:
+        """Connect from the node to a TCP port, for the duration of the block. Raises OSError if that fails."""
         try:
             reader, writer = await self.ssh.open_connection(host, port)
         except asyncssh.Error as error:
@@ -136,7 +147,7 @@ class RemoteConnection:
         try:
             yield Tunnel(reader, writer, writer.wait_closed)
         except* asyncssh.Error:
-            pass  # `closed` reports the loss
+            pass  # the SSH connection has failed during the block, which `closed` reports
         finally:
             writer.channel.abort()
 
@@ -191,6 +202,7 @@ class RemoteConnection:
         if not command:
             raise ShellError(f"{self.where}: no command")  # asyncssh would start an interactive shell
 
+        # Each round takes a slot and asks the server for a channel. If its session limit is reached, we try again.
         pauses = list(LINGER)
         begun = asyncio.get_running_loop().time()
         while True:
@@ -203,13 +215,15 @@ class RemoteConnection:
             except asyncssh.ChannelOpenError as error:
                 if not self.is_open:
                     raise self.lost() from None
-                # With no channel open, sshd may still count the session of a command that has just ended.
+                # Waiting helps if other channels are open, because they will close. It may also help with none open,
+                # because sshd may still count the session of a command that has just ended.
                 may_get_free = self._used or (self._has_run_command and pauses)
                 if error.code not in _SESSION_LIMIT_CODES or not may_get_free:
                     raise self._refused_error(error, command) from None
             except (OSError, asyncssh.Error) as error:
                 raise self.lost(error) from None
 
+            # The server has refused the channel, and our slot is released again.
             if self._used:
                 self._limit = self._used  # this is the server's limit, so the next round waits for a channel to close
                 extra = await self._open_extra_if_stuck(begun)
@@ -225,6 +239,7 @@ class RemoteConnection:
         try:
             await asyncio.shield(creating)
         except asyncio.CancelledError:
+            # The request goes on. When the server has answered, `abandoned` closes the channel or frees the slot.
             channel.detach()
             creating.add_done_callback(channel.abandoned)
             raise
@@ -276,12 +291,14 @@ class RemoteConnection:
                 continue
 
             waited = asyncio.get_running_loop().time() - begun
-            if self.lingering >= self._used and waited >= ABANDONED_TIMEOUT:
+            are_all_abandoned = self.lingering >= self._used
+            if are_all_abandoned and waited >= ABANDONED_TIMEOUT:
                 raise ShellError(
                     f"{self.where}: {self.lingering} abandoned commands are still running and hold every session",
                     hint="terminate them on the node, or raise MaxSessions there",
                 )
-            # The limit was inferred while channels were opening and closing, so it may be too low.
+            # `open` has guessed the server's limit while channels were opening and closing, so it may be too low. Allow
+            # one more channel; if the server refuses it, `open` lowers the limit again.
             self._limit = min(self._configured_limit, self._limit + 1)
 
         if not self.is_open:
@@ -308,7 +325,10 @@ class RemoteConnection:
         return bool(done)
 
     async def _open_extra_if_stuck(self, waiting_since: float) -> RemoteConnection | None:
-        """Like `_open_extra`, but return None while commands still start and end, as a slot will be free soon."""
+        """Like `_open_extra`, but return None while commands still start and end, as a slot will be free soon.
+
+        `waiting_since` is the loop time at which the caller began to wait for a channel.
+        """
         quiet_seconds = asyncio.get_running_loop().time() - max(waiting_since, self.last_activity)
         if quiet_seconds < EXTRA_LOGIN_AFTER or self._starting:
             return None
@@ -330,7 +350,8 @@ class RemoteConnection:
                 try:
                     extra = await self._open_another()
                 except SshError as error:
-                    self._next_extra_login = now + EXTRA_LOGIN_RETRY if error.retry else math.inf
+                    was_rejected = not error.retry
+                    self._next_extra_login = math.inf if was_rejected else now + EXTRA_LOGIN_RETRY
                     self._extra_login_problem = error.message
                 else:
                     await self._replace_extra(extra)
@@ -342,7 +363,11 @@ class RemoteConnection:
             )
 
     async def _replace_extra(self, extra: RemoteConnection) -> None:
-        """Make a new connection our extra one. If an earlier one has ended, it takes that place in the chain."""
+        """Make the new connection `extra` our extra one.
+
+        If we had one before, that has ended. It may have an extra connection of its own, which must stay open. So the
+        chain `self → ended → next` becomes `self → extra → next`.
+        """
         ended = self._other
         self._other = extra
         if ended:
@@ -426,9 +451,10 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
                 self._channel.send_signal("TERM")
 
     def abandoned(self, creating: asyncio.Future[None]) -> None:
-        """Clean up a channel whose caller was cancelled while it was opening."""
-        if not creating.cancelled() and creating.exception() is None:
-            self.abort()
+        """Clean up a channel whose caller was cancelled while it was opening. `creating` is the finished request."""
+        has_opened = not creating.cancelled() and creating.exception() is None
+        if has_opened:
+            self.abort()  # `connection_lost` then frees the slot
         else:
             self.free()
 
@@ -462,14 +488,15 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self.exit_status = status
 
     def exit_signal_received(self, signal: str, core_dumped: bool, msg: str, lang: str) -> None:
+        """Record the signal that has killed the command, such as `TERM`, and the status 128 + n, as a shell would."""
         self.signal = clean(signal, 20)
         number = getattr(signals, f"SIG{self.signal}", None)
-        self.exit_status = 128 + number if isinstance(number, signals.Signals) else -1
+        self.exit_status = 128 + number if isinstance(number, signals.Signals) else _NO_STATUS
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Handle the end of the channel: release its slot, and tell the receiver how the command has ended."""
         self._channel = None
-        self._writable.set()
+        self._writable.set()  # wake a writer that waits for room in the buffer
         error = self._finish_output(exc)
 
         receiver = self._receiver
@@ -477,12 +504,15 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self._connection.last_activity = asyncio.get_running_loop().time()
         self.free()
         if self.exit_status is None:
-            self.exit_status = -1
+            self.exit_status = _NO_STATUS
         if receiver:
             receiver.closed(error)
 
     def _finish_output(self, cause: Exception | None) -> SshError | None:
-        """Deliver the output that the filters still hold back. Returns the error for the receiver, if there is one."""
+        """Deliver the output that the filters still hold back. Returns the error for the receiver, if there is one.
+
+        `cause` is the exception with which asyncssh has ended the channel, or None after a normal end.
+        """
         connection = self._connection
         held_stdout = self._stdout_filter.end()
         held_stderr = self._stderr_filter.end()
@@ -513,5 +543,6 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
             return False
         if self.exit_status is None or self.signal:  # it may have been killed while the login shell was starting
             return False
+        # A login shell that cannot parse our command may print no marker either. But that is an error in the command.
         has_syntax_error = self.exit_status and refusals.find_syntax_error(self._stderr_filter.before)
         return not has_syntax_error

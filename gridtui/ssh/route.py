@@ -2,6 +2,10 @@
 
 A "hop" is one jump host of ProxyJump. A "token" is a placeholder such as `%h` in a value (ssh_config(5), TOKENS). A
 "service" is gridtui when it runs from cron or systemd, where it has no SSH agent.
+
+`Options` is the effective ssh_config as `ssh -G` prints it, such as `{"port": ("22",), "identityfile": ("a", "b")}`.
+Apart from `hostname`, `user` and `port`, it lacks the options that have OpenSSH's default value. A "query" has all that
+is needed to run `ssh -G` for one node.
 """
 
 from __future__ import annotations
@@ -142,10 +146,11 @@ class RouteCache:
 
         query = self._build_query(node)
         config = ssh_config.find_cached(query)
-        if config is None and not query.host_config.host_specific:
+        can_share_result = not query.host_config.host_specific
+        if config is None and can_share_result:
             await self._run_shared_query(query)
             config = ssh_config.find_cached(query)
-        if not config:
+        if not config:  # no shared result fits this node, so it needs an `ssh -G` of its own
             config = await ssh_config.run_query_async(query)
         return self._add(node, config)
 
@@ -164,7 +169,10 @@ class RouteCache:
             raise ResolveError(error.message, hint=error.hint, evidence=error.evidence)
 
     def known(self, node: Node) -> Route | None:
-        """Return the cached route, if any. Raises ResolveError if the node has an inventory error."""
+        """Return the cached route, or None if there is none or the node has changed since.
+
+        Raises ResolveError if the node has an inventory error.
+        """
         if node.problem:
             raise ResolveError(node.problem)
         cached = self._routes.get(node.name)
@@ -175,6 +183,7 @@ class RouteCache:
         return route if is_unchanged else None
 
     def _build_query(self, node: Node) -> ssh_config.ConfigQuery:
+        """Build a node's query. The first one, and the first after `forget`, checks ssh_config for changes."""
         fresh = self._stale
         self._stale = False
         return ssh_config.build_query(node, self._settings, fresh=fresh)
@@ -184,7 +193,7 @@ class RouteCache:
         route = _build_route(node, self._settings, config)
         if self._sends_environment:
             environment = {}
-            for pattern in config.get("sendenv", ()):
+            for pattern in config.get("sendenv", ()):  # such as `LC_*`
                 for name in fnmatch.filter(os.environ, pattern):
                     environment[name] = os.environ[name]
             environment.update(route.environment)  # SetEnv overrides SendEnv
@@ -196,7 +205,7 @@ class RouteCache:
 def resolve(node: Node, settings: SshSettings) -> Endpoint:
     """Return a node's endpoint, `localhost` for a local one. Blocks while `ssh -G` runs. Raises ResolveError."""
     if node.local:
-        return Endpoint("localhost", 0, local_user())
+        return Endpoint("localhost", port=0, user=local_user())
     return RouteCache(settings).route(node).endpoint
 
 
@@ -211,6 +220,7 @@ def build_jump_node(spec: str, before: tuple[str, ...], after: Node) -> Node:
     if before:
         options["proxyjump"] = ",".join(before)
 
+    # If the destination's SSH options come from Ansible Vault, the hop may be a secret. Its name must not show it then.
     is_encrypted = "ssh_options" in after.encrypted
     return Node(
         name="jump host" if is_encrypted else f"jump host {spec}",
@@ -233,6 +243,7 @@ def _parse_hop(spec: str) -> tuple[str | None, str, int | None]:
     elif address.count(":") == 1:  # with more colons, it is an IPv6 address
         host, _, port = address.partition(":")
 
+    # ssh would take a host that begins with `-` for an option.
     if not host or host.startswith("-") or (port and not _is_port(port)):
         raise ResolveError(f"ProxyJump {clean(spec)!r} is not [user@]host[:port]")
     return user or None, host, int(port) if port else None
@@ -256,7 +267,7 @@ def list_service_keys(options: Options) -> list[Path]:
         return [service_key]
 
     default_names = tuple(f"~/.ssh/{name}" for name in DEFAULT_KEYS)
-    default_keys = [path for path in _split_paths(None, default_names) if os.path.exists(path)]
+    default_keys = [path for path in _split_paths(values=None, default=default_names) if os.path.exists(path)]
     return [*default_keys, service_key]
 
 
@@ -317,7 +328,7 @@ def _get_value(options: Options, keyword: str, default: str = "") -> str:
 
 
 def _build_tokens(node: Node, endpoint: Endpoint, host_key_alias: str, proxy_jump: str) -> dict[str, str]:
-    """Return the value of each token for this login, by its letter."""
+    """Return the value of each token for this login, by its letter: "h" for `%h`. ssh_config(5) defines the letters."""
     tokens = {
         "n": node.address,
         "h": endpoint.host,
@@ -327,6 +338,7 @@ def _build_tokens(node: Node, endpoint: Endpoint, host_key_alias: str, proxy_jum
         "j": proxy_jump,
         **_get_local_tokens(),
     }
+    # %C is a hash of the local host name, and the remote host, port and user.
     connection = tokens["l"] + tokens["h"] + tokens["p"] + tokens["r"]
     tokens["C"] = hashlib.sha1(connection.encode()).hexdigest()  # noqa: S324 - as OpenSSH defines it
     return tokens
@@ -442,7 +454,10 @@ def _expand_path(text: str, tokens: Mapping[str, str]) -> Path:
 
 
 def _split_paths(values: tuple[str, ...] | None, default: tuple[str, ...]) -> tuple[Path, ...]:
-    """Return the paths that `ssh -G` has printed on one line, or `default` if the option is not set."""
+    """Return the paths in an option such as UserKnownHostsFile, or `default` if `values` is None.
+
+    `ssh -G` prints all of them on one line, so there is only one value: `("~/.ssh/known_hosts /etc/my hosts",)`.
+    """
     names = default
     if values is not None:
         # ssh does not quote spaces inside a path, so split only where the next path seems to begin.

@@ -3,6 +3,9 @@
 A "master" is an ssh process that has logged in, and lets other ssh processes use its connection through a socket. All
 sockets are in one private folder, and each is named after its login. The module `interactive` opens the masters. If the
 user has opened one, the folder gets a link to its socket.
+
+A `Route` has the parameters of one login. Its `where` is `user@host`, and its `jump` has the jump hosts, first to last.
+`RouteCache` finds a node's route by running `ssh -G`, which prints the effective ssh_config.
 """
 
 from __future__ import annotations
@@ -102,7 +105,10 @@ def is_listening(path: Path | str) -> bool:
 
 
 def claim(path: Path) -> bool:
-    """Return whether a master listens. If not, remove its socket, which ssh would not replace."""
+    """Return True if a master listens at this socket. Otherwise clear the way for a new master, and return False.
+
+    That removes the socket of a dead master, because ssh would not replace it.
+    """
     listens = is_listening(path)
     if not listens:
         path.unlink(missing_ok=True)
@@ -143,10 +149,13 @@ def list_for(nodes: Iterable[Node], settings: SshSettings) -> dict[Path, tuple[N
 
 
 def _add_masters(node: Node, routes: RouteCache, logins: dict[Path, tuple[Node, bool]]) -> None:
-    """Add the masters of one node and of its jump hosts to the result of `list_for`. Raises ResolveError."""
+    """Add the masters of one node and of its jump hosts to `logins`. Raises ResolveError.
+
+    Each socket maps to (node, True) or (jump host, False). If a machine is both, it counts as a node.
+    """
     hops = routes.route(node).jump
     for index, spec in enumerate(hops):
-        jump_host = build_jump_node(spec, hops[:index], node)
+        jump_host = build_jump_node(spec, before=hops[:index], after=node)
         path = find(routes.route(jump_host))
         if path:
             logins.setdefault(path, (jump_host, False))
@@ -181,7 +190,8 @@ def client_argv(path: Path, *options: str) -> list[str]:
     The last one, `master`, only fills the place of the host name. Without `ProxyCommand=false`, ssh would try a login
     of its own if the master is gone.
     """
-    escaped_path = str(path).replace("%", "%%")
+    escaped_path = str(path).replace("%", "%%")  # else ssh would expand it like `%h`
+    # Read no ssh_config (-F), use this socket (-S), and ask for no terminal (-T).
     fixed = ["-F", os.devnull, "-S", escaped_path, "-o", "ProxyCommand=false", "-o", "LogLevel=ERROR"]
     return ["ssh", *fixed, "-T", *options, "master"]
 

@@ -17,7 +17,9 @@ def import_asyncssh() -> None:
     because that thread would see the same PATH.
     """
     path = os.environ.get("PATH")
-    if path is None or os.environ.get("LD_LIBRARY_PATH"):  # libraries in there are only found through the linker
+    # Without a PATH, or with libraries in LD_LIBRARY_PATH, which only the linker finds, do nothing. asyncssh is then
+    # imported in the normal way when it is first needed.
+    if path is None or os.environ.get("LD_LIBRARY_PATH"):
         return
 
     os.environ["PATH"] = os.devnull

@@ -4,7 +4,9 @@ They behave like the connections of gridtui's own pool, which uses asyncssh: bot
 known_hosts. The inventory and the settings override these on the command line, where the first value wins (ssh(1)).
 
 A "master" is an ssh process that has logged in, and lets other ssh processes use its connection through a socket
-(ControlMaster). `control` is the path of that socket. `config` is a node's effective ssh_config.
+(ControlMaster). `control` is the path of that socket. `config` is a node's effective ssh_config, by
+lower-case keyword; options that have OpenSSH's default value are left out. `shared.find_for` returns the socket of a
+master that all gridtui processes share, or None if the node has none.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ def base_argv(
     `control` is the socket of a running master. `config` is the node's effective ssh_config, if already known.
     """
     if node.local:
-        return ["/bin/sh", "-c", _LOCAL, "sh"]
+        return ["/bin/sh", "-c", _LOCAL, "sh"]  # the last word becomes $0
 
     control = control or shared.find_for(node, settings)
     if control:
@@ -94,11 +96,15 @@ def master_argv(
         # Name all ciphers, with AES-GCM first, because the short form `^NAME` needs OpenSSH 8.1.
         ciphers = sorted(list_default_ciphers(), key=lambda name: name != AES_GCM)
         options.append(("Ciphers", ",".join(ciphers)))
-    return [*_batch_argv(node, settings, options, config), "-N", host(node)]
+    return [*_batch_argv(node, settings, options, config), "-N", host(node)]  # -N: run no command on the node
 
 
 def shared_master_argv(node: Node, settings: SshSettings, control: Path, options: list[tuple[str, str]]) -> list[str]:
-    """Return the argv that logs in and leaves a master in the background. Raises ResolveError."""
+    """Return the argv that logs in and leaves a master in the background (-f), without a command (-N).
+
+    `options` are pairs of ssh_config keyword and value. They come first, and so override all others. Raises
+    ResolveError.
+    """
     options = [
         *options,
         ("ControlMaster", "yes"),
@@ -106,7 +112,7 @@ def shared_master_argv(node: Node, settings: SshSettings, control: Path, options
         ("LogLevel", "INFO"),
         *_NO_LOCAL_COMMAND,
     ]
-    return [*_batch_argv(node, settings, options, None), "-fN", host(node)]
+    return [*_batch_argv(node, settings, options, config=None), "-fN", host(node)]
 
 
 def manual_argv(node: Node, settings: SshSettings, control: Path) -> list[str]:
@@ -134,9 +140,9 @@ def copy_id_argv(node: Node, settings: SshSettings, offered: Sequence[str]) -> l
 
 
 def _manual_options(node: Node, settings: SshSettings) -> list[str]:
-    """Return the few arguments that a command needs which the user runs by hand."""
-    known = ["-o", f"UserKnownHostsFile={quote_path(settings.known_hosts)}"] if settings.known_hosts else []
-    return [*ssh_config.config_file_args(node, settings), *known, *ssh_config.inventory_args(node)]
+    """Return the options for an ssh command that we show to the user: only those that select the same login."""
+    known_hosts_args = ["-o", f"UserKnownHostsFile={quote_path(settings.known_hosts)}"] if settings.known_hosts else []
+    return [*ssh_config.config_file_args(node, settings), *known_hosts_args, *ssh_config.inventory_args(node)]
 
 
 def agent_options(agent: str) -> list[tuple[str, str]]:
@@ -145,15 +151,18 @@ def agent_options(agent: str) -> list[tuple[str, str]]:
 
 
 def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
-    """The arguments for a shell or `command` in the user's terminal. Raises ResolveError or UsageError."""
-    if node.problem:
+    """Return the argv that runs `command` on the node in the user's terminal, or a shell if `command` is empty.
+
+    Raises ResolveError or UsageError.
+    """
+    if node.problem:  # an error in its inventory entry
         raise ResolveError(node.problem)
     if node.is_login_encrypted:
         raise UsageError(
             f"{node.name}: its address or user is encrypted, and the arguments of ssh would show it",
             hint="log in with ssh and a host in ~/.ssh/config",
         )
-    if command and node.local:
+    if command and node.local:  # the local replacement for an interactive login would ignore the command
         return command_argv(node, settings, command)
 
     argv = shell_argv(node, settings)
@@ -200,7 +209,7 @@ def _add_overrides(
     argv += _format_options([*options, *jump_options, *_host_key_options(settings, config)])
     argv += ssh_config.inventory_args(node)
     argv += _format_options(list_home_options(config))
-    for path in list_service_keys(config):
+    for path in list_service_keys(config):  # only under cron or systemd, where gridtui may have a key of its own
         argv += ["-o", f"IdentityFile={quote_path(path)}"]
     if "connecttimeout" not in config:
         argv += ["-o", f"ConnectTimeout={math.ceil(settings.connect_timeout)}"]
@@ -230,7 +239,7 @@ def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> 
     if not hops or not _jump_hosts_need_options(node, settings):
         return []
 
-    last_hop = build_jump_node(hops[-1], hops[:-1], node)
+    last_hop = build_jump_node(hops[-1], before=hops[:-1], after=node)
     longer_chain = (*chain, last_hop.name)
     if last_hop.name in chain:
         loop = " → ".join(longer_chain)
@@ -240,8 +249,9 @@ def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> 
     if control:
         argv = shared.client_argv(control)
     else:
-        argv = [*_add_overrides(last_hop, settings, ["ssh"], [], chain=longer_chain), host(last_hop)]
+        argv = [*_add_overrides(last_hop, settings, ["ssh"], options=[], chain=longer_chain), host(last_hop)]
     command = _escape_tokens(shlex.join(argv))
+    # -W connects this ssh's input and output to the node, whose host and port the outer ssh puts in for %h and %p.
     return [("ProxyCommand", f"{command} -W '[%h]:%p'")]
 
 
@@ -249,9 +259,11 @@ def _jump_hosts_need_options(node: Node, settings: SshSettings) -> bool:
     """Whether a plain ProxyJump would reach the node's jump hosts with other host keys, keys or masters than we use."""
     if settings.known_hosts or settings.host_keys == "accept-new" or "userknownhostsfile" in node.ssh_options:
         return True
-    if list_service_keys({}) or ssh_config.has_other_home():
+    has_service_key = bool(list_service_keys(options={}))  # gridtui's own key, under cron or systemd
+    if has_service_key or ssh_config.has_other_home():  # ssh ignores HOME, see `list_home_options`
         return True
-    return bool(shared.list_for([node], settings))
+    running_masters = shared.list_for([node], settings)  # those of the node and of its jump hosts
+    return bool(running_masters)
 
 
 def list_home_options(config: Options) -> list[tuple[str, str]]:

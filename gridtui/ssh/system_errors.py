@@ -75,7 +75,7 @@ def _find_host_key_error(node: Node, text: str, evidence: Evidence) -> SshError 
             hint="log in once with ssh and compare the fingerprint, or use --host-keys accept-new",
             evidence=evidence,
         )
-        missing.can_accept = True
+        missing.can_accept = True  # `--host-keys accept-new` would add it
         return missing
     return None
 
@@ -90,6 +90,7 @@ def _find_connection_error(node: Node, text: str, evidence: Evidence) -> SshErro
         return ConnectError(f"{node.name}: {reason}", evidence=evidence)
     if "timed out during banner" in text:
         return BannerError(f"{node.name}: connected, but received no SSH banner", evidence=evidence)
+    # Depending on its version, ssh prints `ssh_exchange_identification: …` or `kex_exchange_identification: …`.
     if "_exchange_identification" in text or "banner exchange" in text:
         return BannerError(f"{node.name}: closed the connection before the SSH banner", evidence=evidence)
     return None
@@ -121,6 +122,7 @@ def _explain_aborted_login(node: Node, lines: list[str], evidence: Evidence) -> 
         return refusals.login_error(node.name, "\n".join(server_lines), evidence)
     if _BAD_CONFIG.search("\n".join(lines)):
         return ResolveError(f"{node.name}: ssh_config: {last_line}", evidence=evidence)
+    # This is no timeout, but LoginTimeout is the kind of LoginError after which we try again.
     return LoginTimeout(f"{node.name}: login aborted: {last_line}", evidence=evidence)
 
 

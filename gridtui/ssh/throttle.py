@@ -82,7 +82,8 @@ class SlotLimiter:
     async def acquire(self, longest: float = math.inf, last: bool = False) -> AsyncIterator[HeldSlot]:
         """Wait for a slot, and hold it inside this block.
 
-        It is released after `longest` seconds unless its `keep` is called. With `last`, all other waiters come first.
+        The slot is released early after `longest` seconds, unless its `keep` is called; the block itself goes on. With
+        `last`, all other waiters come first.
         """
         while self.taken >= self.limit:
             waiter = asyncio.get_running_loop().create_future()
@@ -118,6 +119,7 @@ class SlotLimiter:
         """Wake one waiter, if a slot is free."""
         while self.taken < self.limit and self.waiting:
             queue = self._waiting or self._last
+            # Draw a few positions at random, and take the lowest: that waiter has been in the queue longest.
             oldest_drawn = min(random.randrange(len(queue)) for _ in range(DRAWS))  # noqa: S311 - spreading load
             waiter = queue.pop(oldest_drawn)
             if not waiter.done():  # else it was cancelled
@@ -145,22 +147,25 @@ class LoginThrottle:
 
     def connect_slot(self, last: bool = False) -> AbstractAsyncContextManager[HeldSlot]:
         """A slot for a connection attempt; release it when the server replies. `last` selects low priority."""
-        return self._attempts.acquire(CONNECT_SLOT_SECONDS, last)
+        return self._attempts.acquire(longest=CONNECT_SLOT_SECONDS, last=last)
 
     @asynccontextmanager
     async def login_slot(self) -> AsyncIterator[None]:
-        """Hold a global login slot, at most for a few average login durations."""
+        """Wait for one of the `total` login slots, and hold it inside this block.
+
+        A login that takes several times longer than the average goes on, but gives its slot to the next one.
+        """
         async with AsyncExitStack() as held:
-            # While a server waits for our login, fewer new connections may be started.
+            # While we wait for a slot, a connected server waits for us. So allow fewer new connections meanwhile.
             self._attempts.limit -= WAITING_WEIGHT
             try:
-                await held.enter_async_context(self._logins.acquire(SLOW_FACTOR * self._average_seconds))
+                await held.enter_async_context(self._logins.acquire(longest=SLOW_FACTOR * self._average_seconds))
             finally:
                 self._attempts.raise_limit(WAITING_WEIGHT)
 
             began = time.monotonic()
             yield
-            # Only a successful login gets here.
+            # Only a successful login gets here. Add its duration to the moving average.
             seconds = time.monotonic() - began
             self._average_seconds += (seconds - self._average_seconds) / _AVERAGED_LOGINS
 
@@ -186,7 +191,8 @@ class LoginThrottle:
         """
         slots = self.for_address(address)
         was_lowered_before = slots.limit != self._limit_per_address
-        if slots.taken <= 1 and not was_lowered_before:
+        is_only_login = slots.taken <= 1  # the dropped login still holds its slot
+        if is_only_login and not was_lowered_before:
             return False
         running = min(slots.limit, slots.taken)
         slots.limit = max(1, running - 1)

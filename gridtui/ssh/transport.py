@@ -119,9 +119,12 @@ class Dialer:
         self._socket: socket.socket | None = None
 
     async def open(self, host: str, port: int) -> None:
-        """Connect before the more expensive login setup, because most failures happen here. Raises OSError."""
+        """Connect, and wait up to `banner_wait` for the server. If it replies, take the login slot. Raises OSError.
+
+        This comes before asyncssh's more expensive setup of the login, because most failures happen here.
+        """
         if self._tunnel:
-            return  # a tunnel channel cannot be opened before its reader exists
+            return  # a channel through the jump host needs asyncssh's protocol object, so `create_connection` opens it
 
         if self._proxy:
             self._socket = self._proxy.socket
@@ -137,10 +140,13 @@ class Dialer:
             self._socket.close()
 
     async def create_connection(self, factory: Callable[[], Any], host: str, port: int) -> tuple[Any, Any]:
-        """Connect asyncssh's protocol, which `factory` creates, to the stream. Raises OSError or asyncssh.Error."""
+        """Connect asyncssh's protocol, which `factory` creates, to the stream.
+
+        Returns the transport and the protocol, like asyncio's method of this name. Raises OSError or asyncssh.Error.
+        """
         if self._tunnel:
             channel, session = await self._tunnel.create_connection(factory, host, port)
-            channel.pause_reading()
+            channel.pause_reading()  # the login must not go on until we have a login slot
             try:
                 await self._begin()
             except BaseException:
@@ -155,7 +161,10 @@ class Dialer:
 
 
 async def _dial(host: str, port: int, route: Route) -> socket.socket:
-    """Connect to the first address that accepts. Raises OSError."""
+    """Resolve `host`, and connect to the first of its addresses that accepts. Raises OSError.
+
+    `route` has AddressFamily, BindInterface and BindAddress from ssh_config.
+    """
 
     def prepare(sock: socket.socket) -> None:
         if route.bind_interface:
@@ -163,7 +172,7 @@ async def _dial(host: str, port: int, route: Route) -> socket.socket:
                 raise OSError("BindInterface needs Linux: use BindAddress")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, os.fsencode(route.bind_interface))
         if route.bind_address:
-            sock.bind((route.bind_address, 0))
+            sock.bind((route.bind_address, 0))  # any port
 
     addresses = await lookup.resolve_host(host, port, route.family)
     sock, _ = await lookup.connect_first(addresses, prepare)

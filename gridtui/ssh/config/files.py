@@ -102,8 +102,11 @@ class ConfigFiles:
         """Collect the lines for a host, and decide whether other hosts can share its result.
 
         `own` has the `user` and `port` from the inventory, and `given` has its other options. Both take precedence over
-        the files. Literal values of `hostname`, `user` and `port` move from the lines into `own`, so hosts that differ
-        only in those get equal lines.
+        the files.
+
+        Literal values of `hostname`, `user` and `port` move from the lines into `own`, which is changed in place. For
+        example, `Port 2222` becomes the line `("port", "")`, and `own["port"]` becomes "2222". So hosts that differ
+        only in those values get equal lines.
         """
         all_lines = [*given, *self._list_lines(host)]
         is_plain_name = _LITERAL_VALUES["hostname"].fullmatch(host)
@@ -113,10 +116,10 @@ class ConfigFiles:
         lines: list[Line] = []
         seen_keywords = set(own)
         for keyword, value in all_lines:
-            if keyword == "match":
+            if keyword == "match":  # a condition that only OpenSSH can test
                 host_specific = True
                 cacheable = cacheable and not _CHANGING_CRITERION.search(value)
-            elif keyword == "canonicalizehostname":
+            elif keyword == "canonicalizehostname":  # unless it is `no`, ssh may ask DNS for the host's full name
                 host_specific = True
                 cacheable = cacheable and value.lower() == "no"
             elif keyword in _LITERAL_VALUES and _LITERAL_VALUES[keyword].fullmatch(value):
@@ -131,7 +134,7 @@ class ConfigFiles:
             lines.append((keyword, value))
 
         if "hostname" not in seen_keywords:
-            own["hostname"] = "%h"
+            own["hostname"] = "%h"  # without HostName, ssh connects to the name that it was given
         if host_specific:  # any Match block may apply, so the values that were removed above matter too
             lines += all_lines
         return HostConfig(tuple(lines), own, host_specific, cacheable)
@@ -147,6 +150,7 @@ class ConfigFiles:
             if keyword == "host":
                 yield tuple(words)
                 continue
+            # For example, `Match host web1,web2 user me` yields ("web1", "web2").
             for criterion, names in itertools.pairwise(words):
                 if criterion.lower() in ("host", "originalhost"):
                     yield tuple(names.split(","))
@@ -162,7 +166,9 @@ class ConfigFiles:
 
         for index in indexes:
             block = self._blocks[index]
-            if not all(isinstance(condition, str) or matches(condition, host) for condition in block.conditions):
+            # We cannot test a condition that is a string, so we assume that it may hold.
+            may_apply = all(isinstance(condition, str) or matches(condition, host) for condition in block.conditions)
+            if not may_apply:
                 continue
             match_lines = [("match", condition) for condition in block.conditions if isinstance(condition, str)]
             yield from match_lines
@@ -217,7 +223,7 @@ class ConfigFiles:
     def _read_included(self, value: str, folder: Path, conditions: tuple[_Condition, ...], depth: int) -> None:
         """Read the files that the value of an Include line names. The other arguments are as for `_read_file`."""
         patterns = _split_patterns(value)
-        if not patterns:
+        if not patterns:  # the value is empty, or has quoting that only OpenSSH can read
             self._is_complete = False
             return
 
@@ -235,6 +241,7 @@ class ConfigFiles:
         with_home = re.sub(r"^~(?=/|$)", home(), pattern)  # only `~` and `~/…`, but not `~user`
         full_pattern = os.path.join(folder, with_home)
 
+        # Go up to the first directory that exists and has no wildcard: `~/.ssh/conf.d` for `~/.ssh/conf.d/*`.
         existing_parent = full_pattern
         while glob.has_magic(existing_parent) or not os.path.isdir(existing_parent):
             existing_parent = os.path.dirname(existing_parent)

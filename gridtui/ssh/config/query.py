@@ -2,7 +2,8 @@
 
 A query costs 5 ms of CPU. So hosts to which the same lines of ssh_config apply share one result, which is cached in
 gridtui's state directory. `files` finds those lines. It keeps a host's `hostname`, `user` and `port` apart as its `own`
-values, and calls a host `host_specific` if its result cannot be shared.
+values, and calls a host `host_specific` if its result cannot be shared. A result is not `cacheable` at all if it may
+depend on a command or on the network.
 
 The "inventory" is gridtui's list of nodes. Its values override ssh_config, and may be encrypted with Ansible Vault.
 """
@@ -116,7 +117,9 @@ def find_cached(query: ConfigQuery) -> Options | None:
     if host_config.host_specific:
         return _load_cache().get(query.own_key)
 
-    if all(keyword in host_config.own for keyword, _ in host_config.lines):  # no line needs OpenSSH
+    # If the lines only set `hostname`, `user` and `port`, whose values we have read ourselves, ssh is not needed.
+    has_only_own_values = all(keyword in host_config.own for keyword, _ in host_config.lines)
+    if has_only_own_values:
         defaults = {"user": (local_user(),), "port": (str(PORT),)}
         return _adapt_result(defaults, query)
 
@@ -124,7 +127,7 @@ def find_cached(query: ConfigQuery) -> Options | None:
     shared_result = results.get(query.shared_key)
     if shared_result:
         return _adapt_result(shared_result, query)
-    return results.get(query.own_key)
+    return results.get(query.own_key)  # `run_query` may have found that this host's result cannot be shared
 
 
 def run_query(query: ConfigQuery, stop: threading.Event | None = None) -> Options:
@@ -157,11 +160,16 @@ async def run_query_async(query: ConfigQuery) -> Options:
 
 
 def _run_encrypted_query(query: ConfigQuery, stop: threading.Event | None) -> Options:
-    """Run a query without exposing encrypted values in the process list or the state directory."""
+    """Run a query without exposing encrypted values in the process list or the state directory.
+
+    ssh reads the node's lines from its standard input, and gets a placeholder instead of an encrypted address. The real
+    `hostname`, `user` and `port` are put into the result afterwards.
+    """
     node = query.node
     host = "vault" if "address" in node.encrypted else node.address
+    # A line has an empty value if that was moved to `own`.
     config_text = "".join(f"{keyword} {value}\n" for keyword, value in query.host_config.lines if value)
-    general_result = query_options(host, ["-F", "/dev/stdin"], stop, config_text)
+    general_result = query_options(host, ["-F", "/dev/stdin"], stop, text=config_text)
     result = _adapt_result(general_result, query)
 
     key = query.own_key if query.host_config.host_specific else query.shared_key
@@ -190,6 +198,7 @@ def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
     configured = settings.config or node.ssh_options.get("config", "")
     if configured:
         path = str(Path(configured).expanduser())
+        # With `-F none`, ssh reads no file.
         if path != "none" and not os.path.exists(path):
             raise ResolveError(f"{path}: no such ssh_config", hint="see `ssh.config` in the settings")
         return "-F", path
@@ -199,6 +208,7 @@ def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
         return ()
 
     # OpenSSH ignores HOME, so we must name the file. It does not check the owner of such a file, so we do that too.
+    # If HOME has no such file, we name the system's, so that ssh does not read the one in the other home directory.
     try:
         info = user_config.stat()
     except OSError:
@@ -270,6 +280,7 @@ def _list_inventory_lines(node: Node) -> list[Line]:
         lines.append(("identityfile", quote_path(node.identity).replace("%%", "%")))
 
     for name, value in node.ssh_options.items():
+        # Host, Match and Include structure a file, and are no options. `config` stands for the argument -F.
         is_option = name.isalnum() and name not in ("host", "match", "include", "config")
         is_one_line = "\r" not in value and "\n" not in value
         if is_option and is_one_line:
@@ -305,7 +316,7 @@ def _query_defaults() -> dict[str, tuple[str, ...]]:
     results = _load_cache()
     key = _digest("defaults")
     if key not in results:
-        _store_result(key, _run(["-F", "none", "--", "defaults"]))
+        _store_result(key, _run(["-F", "none", "--", "defaults"]))  # any host name would do
     return dict(results[key])
 
 
@@ -366,8 +377,9 @@ def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int
         stdin.write(text.encode("utf-8", "surrogateescape"))
         stdin.seek(0)
 
+        # Only a few queries run at once. A slow one gives its slot back early, through `on_slow`.
         slot.enter_context(_slots)
-        if stop.is_set():
+        if stop.is_set():  # the caller may have given up while we waited for the slot
             raise TimeoutError
         deadline = time.monotonic() + TIMEOUT
 
@@ -413,6 +425,7 @@ def _parse_error(stderr: bytes, arguments: list[str]) -> ResolveError:
     message = lines[-2] if len(lines) > 1 else first_line
     if match := re.match(r"(.+?):? line ([0-9]+): (.*)", message):
         file, line_number, reason = match.groups()
+        # ssh calls its -o arguments `command-line`. We pass the inventory's options in those.
         place = "SSH options of the inventory" if file == "command-line" else f"{file}:{line_number}"
         return ResolveError(f"{place}: {reason}", evidence=evidence)
 
@@ -450,7 +463,7 @@ def _read_cache_lines() -> list[str]:
     try:
         file = store.ensure_state_dir() / _CACHE_FILE
         if file.stat().st_size > _MAX_CACHE_BYTES:
-            file.unlink()
+            file.unlink()  # the read below then fails, which gives no lines
         return file.read_text("utf-8", "surrogateescape").split("\n")
     except (OSError, StateError):
         return []
